@@ -154,18 +154,10 @@ impl Frontend {
         objects.register::<Keyspace>();
     }
 
-    /// Waits until `name` no longer means this keyspace: it was removed, or lost by a forced trim.
-    /// Front ends that start later serve another one, so this one must stop.
-    pub async fn removed(&self, name: &str) {
-        let view = &self.shared.view;
-        loop {
-            self.host().clock.sleep(PAUSE).await;
-            if let Ok(listed) = view.objects().look_up(name).await
-                && listed.is_none_or(|listed| listed.stream != view.stream())
-            {
-                return;
-            }
-        }
+    /// Waits until the keyspace is removed, or lost by a forced trim. Front ends that start later
+    /// serve another one, so this one must stop.
+    pub async fn removed(&self) {
+        self.shared.view.removed().await;
     }
 
     /// Replays what others appended. Returns the next pause.
@@ -300,6 +292,10 @@ impl Frontend {
             applied = Box::pin(self.update_in_halves(update)).await;
         }
         let (_, done) = applied.map_err(outcome)?;
+        if self.shared.view.is_removed() {
+            let why = "etcdserver: the keyspace was removed";
+            return Err(EtcdError::Unavailable(why.to_owned()));
+        }
         self.publish_revision();
         Ok((done.revision, done.result?))
     }

@@ -28,7 +28,7 @@ pub use bolt::BoltError;
 pub use changes::{EtcdChange, KeyChanges};
 pub use frontend::{Frontend, FrontendInfo};
 pub use routes::EtcdRoutes;
-pub use snapshot::{ImportError, ImportedKeys};
+pub use snapshot::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// The version of etcd whose API this is. Kubernetes trusts progress responses from 3.5.13 on, and
 /// kubeadm 1.34 refuses versions before this one.

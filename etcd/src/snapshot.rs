@@ -3,7 +3,7 @@
 //! Source: the buckets of etcd 3.5, and files that it has written.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::iter::from_fn;
 use std::sync::Arc;
 
@@ -65,6 +65,35 @@ pub struct ImportedKeys {
     pub versions: usize,
     /// Leases; each gets its whole lifetime again.
     pub leases: usize,
+}
+
+/// A checked snapshot of etcd, in memory: the input of [`Frontend::import`].
+pub struct EtcdSnapshot {
+    keys: ImportedKeys,
+    steps: Vec<ImportStep>,
+}
+
+impl EtcdSnapshot {
+    /// Reads a file that `etcdctl snapshot save` has written.
+    ///
+    /// # Errors
+    /// [`ImportError::Snapshot`] or [`ImportError::TooLarge`].
+    pub fn read(mut file: impl Read + Seek) -> Result<Self, ImportError> {
+        check_hash(&mut file)?;
+        let stored = StoredKeyspace::read(file).map_err(|error| match error {
+            BoltError::Io(why) if why.kind() == ErrorKind::UnexpectedEof => {
+                BoltError::Damaged("its end is missing; copy or save it again")
+            }
+            other => other,
+        })?;
+        let keys = ImportedKeys {
+            revision: stored.revision,
+            versions: stored.versions.len(),
+            leases: stored.leases.len(),
+        };
+        let steps = stored.steps()?;
+        Ok(Self { keys, steps })
+    }
 }
 
 impl StoredKeyspace {
@@ -321,17 +350,10 @@ impl Frontend {
     /// It must be new. Until this ends, clients get an error.
     ///
     /// # Errors
-    /// [`ImportError`]. After one of the log, import again: that begins anew.
-    pub async fn import(&self, mut file: impl Read + Seek) -> Result<ImportedKeys, ImportError> {
-        check_hash(&mut file)?;
-        let stored = StoredKeyspace::read(file)?;
-        let imported = ImportedKeys {
-            revision: stored.revision,
-            versions: stored.versions.len(),
-            leases: stored.leases.len(),
-        };
+    /// [`ImportError::Refused`]. Import again: that begins anew.
+    pub async fn import(&self, snapshot: EtcdSnapshot) -> Result<ImportedKeys, ImportError> {
         let id = self.host().random.next();
-        for step in stored.steps()? {
+        for step in snapshot.steps {
             let is_last = matches!(step, ImportStep::End { .. });
             match self.update(&KeyspaceUpdate::Import { id, step }).await {
                 Ok(_) => {}
@@ -341,7 +363,7 @@ impl Frontend {
                 Err(error) => return Err(ImportError::Refused(error.to_string())),
             }
         }
-        Ok(imported)
+        Ok(snapshot.keys)
     }
 }
 
@@ -437,12 +459,24 @@ mod tests {
         let file = blobs(stored.clone()).flat_map(|blob| blob.blob);
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
 
-        front
-            .import(Cursor::new(file.collect::<Vec<_>>()))
-            .await
-            .unwrap();
+        let snapshot = EtcdSnapshot::read(Cursor::new(file.collect::<Vec<_>>()));
+        front.import(snapshot.unwrap()).await.unwrap();
 
         assert!(front.read(Keyspace::stored).await.unwrap() == stored);
+    }
+
+    /// Regression: for half a second it acknowledged writes that no later front end had.
+    #[tokio::test(start_paused = true)]
+    async fn a_write_after_the_removal_of_the_keyspace_is_not_acknowledged() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let objects = other.shared.view.objects();
+        objects.remove("etcd").await.unwrap().unwrap();
+
+        let grant = KeyspaceUpdate::Grant { lease: 7, ttl: 60 };
+        let refused = front.update(&grant).await;
+
+        assert!(matches!(refused, Err(EtcdError::Unavailable(_))));
     }
 
     #[test]
@@ -480,6 +514,10 @@ mod tests {
         };
         let refused = keyspace.apply(Position(4), again).result;
         assert_eq!(refused.unwrap_err(), EtcdError::NotEmpty);
+
+        let cut = EtcdSnapshot::read(Cursor::new(&file[..file.len() / 2]));
+        let why = cut.err().unwrap().to_string();
+        assert!(why.contains("its end is missing"), "{why}");
 
         file[5_000] ^= 1;
         assert!(check_hash(&mut Cursor::new(&file)).is_err());

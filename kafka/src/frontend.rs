@@ -9,7 +9,7 @@ use milonga_client::Log;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::retention::RetentionTask;
-use milonga_objects::{DecideError, Objects, OpenError, View};
+use milonga_objects::{Objects, OpenError, View};
 use milonga_wire::{Caller, Position, Role, StreamId};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::DropGuard;
@@ -245,6 +245,20 @@ impl Frontend {
             || self.shared.has_left.load(Ordering::Relaxed)
     }
 
+    /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front ends
+    /// that start later serve others, so this one must stop.
+    pub async fn removed(&self) {
+        tokio::select! {
+            biased;
+            () = self.shared.catalog.removed() => {}
+            () = self.shared.transactions.removed() => {}
+        }
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.shared.catalog.is_removed() || self.shared.transactions.is_removed()
+    }
+
     /// Sends clients to the other front ends at once, not after a timeout, and finishes the
     /// responses in flight.
     pub async fn hand_over(&self) {
@@ -410,14 +424,17 @@ impl Frontend {
 
     /// Reads the catalogue with everything acknowledged before this call.
     pub(crate) async fn read<T>(&self, read: impl FnOnce(&Catalog) -> T) -> Result<T, KafkaError> {
-        Ok(self.shared.catalog.read(read).await?)
+        let found = self.shared.catalog.read(read).await?;
+        let is_valid = !self.is_removed();
+        is_valid.then_some(found).ok_or(KafkaError::NotReadable)
     }
 
     pub(crate) async fn change(&self, update: &CatalogUpdate) -> Result<i32, KafkaError> {
-        let changed = self.shared.catalog.update(update).await;
-        changed
-            .map_err(|error: DecideError| KafkaError::from(error))?
-            .1
+        let (_, outcome) = self.shared.catalog.update(update).await?;
+        if self.is_removed() {
+            return Err(KafkaError::NotWritten);
+        }
+        outcome
     }
 
     /// The front end that owns a part of the work, by rendezvous hashing over the live front ends.

@@ -88,11 +88,17 @@ impl Frontend {
         Ok(())
     }
 
-    /// A partition that is in use at this front end.
+    /// A partition that is in use at this front end. One that was removed begins anew, as it does at
+    /// the other front ends.
     fn opened(&self, topic: &str, number: i32) -> Option<Arc<PartitionHandle>> {
         let created = self.topic(topic, |topic| topic.created)?;
-        let partitions = self.shared.partitions.lock();
-        partitions.get(&(created, number)).cloned()
+        let open = self
+            .shared
+            .partitions
+            .lock()
+            .get(&(created, number))
+            .cloned();
+        open.filter(|open| !open.view.is_removed())
     }
 
     /// Opens a partition, unless it is in use already.
@@ -127,10 +133,12 @@ impl Frontend {
         view.sync().await?;
         let opened = Arc::new(PartitionHandle::new(view, topic, created));
         let mut partitions = self.shared.partitions.lock();
-        Ok(partitions
-            .entry((created, number))
-            .or_insert(opened)
-            .clone())
+        let known = partitions.entry((created, number));
+        let known = known.or_insert_with(|| opened.clone());
+        if known.view.stream() != opened.view.stream() {
+            *known = opened;
+        }
+        Ok(known.clone())
     }
 
     /// Opens partitions that a request names, together: each takes a few round trips. Errors show
@@ -181,10 +189,12 @@ impl Frontend {
             // Another front end may have deleted and recreated the topic. This copy of the
             // catalogue is as new as the partition's.
             let created = self.topic(&partition.topic, |topic| topic.created);
+            let is_removed = self.is_removed() || partition.view.is_removed();
             self.publish_progress();
             for (answer, result) in answers.into_iter().zip(results) {
                 let result = match result {
                     Ok(_) if created != Some(partition.created) => Err(KafkaError::UnknownTopic),
+                    Ok(_) if is_removed => Err(KafkaError::NotWritten),
                     Ok((_, offset)) => offset,
                     Err(error) => Err(error.into()),
                 };

@@ -1,10 +1,9 @@
 //! The front end for etcd's clients, on a TCP listener.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::Json;
@@ -15,13 +14,14 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use clap::Parser;
+use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use milonga_client::{ClusterConfig, Log};
-use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, ImportedKeys};
+use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo};
 use milonga_objects::Objects;
 use serde_json::json;
 use tower::ServiceExt;
@@ -54,8 +54,8 @@ pub(crate) struct EtcdOptions {
     #[arg(long, value_name = "URL")]
     pub(crate) advertise: Option<String>,
     /// Keyspace: front ends with the same name serve the same keys.
-    #[arg(long, value_name = "NAME", default_value = KEYSPACE)]
-    keyspace: String,
+    #[arg(long, value_name = "NAME", default_value = KEYSPACE, value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) keyspace: String,
     /// Maximum staleness of serializable reads, e.g. `500ms`; they fail if nothing newer is
     /// reachable. By default they return the local state, as in etcd.
     #[arg(long, value_name = "AGE", value_parser = humantime::parse_duration)]
@@ -79,7 +79,7 @@ pub(crate) struct EtcdServer {
     log: Log,
     config: ClusterConfig,
     metrics: MetricsRegistry,
-    frontend: Frontend,
+    pub(crate) frontend: Frontend,
     keyspace: String,
     listener: ClientListener,
     pub(crate) url: String,
@@ -120,14 +120,6 @@ impl EtcdServer {
         })
     }
 
-    /// Fills the new keyspace with a snapshot of etcd.
-    pub(crate) async fn import(&self, file: &Path) -> Outcome<ImportedKeys> {
-        let named = |why: String| Failure::failed(format!("{}: {why}", file.display()));
-        let opened = File::open(file).map_err(|why| named(why.to_string()))?;
-        let imported = self.frontend.import(opened).await;
-        imported.map_err(|error| named(error.to_string()))
-    }
-
     /// Serves clients for as long as it is polled.
     pub(crate) async fn run(self) -> Outcome {
         let config = self.config;
@@ -150,7 +142,7 @@ impl EtcdServer {
         tokio::select! {
             biased;
             () = retention.ended() => Err(Failure::failed("the retention thread has ended")),
-            () = self.frontend.removed(&self.keyspace) => Err(Failure::failed(format!(
+            () = self.frontend.removed() => Err(Failure::failed(format!(
                 "the keyspace `{}` was removed, or lost by a forced trim; the next start serves a new one",
                 self.keyspace
             ))),

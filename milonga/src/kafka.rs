@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use clap::builder::NonEmptyStringValueParser;
 use futures_util::stream::{StreamExt, try_unfold};
 use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdChange, KeyChanges};
@@ -38,8 +39,8 @@ pub(crate) struct KafkaOptions {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     /// Namespace: front ends with the same name serve the same topics.
-    #[arg(long, value_name = "NAME", default_value = TOPICS)]
-    name: String,
+    #[arg(long, value_name = "NAME", default_value = TOPICS, value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) name: String,
     /// Partitions of auto-created topics.
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: u16,
@@ -104,6 +105,9 @@ impl KafkaServer {
         let served = serve(self.listener, self.frontend);
         tokio::select! {
             biased;
+            () = frontend.removed() => Err(Failure::failed(
+                "the topics or their transactions were removed, or lost by a forced trim; start the front end again",
+            )),
             never = served => never,
             () = frontend.run_retention() => Ok(()),
             () = listed => Ok(()),

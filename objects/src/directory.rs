@@ -1,6 +1,7 @@
 //! The directory: names of objects.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
@@ -12,6 +13,8 @@ use crate::{Object, ObjectPart, Objects, PartVersion, View};
 
 /// Bytes of the longest name.
 pub const NAME_BYTES_MAX: usize = 255;
+/// Pause between two checks of [`View::removed`].
+const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// An object with a name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -102,6 +105,31 @@ impl Object for DirectoryState {
     }
 }
 
+impl<O: Object> View<O> {
+    /// True if the name under which this object was opened has been removed, or lost by a forced
+    /// trim. Sends no request: the directory is replayed with the object, so `false` after an update
+    /// means that the update took place before any removal.
+    pub fn is_removed(&self) -> bool {
+        let state = self.objects().replay_state();
+        let directory = state.typed::<DirectoryState>(StreamId::of_name(DirectoryState::KIND));
+        let named = self.name.as_ref().zip(directory);
+        named.is_some_and(|(name, directory)| {
+            let listed = directory.state.get(name);
+            listed.is_none_or(|listed| listed.stream != self.stream())
+        })
+    }
+
+    /// Waits until [`View::is_removed`] is true. Clients that open the name then get another object.
+    pub async fn removed(&self) {
+        while !self.is_removed() {
+            self.log().host().clock.sleep(REMOVAL_PAUSE).await;
+            if let Err(error) = self.objects().directory().sync().await {
+                tracing::debug!(%error, "the directory cannot be read");
+            }
+        }
+    }
+}
+
 impl Objects {
     fn directory(&self) -> View<DirectoryState> {
         let stream = StreamId::of_name(DirectoryState::KIND);
@@ -166,7 +194,9 @@ impl Objects {
                 found: listed.kind,
             });
         }
-        Ok(self.host(listed.stream))
+        let mut view = self.host(listed.stream);
+        view.name = Some(name.into());
+        Ok(view)
     }
 
     /// Looks up a name, with everything acknowledged before this call applied.
@@ -199,7 +229,7 @@ impl Objects {
     }
 
     /// Removes a name and returns its object. The object must not be in use: later writes to it are
-    /// invisible to clients that open the name.
+    /// invisible to clients that open the name ([`View::is_removed`]).
     ///
     /// # Errors
     /// [`OpenError`].

@@ -39,7 +39,9 @@ pub enum RollBackError {
     #[error("there is no object `{0}`; see `milonga object list`")]
     NotFound(String),
     /// The object's kind is unknown to this program.
-    #[error("`{name}` is a {kind}, which this program does not know; use the one that writes it")]
+    #[error(
+        "`{name}` is of the kind `{kind}`, which this program cannot roll back; nothing was changed"
+    )]
     UnknownKind {
         /// The object's name.
         name: String,

@@ -26,6 +26,8 @@ use crate::untyped_view::UntypedView;
 /// dropped.
 pub struct View<O: Object> {
     untyped: Arc<UntypedView>,
+    /// The name under which it was opened.
+    pub(crate) name: Option<Arc<str>>,
     kind: PhantomData<fn() -> O>,
 }
 
@@ -33,6 +35,7 @@ impl<O: Object> Clone for View<O> {
     fn clone(&self) -> Self {
         Self {
             untyped: Arc::clone(&self.untyped),
+            name: self.name.clone(),
             kind: PhantomData,
         }
     }
@@ -63,6 +66,7 @@ impl<O: Object> View<O> {
         let untyped = UntypedView::new(objects, stream, ObjectKind::of::<O>());
         Self {
             untyped: Arc::new(untyped),
+            name: None,
             kind: PhantomData,
         }
     }

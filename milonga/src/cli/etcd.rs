@@ -1,10 +1,16 @@
 //! `milonga etcd`: serves etcd's clients.
 
+use std::fs::File;
+use std::path::Path;
+
+use milonga_etcd::EtcdSnapshot;
+use milonga_objects::Objects;
 use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
+use crate::output::notice;
 use crate::serve::admin::MetricsRegistry;
 
 #[derive(Serialize)]
@@ -22,14 +28,21 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
                  pass --advertise https://HOST:PORT",
         ));
     }
-    let import = options.import.clone();
+    // First, so that an unusable file leaves no keyspace behind.
+    let snapshot = options.import.as_deref().map(read_snapshot).transpose()?;
     let metrics = MetricsRegistry::install()?;
     let (log, config) = (context.cluster.connect()?, context.cluster.config()?);
+    let keyspace = options.keyspace.clone();
+    let is_new = Objects::new(&log).look_up(&keyspace).await?.is_none();
     let server = EtcdServer::bind(metrics, &log, &config, options).await?;
-    let imported = match &import {
-        Some(file) => Some(server.import(file).await?),
+    if is_new {
+        notice(format_args!("created the keyspace `{keyspace}`"));
+    }
+    let imported = match snapshot {
+        Some(snapshot) => Some(server.frontend.import(snapshot).await),
         None => None,
     };
+    let imported = imported.transpose().map_err(Failure::failed)?;
     let url = server.url.clone();
     let printed = PrintedFrontend {
         url: &url,
@@ -43,4 +56,10 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         })
     })?;
     server.run().await
+}
+
+fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
+    let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
+    let file = File::open(path).map_err(|why| named(why.to_string()))?;
+    EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))
 }

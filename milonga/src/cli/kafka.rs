@@ -2,10 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use milonga_objects::Objects;
+
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::kafka::{KafkaOptions, KafkaServer};
-use crate::output::printed;
+use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
 
 pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outcome {
@@ -26,7 +28,14 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
         let ready = move || started.get().copied().ok_or_else(|| "starting".to_owned());
         admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?;
     }
+    let name = options.name.clone();
+    let is_new = Objects::new(&log).look_up(&name).await?.is_none();
     let server = KafkaServer::bind(&log, &config, options).await?;
+    if is_new {
+        notice(format_args!(
+            "created the namespace `{name}`, without topics"
+        ));
+    }
     let _ = started.set(());
     let address = server.address.clone();
     let text = || format!("Kafka's clients are served at {address}");

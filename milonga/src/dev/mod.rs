@@ -94,7 +94,11 @@ impl DevOptions {
                     frontends.stop().await;
                     return supervisor.stop_all().await;
                 }
-                failure = frontends.ended() => return Err(failure),
+                failure = frontends.ended() => {
+                    frontends.stop().await;
+                    supervisor.stop_all().await?;
+                    return Err(failure);
+                }
                 request = socket.next() => {
                     let answer = handle_request(&mut supervisor, &request.asked).await;
                     request.answer(&answer).await;
