@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use super::*;
 use crate::batch::tests::{batch, transactional, values};
 use crate::batch::{TopicRecord, of_records};
-use crate::catalog::{CommittedOffset, SavedMember, name_of};
+use crate::catalog::{CommittedOffset, SavedMember, name_of, object_of};
 use crate::codec::Writer;
 use crate::coordinator::MemberName;
 use crate::topic::Topic;
@@ -111,6 +111,66 @@ async fn front_ends_agree_on_offsets_and_topics() {
     create(&one, "t").await;
     assert_eq!(sent(&other).await, Err(KafkaError::UnknownTopic));
     assert_eq!(sent(&other).await, Ok(0));
+}
+
+/// Regression: it acknowledged batches that no other front end had.
+#[tokio::test(start_paused = true)]
+async fn a_removed_partition_begins_anew_at_all_front_ends() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    create(&one, "t").await;
+    let sent = || write(&one, "t", batch(PLAIN, 0, &["a"]));
+    assert_eq!(sent().await, Ok(0));
+
+    let created = one.topic("t", |topic| topic.created).unwrap();
+    let name = object_of("kafka", "t", 0, created);
+    other.objects().remove(&name).await.unwrap().unwrap();
+
+    assert_eq!(sent().await, Err(KafkaError::NotWritten));
+    assert_eq!(sent().await, Ok(0));
+    assert_eq!(bounds(&other, "t").await, (0, 1));
+}
+
+/// Regression: it went on, and took the partitions of the next catalogue for those of deleted topics.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_with_a_removed_catalogue_changes_nothing() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let old = front_end(&cluster, 1).await;
+    create(&old, "t").await;
+    let sent = |front| write(front, "t", batch(PLAIN, 0, &["a"]));
+    assert_eq!(sent(&old).await, Ok(0));
+    let objects = Objects::new(&connect(&cluster));
+    objects.remove("kafka").await.unwrap().unwrap();
+    let new = front_end(&cluster, 2).await;
+    create(&new, "t").await;
+    assert_eq!(sent(&new).await, Ok(0));
+
+    let _ = old.clean_up_at(0).await;
+
+    assert_eq!(bounds(&front_end(&cluster, 3).await, "t").await, (0, 1));
+    assert_eq!(sent(&old).await, Err(KafkaError::NotWritten));
+    let clock = &old.log().host().clock;
+    assert!(clock.within(SECOND * 5, old.removed()).await.is_ok());
+}
+
+/// Regression: consumers waited at the first batch that could not be read.
+#[tokio::test(start_paused = true)]
+async fn a_partition_begins_above_what_a_forced_trim_deleted() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let sent = || write(&front, "t", batch(PLAIN, 0, &["a", "b"]));
+    sent().await.unwrap();
+    let between = front.objects().sync().await.unwrap().counter;
+    sent().await.unwrap();
+
+    connect_as(&cluster, Role::Control)
+        .trim(between)
+        .await
+        .unwrap();
+    front.clean_up_at(0).await.unwrap();
+
+    assert_eq!(bounds(&front, "t").await, (2, 4));
 }
 
 /// Takes over within a moment, however long the history. The one that clients write to saves it.

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use milonga_client::agreed_time;
 use milonga_host::Moment;
-use milonga_objects::{Object, RetentionPolicy, UpdateVolume};
+use milonga_objects::{Object, Objects, OpenError, PlayError, RetentionPolicy, UpdateVolume, View};
 use milonga_wire::Position;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
 
-use crate::catalog::{CatalogUpdate, Topic, name_of, object_of};
+use crate::catalog::{Catalog, CatalogUpdate, Topic, name_of, object_of};
 use crate::compaction::{CompactedBatch, Compaction};
 use crate::error::KafkaError;
 use crate::frontend::{Frontend, HEARTBEAT};
 use crate::open_partition::PartitionHandle;
 use crate::partition::{Partition, PartitionUpdate};
 use crate::settings;
-use crate::transactions::TransactionUpdate;
+use crate::transactions::{TransactionUpdate, Transactions};
 
 /// Time without a heartbeat after which a front end counts as stopped.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +71,49 @@ fn find_due(
     (is_due, ended)
 }
 
+/// Raises the log start offset of a partition above all batches below `position`. Returns that offset
+/// if there were any.
+async fn delete_below(
+    partition: &View<Partition>,
+    position: Position,
+) -> Result<Option<u64>, OpenError> {
+    let below = partition.read(|partition| partition.offset_above(position));
+    let below = below.await?;
+    if let Some(below) = below {
+        let _ = partition.update(&PartitionUpdate::Trim { below }).await?;
+    }
+    Ok(below)
+}
+
 impl Frontend {
+    /// Prepares a forced trim up to `position`, without a front end: deletes the records of all
+    /// partitions up to the last one below it, and makes the types of all objects known to `objects`,
+    /// for snapshots. Topics, groups and offsets stay. Returns the partitions that lost records, with
+    /// their new start offsets.
+    ///
+    /// # Errors
+    /// [`OpenError`]. Some partitions may have lost their records; call it again.
+    pub async fn delete_records_below(
+        objects: &Objects,
+        position: Position,
+    ) -> Result<Vec<(String, u64)>, OpenError> {
+        objects.register::<Catalog>();
+        objects.register::<Transactions>();
+        let mut shortened = vec![];
+        for (name, listed) in objects.all().await? {
+            if listed.kind != Partition::KIND {
+                continue;
+            }
+            match delete_below(&objects.host(listed.stream), position).await {
+                Ok(start) => shortened.extend(start.map(|start| (name, start))),
+                // An earlier forced trim has lost it.
+                Err(OpenError::Play(PlayError::Trimmed(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(shortened)
+    }
+
     /// Writes a heartbeat if it is due, and marks front ends that timed out as stopped.
     pub(crate) async fn check_heartbeats(&self) {
         let now = self.log().host().clock.now();
@@ -209,6 +251,12 @@ impl Frontend {
         let partition = self.partition(topic, number).await?;
         if partition.created != created {
             return Ok(());
+        }
+        // After a forced trim, consumers would wait for batches that cannot be read.
+        let trimmed = self.log().trimmed().await.map_err(PlayError::from)?;
+        let deleted = delete_below(&partition.view, trimmed).await;
+        if let Some(start) = deleted.map_err(|_| KafkaError::NotWritten)? {
+            tracing::warn!(topic, number, start, "a forced trim deleted records");
         }
         let settings = self.topic(topic, |topic| topic.settings.clone());
         let settings = settings.unwrap_or_default();

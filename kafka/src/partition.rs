@@ -298,6 +298,15 @@ impl Partition {
         (below > self.start).then_some(below)
     }
 
+    /// The lowest offset from which all batches lie at or above a position of the log; `None` if no
+    /// batch lies below it.
+    pub(crate) fn offset_above(&self, position: Position) -> Option<u64> {
+        let mut batches = self.batches.iter();
+        let last = batches.rposition(|batch| batch.position < position)?;
+        let next = self.batches.get(last + 1);
+        Some(next.map_or(self.next, |next| next.offset))
+    }
+
     /// Some of the batches that lie below a position of the log.
     pub(crate) fn stored_below(&self, position: Position) -> Vec<(BatchEntry, Option<Bytes>)> {
         let mut fits = is_copied_together();

@@ -13,6 +13,11 @@ use crate::support::{Dev, SMALL, milonga};
 const BATCH: &[u8] = b"\0\0\0\0\0\0\0\0\0\0\0\x3d\0\0\0\0\x02\xb7\x8c\x7a\x88\0\0\0\0\0\0\0\0\x01\x9b\x2d\xcd\x7c\0\0\0\x01\x9b\x2d\xcd\x7c\0\
 \xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x01\x16\0\0\0\x01\x0ahello\0";
 
+/// The topic `t` and its first partition, as requests list them.
+const TOPIC: &[u8] = b"\0\0\0\x01\0\x01t";
+const PARTITION: &[u8] = b"\0\0\0\x01\0\0\0\0";
+const TIMEOUT_MS: [u8; 4] = 30_000_u32.to_be_bytes();
+
 /// A running `milonga kafka`, and a connection to it.
 struct Frontend {
     process: Child,
@@ -56,6 +61,29 @@ impl Frontend {
         assert_eq!(answer[..4], [0, 0, 0, 7]);
         answer.split_off(4)
     }
+
+    /// Sends [`BATCH`], and checks its offset.
+    fn produce_at(&mut self, offset: u64) {
+        let length = 73_u32.to_be_bytes();
+        let request = [
+            &[0xff; 4],
+            &TIMEOUT_MS[..],
+            TOPIC,
+            PARTITION,
+            &length,
+            BATCH,
+        ];
+        let produced = self.ask((0, 3), &request.concat());
+        let result = [PARTITION, &[0, 0], &offset.to_be_bytes()].concat();
+        assert!(contains(&produced, &result), "{produced:?}");
+    }
+
+    fn fetch(&mut self, offset: u64) -> Vec<u8> {
+        let (from, bytes) = (offset.to_be_bytes(), 1_000_u32.to_be_bytes());
+        let limits = [&TIMEOUT_MS[..], &[0, 0, 0, 1], &bytes, &[0]].concat();
+        let request = [&[0xff; 4], &limits[..], TOPIC, PARTITION, &from, &bytes];
+        self.ask((1, 4), &request.concat())
+    }
 }
 
 impl Drop for Frontend {
@@ -73,27 +101,12 @@ fn contains(answer: &[u8], part: &[u8]) -> bool {
 fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
     let dev = Dev::start(&SMALL);
     let (mut one, mut other) = (Frontend::start(&dev), Frontend::start(&dev));
-    let topic = b"\0\0\0\x01\0\x01t";
-    let first_partition = b"\0\0\0\x01\0\0\0\0";
     // Metadata creates the topic.
-    let metadata = one.ask((3, 1), topic);
+    let metadata = one.ask((3, 1), TOPIC);
     assert!(contains(&metadata, b"127.0.0.1"), "{metadata:?}");
 
-    let batch = [&73_u32.to_be_bytes(), BATCH].concat();
-    let waiting = 30_000_u32.to_be_bytes();
-    let produce = [
-        &[0xff, 0xff, 0xff, 0xff],
-        &waiting[..],
-        topic,
-        first_partition,
-        &batch,
-    ]
-    .concat();
-    for offset in 0..2 {
-        let produced = one.ask((0, 3), &produce);
-        let result = [&[0, 0], &u64::to_be_bytes(offset)[..]].concat();
-        assert!(contains(&produced, &result), "{produced:?}");
-    }
+    one.produce_at(0);
+    one.produce_at(1);
 
     // A change and the record that tells of it are one.
     let steps = r#"{"then": [{"put": {"key": "shoes", "value": "6"}},
@@ -111,21 +124,33 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
     assert!(milonga().args(sale).status().unwrap().success());
 
     drop(one);
-    let (from, bytes) = (1_u64.to_be_bytes(), 1_000_u32.to_be_bytes());
-    let limits = [&waiting[..], &[0, 0, 0, 1], &bytes, &[0]].concat();
-    let fetch = [
-        &[0xff; 4],
-        &limits[..],
-        topic,
-        first_partition,
-        &from,
-        &bytes,
-    ]
-    .concat();
-    let fetched = other.ask((1, 4), &fetch);
+    let (from, fetched) = (1_u64.to_be_bytes(), other.fetch(1));
     assert!(contains(&fetched, &[&from[..], &BATCH[8..12]].concat()));
     assert!(contains(&fetched, &BATCH[16..]), "{fetched:?}");
     assert!(contains(&fetched, b"shoes\x10sold one"), "{fetched:?}");
+}
+
+/// The way out of a full disk, where no front end can delete records.
+#[test]
+fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
+    let dev = Dev::start(&SMALL);
+    let mut front = Frontend::start(&dev);
+    front.ask((3, 1), TOPIC);
+    front.produce_at(0);
+    let between = dev.run(&["log", "end"]).done().out;
+    front.produce_at(1);
+    drop(front);
+
+    let trim = |to| dev.run(&["log", "trim", to, "--snapshots", "--force"]);
+    assert_ne!(trim("1000000").code, 0);
+    let trimmed = trim(between.trim()).done();
+
+    assert_eq!(trimmed.out, format!("trimmed to {between}"));
+    let mut front = Frontend::start(&dev);
+    let out_of_range = [PARTITION, &[0, 1]].concat();
+    assert!(contains(&front.fetch(0), &out_of_range));
+    assert!(contains(&front.fetch(1), &BATCH[16..]));
+    front.produce_at(2);
 }
 
 #[test]

@@ -72,8 +72,9 @@ pub(super) enum LogCommand {
         /// the records.
         #[arg(long)]
         force: bool,
-        /// First writes the snapshots that the trim requires.
-        #[arg(long, conflicts_with = "force")]
+        /// First writes the snapshots that the trim requires. With `--force`, Kafka's partitions lose
+        /// their old records only, not their offsets.
+        #[arg(long)]
         snapshots: bool,
     },
     /// Lists what `retention` shows as needed. Accepted for one more version.
@@ -141,7 +142,7 @@ impl LogCommand {
             } => {
                 let to = Position(position);
                 if force {
-                    Box::pin(retention::trim_by_force(context, to)).await
+                    Box::pin(retention::trim_by_force(context, to, snapshots)).await
                 } else {
                     Box::pin(retention::trim(context, to, snapshots)).await
                 }

@@ -141,8 +141,24 @@ pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots:
     print_trim(context, &kept, SNAPSHOTS_HINT)
 }
 
-pub(super) async fn trim_by_force(context: &CommandContext, to: Position) -> Outcome {
-    let policy = RetentionPolicy::of(&open_on_full_disks(context)?);
+pub(super) async fn trim_by_force(
+    context: &CommandContext,
+    to: Position,
+    with_snapshots: bool,
+) -> Outcome {
+    let objects = open_on_full_disks(context)?;
+    let end = objects.log().end().await?.counter;
+    // A position beyond the end is refused below, and must not cost records.
+    if with_snapshots && to <= end {
+        let shortened = milonga_kafka::Frontend::delete_records_below(&objects, to);
+        for (name, start) in Box::pin(shortened).await? {
+            notice(format_args!(
+                "partition {name} begins at offset {start} now"
+            ));
+        }
+        Box::pin(RetentionTask::new(&objects).trim(to)).await?;
+    }
+    let policy = RetentionPolicy::of(&objects);
     let forced = Box::pin(policy.trim_by_force(to)).await?;
     for need in forced.lose {
         let (what, from) = (need.what, need.from);
