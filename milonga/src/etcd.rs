@@ -26,6 +26,7 @@ use milonga_objects::Objects;
 use serde_json::json;
 use tower::ServiceExt;
 
+use crate::authority_mask::with_masked_authority;
 use crate::client_listener::{ClientListener, EncryptionOptions, serve_while_trusted};
 use crate::client_thread::ClientThread;
 use crate::dashboard::is_this_machine;
@@ -37,6 +38,9 @@ use crate::serve::admin::MetricsRegistry;
 /// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
 /// stream.
 const STREAMS_MAX: u32 = 1 << 16;
+/// Bytes of a connection's requests that may wait. The HTTP/2 library ends a connection if small
+/// messages that wait would fill half of it with 256 bytes each: clients renew all their leases at once.
+const WINDOW_BYTES: u32 = 64 << 20;
 /// Default keyspace.
 pub(crate) const KEYSPACE: &str = "etcd";
 
@@ -167,6 +171,9 @@ async fn serve(mut listener: ClientListener, mut routes: EtcdRoutes) -> ! {
     let mut http2 = server.http2();
     http2
         .max_concurrent_streams(STREAMS_MAX)
+        // By default, 21 requests that time out together end the connection, and all its writes.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .initial_connection_window_size(WINDOW_BYTES)
         .auto_date_header(false);
     let mut connections = FuturesUnordered::new();
     loop {
@@ -189,7 +196,8 @@ async fn serve(mut listener: ClientListener, mut routes: EtcdRoutes) -> ! {
         let server = server.clone();
         connections.push(confined(async move {
             let service = TowerToHyperService::new(routes);
-            let serving = server.serve_connection(TokioIo::new(client.stream), service);
+            let stream = TokioIo::new(with_masked_authority(client.stream));
+            let serving = server.serve_connection(stream, service);
             serve_while_trusted(client.distrusted, client.address, serving).await;
         }));
     }

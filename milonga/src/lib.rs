@@ -12,6 +12,7 @@
 //! # }
 //! ```
 
+mod authority_mask;
 mod backup;
 mod bench;
 mod caretaker;

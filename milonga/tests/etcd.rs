@@ -83,25 +83,106 @@ impl Drop for Frontend {
     }
 }
 
+/// Types of frames of HTTP/2.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// `GET /version`, with an encoded `:authority`.
+fn version_request(stream: u32, authority: &[u8]) -> Vec<u8> {
+    let fields = [b"\x82\x86\x04\x08/version", authority].concat();
+    frame(HEADERS, 5, stream, &fields)
+}
+
+/// Opens a connection with HTTP/2 and sends `frames` at once. Returns the type, stream and payload of
+/// each frame of the server.
+fn http2(address: &str, frames: &[Vec<u8>]) -> impl Iterator<Item = (u8, u32, Vec<u8>)> + use<> {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let limit = Some(Duration::from_secs(60));
+    stream.set_read_timeout(limit).unwrap();
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    let all = [preface, frame(SETTINGS, 0, 0, b""), frames.concat()].concat();
+    stream.write_all(&all).unwrap();
+    std::iter::repeat_with(move || {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).unwrap();
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).unwrap();
+        let number = u32::from_be_bytes(*head.last_chunk().unwrap());
+        (head[3], number, payload)
+    })
+}
+
+/// Checks that the request for the version on `stream` is answered, not refused.
+#[track_caller]
+fn assert_version(address: &str, frames: &[Vec<u8>], stream: u32) {
+    let is_last = |(kind, of, _): &(u8, u32, _)| {
+        *kind == GOAWAY || *of == stream && [DATA, RST_STREAM].contains(kind)
+    };
+    let (kind, _, payload) = http2(address, frames).find(is_last).unwrap();
+    let payload = String::from_utf8_lossy(&payload);
+    assert!(payload.contains("etcdserver"), "{kind}: {payload:?}");
+}
+
 /// The number of streams that a connection may have, from the first frame of the server.
 fn streams_max(address: &str) -> u32 {
-    const SETTINGS_MAX_CONCURRENT_STREAMS: u16 = 3;
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream
-        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        .unwrap();
-    let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    stream.write_all(&empty_settings).unwrap();
-    let mut head = [0; 9];
-    stream.read_exact(&mut head).unwrap();
-    let mut settings = vec![0; usize::from(head[2])];
-    stream.read_exact(&mut settings).unwrap();
-    let limit = settings.chunks(6).find(|setting| {
-        u16::from_be_bytes([setting[0], setting[1]]) == SETTINGS_MAX_CONCURRENT_STREAMS
-    });
+    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+    let (_, _, settings) = http2(address, &[]).next().unwrap();
+    let mut settings = settings.chunks(6);
+    let limit = settings.find(|setting| setting.starts_with(&MAX_CONCURRENT_STREAMS));
     limit.map_or(u32::MAX, |setting| {
-        u32::from_be_bytes(setting[2..6].try_into().unwrap())
+        u32::from_be_bytes(*setting.last_chunk().unwrap())
     })
+}
+
+/// gRPC for C++ and Python names all addresses of a channel, and etcd's client for Go 3.5.0 sends
+/// `#initially=[127.0.0.1:2379]`, in Huffman's code.
+#[test]
+fn clients_that_name_no_host_are_served() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start(&dev);
+    let list = b"\x40\x0a:authority\x0ba:2379,b:23".as_slice();
+    let go = b"\x41\x96\xff\xa3\x54\x64\x98\x74\x51\xea\x0f\xfd\x84\x4e\xae\x05\xc0\xb8\x6e\x09\x97\x5f\xff\xe7";
+    // Each makes the table of headers just large enough for its entry.
+    for (size, authority) in [(&b"\x3f\x16"[..], list), (b"\x3f\x26", go)] {
+        let fields = [size, b"\x82\x86\x04\x08/version", authority].concat();
+        let frames = [frame(HEADERS, 5, 1, &fields), version_request(3, b"\xbe")];
+        assert_version(&front.address, &frames, 1);
+        assert_version(&front.address, &frames, 3);
+    }
+}
+
+/// Regression: the connection was closed, and the outcomes of its writes were unknown.
+#[test]
+fn a_connection_outlives_many_requests_that_time_out_together() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start(&dev);
+    let cancel = |stream| frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
+    let streams = (1..400).step_by(2);
+    let cancelled = streams.flat_map(|stream| [version_request(stream, b""), cancel(stream)]);
+    let frames: Vec<_> = cancelled.chain([version_request(401, b"")]).collect();
+
+    assert_version(&front.address, &frames, 401);
+}
+
+/// Regression: a client with thousands of leases lost its connection whenever it renewed them.
+#[test]
+fn a_connection_outlives_many_renewals_at_once() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start(&dev);
+    let fields = b"\x83\x86\x04\x22/etcdserverpb.Lease/LeaseKeepAlive";
+    let mut frames = vec![frame(HEADERS, 4, 1, fields)];
+    frames.extend(vec![frame(DATA, 0, 1, b"\0\0\0\0\x02\x08\x07"); 8_000]);
+    frames.push(version_request(3, b""));
+
+    assert_version(&front.address, &frames, 3);
 }
 
 /// `Zm9v` is `foo` in base64.
