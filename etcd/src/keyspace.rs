@@ -207,6 +207,20 @@ impl Keyspace {
         self.newest(key).map(|newest| newest.created)
     }
 
+    /// The next value of a key, if it was put again before it was deleted.
+    pub(crate) fn next_value(&self, known: &KeyValue) -> Option<KeyValue> {
+        let versions = self.keys.get(&known.key)?;
+        let index = versions.partition_point(|version| version.revision <= known.mod_revision);
+        let next = versions.get(index)?;
+        (next.created == known.create_revision).then(|| next.to_kv(&known.key))
+    }
+
+    /// The existing keys of a range, each with the revision that created it.
+    pub(crate) fn by_creation(&self, range: &KeyRange) -> impl Iterator<Item = (i64, &Bytes)> {
+        let keys = self.at(range, self.revision);
+        keys.map(|(key, version)| (version.created, key))
+    }
+
     /// The newest version of `key`, if it exists.
     fn newest(&self, key: &[u8]) -> Option<&KeyVersion> {
         existing(self.keys.get(key)?)

@@ -6,13 +6,12 @@ use tokio::sync::oneshot;
 
 use crate::error::EtcdError;
 use crate::frontend::{Answer, Frontend, Messages};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{KeyRange, Keyspace};
 use crate::kv::revision_of;
 use crate::proto::{
     CampaignRequest, CampaignResponse, Compare, ComparedField, DeleteRangeRequest, Done, KeyValue,
     LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest, LockResponse,
-    Operation, ProclaimRequest, PutRequest, RangeRequest, ResignRequest, SortOrder, SortTarget,
-    UnlockRequest,
+    Operation, ProclaimRequest, PutRequest, RangeRequest, ResignRequest, UnlockRequest,
 };
 
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
@@ -119,7 +118,7 @@ impl Frontend {
         })
     }
 
-    /// Each leader, and the newest value that it proclaims.
+    /// The leader, and each value that it proclaims; then the same for the leader after that.
     pub(crate) fn observe(self, mut requests: Messages<LeaderRequest>) -> Messages<LeaderResponse> {
         let front = self.clone();
         self.answer_from(1, |out| async move {
@@ -129,18 +128,20 @@ impl Frontend {
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
             front.read(|_| ()).await?;
-            let (mut revisions, mut shown) = (front.revisions(), 0);
+            let (mut revisions, mut shown) = (front.revisions(), None::<KeyValue>);
             while !out.is_closed() {
                 revisions.mark_unchanged();
-                let read = |keyspace: &Keyspace| (keyspace.revision(), oldest(keyspace, &prefix));
+                let read = |keyspace: &Keyspace| {
+                    let proclaimed = shown.as_ref().and_then(|kv| keyspace.next_value(kv));
+                    let leader = proclaimed.or_else(|| oldest(keyspace, &prefix));
+                    (keyspace.revision(), leader)
+                };
                 let (revision, leader) = front.shared.view.read_stale(read);
-                if let Some(kv) = leader.filter(|kv| kv.mod_revision != shown) {
-                    shown = kv.mod_revision;
-                    let response = LeaderResponse {
-                        header: Some(front.header(revision)),
-                        kv: Some(kv),
-                    };
-                    let _ = out.send(Ok(response)).await;
+                if leader.is_some() && leader != shown {
+                    shown.clone_from(&leader);
+                    let header = Some(front.header(revision));
+                    let _ = out.send(Ok(LeaderResponse { header, kv: leader })).await;
+                    continue;
                 }
                 tokio::select! {
                     biased;
@@ -199,33 +200,30 @@ impl Frontend {
         name: &Bytes,
         mut queued: QueuedKey,
     ) -> Result<(Bytes, i64), EtcdError> {
-        let (prefix, mut revisions) = (queue_of(name), self.revisions());
-        let read = |keyspace: &Keyspace| {
-            let created = keyspace.created(&queued.key);
-            let first = oldest(keyspace, &prefix);
-            let is_first = first.is_some_and(|first| first.key == queued.key);
-            (
-                keyspace.revision(),
-                created == Some(queued.created),
-                is_first,
-            )
+        let (queue, mut revisions) = (keys_with(&queue_of(name)), self.revisions());
+        let own = (queued.created, queued.key.clone());
+        let exists = |keyspace: &Keyspace, (created, key): &(i64, Bytes)| {
+            keyspace.created(key) == Some(*created)
         };
+        let read = |keyspace: &Keyspace| {
+            let older = keyspace.by_creation(&queue);
+            let before = older.filter(|older| *older < (own.0, &own.1)).max();
+            let before = before.map(|(created, key)| (created, key.clone()));
+            (keyspace.revision(), exists(keyspace, &own), before)
+        };
+        let view = &self.shared.view;
         loop {
-            revisions.mark_unchanged();
-            let (_, exists, is_first) = self.shared.view.read_stale(read);
-            if !exists || is_first {
-                // This copy may be old.
-                let (revision, exists, is_first) = self.read(read).await?;
-                if !exists {
-                    return Err(EtcdError::SessionExpired);
-                }
-                if is_first {
-                    queued.is_kept = true;
-                    return Ok((queued.key.clone(), revision));
-                }
+            let (revision, is_queued, before) = self.read(read).await?;
+            if !is_queued {
+                return Err(EtcdError::SessionExpired);
             }
-            if revisions.changed().await.is_err() {
-                return Err(EtcdError::TimedOut);
+            let Some(before) = before else {
+                queued.is_kept = true;
+                return Ok((queued.key.clone(), revision));
+            };
+            // If each waiter searched the queue at each revision, a long one would slow all writes.
+            while view.read_stale(|keyspace| exists(keyspace, &own) && exists(keyspace, &before)) {
+                revisions.changed().await.or(Err(EtcdError::TimedOut))?;
             }
         }
     }
@@ -254,17 +252,18 @@ fn queue_of(name: &Bytes) -> Bytes {
     [&name[..], b"/"].concat().into()
 }
 
-/// The key with `prefix`, which ends with a slash, that was created first.
-fn oldest(keyspace: &Keyspace, prefix: &Bytes) -> Option<KeyValue> {
-    let mut end = prefix.to_vec();
+/// The keys with `prefix`, which ends with a slash.
+fn keys_with(prefix: &Bytes) -> KeyRange {
     // The byte after a slash.
-    *end.last_mut()? += 1;
+    let end = [&prefix[..prefix.len() - 1], b"0"].concat();
+    KeyRange::new(prefix, &end.into())
+}
+
+/// The key with `prefix` that was created first.
+fn oldest(keyspace: &Keyspace, prefix: &Bytes) -> Option<KeyValue> {
+    let (_, key) = keyspace.by_creation(&keys_with(prefix)).min()?;
     let request = RangeRequest {
-        key: prefix.clone(),
-        range_end: end.into(),
-        limit: 1,
-        sort_order: SortOrder::ASCEND as i32,
-        sort_target: SortTarget::CREATE as i32,
+        key: key.clone(),
         ..RangeRequest::default()
     };
     keyspace.range(&request).ok()?.kvs.pop()
@@ -276,9 +275,11 @@ mod tests {
 
     use milonga_wire::{Request, UnitRequest};
     use miniature::{Cluster, Fault, Gate};
+    use tokio::task::JoinHandle;
 
     use super::*;
     use crate::leases::tests::frontend;
+    use crate::proto::LeaseId;
 
     /// Its lease may live on, and the key would hold up all waiters behind it.
     #[tokio::test(start_paused = true)]
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn observers_see_each_leader_and_its_newest_value() {
+    async fn observers_see_each_value_of_the_leader() {
         let cluster = Cluster::new(1, 2, 8, 1);
         let front = frontend(&cluster).await;
         let name = Bytes::from_static(b"election");
@@ -324,11 +325,46 @@ mod tests {
         let won = front.clone().campaign(request).await.unwrap();
         let mut seen = async || observed.next().await.unwrap().unwrap().kv.unwrap().value;
         assert_eq!(seen().await, "a");
-        let request = ProclaimRequest {
-            leader: won.leader,
-            value: "b".into(),
-        };
-        front.clone().proclaim(request).await.unwrap();
-        assert_eq!(seen().await, "b");
+        // The observer is slower than the leader.
+        let values = ["b", "c", "d", "e", "f"];
+        for value in values {
+            let (leader, value) = (won.leader.clone(), value.into());
+            let proclaimed = front.clone().proclaim(ProclaimRequest { leader, value });
+            proclaimed.await.unwrap();
+        }
+        for value in values {
+            assert_eq!(seen().await, value);
+        }
+    }
+
+    /// A waiter whose predecessor gives up waits for the one before.
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_goes_to_the_oldest_waiter_that_is_left() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let pause = || front.host().clock.sleep(Duration::from_secs(1));
+        let mut calls = vec![];
+        for lease in [4, 3, 2, 1] {
+            let grant = LeaseGrantRequest { ttl: 60, id: lease };
+            front.clone().grant_lease(grant).await.unwrap();
+            let name = "mutex".into();
+            calls.push(tokio::spawn(
+                front.clone().lock(LockRequest { name, lease }),
+            ));
+            pause().await;
+        }
+
+        for (id, expected) in [
+            (3, [true, true, false, false]),
+            (4, [true, true, true, false]),
+        ] {
+            front.clone().revoke_lease(LeaseId { id }).await.unwrap();
+            pause().await;
+            let ended: Vec<_> = calls.iter().map(JoinHandle::is_finished).collect();
+            assert_eq!(ended, expected);
+        }
+
+        assert_eq!(calls.remove(2).await.unwrap().unwrap().key, "mutex/2");
+        let expired = calls.remove(1).await.unwrap();
+        assert_eq!(expired.unwrap_err(), EtcdError::SessionExpired);
     }
 }
