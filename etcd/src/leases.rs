@@ -82,9 +82,11 @@ impl LeaseClocks {
         }
     }
 
-    fn remaining(&self, id: i64, ttl: i64, now: Moment) -> i64 {
-        let since = self.renewals.get(&id).map_or(now, |(_, since)| *since);
-        let left = seconds(ttl).saturating_sub(now.since(since));
+    fn remaining(&self, id: i64, lease: &Lease, now: Moment) -> i64 {
+        let seen = self.renewals.get(&id);
+        let seen = seen.filter(|(renewed, _)| *renewed >= lease.renewed);
+        let since = seen.map_or(now, |(_, since)| *since);
+        let left = seconds(lease.ttl).saturating_sub(now.since(since));
         i64::try_from(left.as_secs()).unwrap_or(i64::MAX)
     }
 }
@@ -202,7 +204,7 @@ impl Frontend {
         let (revision, lease) = self.read(read).await?;
         let now = self.host().clock.now();
         let clocks = self.shared.leases.lock();
-        let ttl = |lease: &Lease| clocks.remaining(id, lease.ttl, now);
+        let ttl = |lease: &Lease| clocks.remaining(id, lease, now);
         Ok(LeaseTimeToLiveResponse {
             header: Some(self.header(revision)),
             id,
@@ -272,6 +274,20 @@ pub(crate) mod tests {
         let counted = |id: i64| after(110).since(clocks.renewals[&id].1);
         assert_eq!(counted(7), Duration::from_secs(99));
         assert_eq!(counted(8), Duration::from_secs(9));
+    }
+
+    /// Regression: a renewal counted only from the next check of the leases on.
+    #[tokio::test(start_paused = true)]
+    async fn a_renewed_lease_has_its_whole_lifetime_at_once() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let grant = LeaseGrantRequest { ttl: 10, id: 7 };
+        front.clone().grant_lease(grant).await.unwrap();
+        front.host().clock.sleep(Duration::from_secs(7)).await;
+
+        front.keep_lease(LeaseId { id: 7 }).await.unwrap();
+
+        let asked = LeaseTimeToLiveRequest { id: 7, keys: false };
+        assert!(front.show_lease(asked).await.unwrap().ttl >= 9);
     }
 
     /// A client that renews its leases here has to know that it must go elsewhere.

@@ -252,8 +252,10 @@ impl Frontend {
             .merge(others)
             .route("/version", get(|| async move { axum::Json(version) }))
             .route("/health", health.clone())
-            .route("/readyz", health)
+            .route("/readyz", health.clone())
+            .route("/readyz/linearizable_read", health)
             .route("/livez", get(|| async { "ok\n" }))
+            .route("/livez/serializable_read", get(|| async { "ok\n" }))
             .fallback(not_offered);
         EtcdRoutes {
             methods: Arc::new(methods.grpc),
