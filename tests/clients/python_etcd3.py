@@ -111,8 +111,18 @@ def health_and_gzip(client, _):
     watch.cancel()
 
 
+def several_addresses(client, _):
+    """As clients for C++ connect. The list is the `:authority` of each request."""
+    addresses = ",".join(f"127.0.0.1:{os.environ[f'PORT_{number}']}" for number in (1, 2))
+    with grpc.insecure_channel(f"ipv4:{addresses}") as channel:
+        for value in (b"1", b"2"):
+            request = etcd3.etcdrpc.PutRequest(key=b"addresses", value=value)
+            etcd3.etcdrpc.KVStub(channel).Put(request, timeout=10)
+    assert client.get("addresses")[0] == b"2"
+
+
 first, second = connect(1), connect(2)
 print(first.status().version, [member.name for member in first.members])
-for check in [health_and_gzip, keys_and_transactions, leases, locks, watch_across_a_loss]:
+for check in [health_and_gzip, several_addresses, keys_and_transactions, leases, locks, watch_across_a_loss]:
     print(check.__name__, flush=True)
     check(first, second)
