@@ -5,10 +5,10 @@
 //! append ─┼─▶ queue ──▶ one batch ───┼─▶ its positions
 //! append ─┘   (a worker takes all)   └─▶ its positions
 //! ```
-//! No timer delays an append. It waits while the maximum number of batches is in flight, and for
-//! tasks that are ready to run, since they may append as well. A single append thus costs as much
-//! as without batching, and concurrent ones share the calls. Each keeps its own records, deadline
-//! and outcome.
+//! No timer delays an append. It waits while the maximum number of batches, or more records than the
+//! queue holds, are in flight, and for tasks that are ready to run, since they may append as well. A
+//! single append thus costs as much as without batching, and concurrent ones share the calls. Each
+//! keeps its own records, deadline and outcome.
 //!
 //! - G1 A batch holds whole appends to the same streams, in the order of their arrival.
 //! - G2 The outcome of an append depends on its own records alone.
@@ -66,15 +66,17 @@ fn start_worker(log: &Log, key: BatchKey) {
     log.background(|log| -> BoxFuture<'static, ()> { Box::pin(run_batches(log, key)) });
 }
 
-/// Writes one batch after the other until the queue is empty.
+/// Writes one batch after the other until none is due.
 async fn run_batches(log: Log, key: BatchKey) {
     let (streams, deadline) = &key;
     let queue = &log.shared.append_queue;
+    let mut taken = 0;
     loop {
         queue.yield_to_appenders(&key).await;
-        let Some((mut appends, more)) = queue.take(&key) else {
+        let Some((mut appends, more)) = queue.take(&key, taken) else {
             return;
         };
+        taken = appends.iter().map(|append| append.records.len()).sum();
         if more {
             start_worker(&log, key.clone());
         }
@@ -231,6 +233,35 @@ mod tests {
         }
         assert!(later.await.unwrap().iter().all(Result::is_ok));
         assert_eq!(cluster.seen("q", "take tokens"), WORKERS + 1);
+    }
+
+    /// Appends that trickle in behind a large batch would each cost a sync.
+    #[tokio::test(start_paused = true)]
+    async fn a_second_batch_waits_until_it_is_as_large_as_the_first() {
+        for (later, batches_in_flight) in [(3, 1), (4, 2)] {
+            let cluster = Cluster::new(1, 1, 1);
+            let log = cluster.client(Role::Writer);
+            let append = |number| {
+                let log = log.clone();
+                tokio::spawn(async move { log.append(name(number)).await })
+            };
+            let gate = Gate::new();
+            cluster.rule(once("q", "take tokens", Fault::Hold(gate.clone())));
+            let mut appends: Vec<_> = (0..4).map(append).collect();
+            gate.arrived().await;
+
+            for number in 0..later {
+                appends.push(append(number));
+                log.host().clock.sleep(Duration::from_millis(10)).await;
+            }
+
+            assert_eq!(cluster.seen("q", "take tokens"), batches_in_flight);
+            gate.open();
+            for append in appends {
+                append.await.unwrap().unwrap();
+            }
+            assert_eq!(cluster.seen("q", "take tokens"), 2);
+        }
     }
 
     /// A single batch in flight would leave the other stages of the chain idle.

@@ -44,6 +44,8 @@ struct KeyQueue {
     records: usize,
     bytes: usize,
     workers: usize,
+    /// Records of the batches in flight.
+    in_flight: usize,
     /// Set until a new worker has run. It takes everything in the queue, so no other is needed.
     starting: bool,
 }
@@ -85,11 +87,17 @@ impl AppendQueue {
     }
 
     /// Takes the appends for one batch, and tells whether another worker must be started for the
-    /// rest. Returns `None` if the queue is empty; the worker then ends.
-    pub(crate) fn take(&self, key: &BatchKey) -> Option<(Vec<PendingAppend>, bool)> {
+    /// rest. Returns `None` if no batch is due; the worker then ends. `finished` counts the records of
+    /// its last batch.
+    pub(crate) fn take(
+        &self,
+        key: &BatchKey,
+        finished: usize,
+    ) -> Option<(Vec<PendingAppend>, bool)> {
         let mut queues = self.0.lock();
         let queue = queues.get_mut(key)?;
         queue.starting = false;
+        queue.in_flight -= finished;
         let (mut records, mut bytes) = (0, 0);
         let fits = queue.waiting.iter().take_while(|append| {
             records += append.records.len();
@@ -98,11 +106,12 @@ impl AppendQueue {
         });
         // An append that exceeds a limit by itself is not queued.
         let count = fits.count();
-        if count > 0 {
+        if count > 0 && queue.is_batch_due() {
             let taken: Vec<PendingAppend> = queue.waiting.drain(..count).collect();
             for append in &taken {
                 queue.records -= append.records.len();
                 queue.bytes -= append.bytes;
+                queue.in_flight += append.records.len();
             }
             return Some((taken, queue.needs_worker()));
         }
@@ -115,11 +124,24 @@ impl AppendQueue {
 }
 
 impl KeyQueue {
+    fn fills_a_batch(&self) -> bool {
+        self.records >= RECORDS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// True unless the next batch would be smaller than what is in flight. Each costs every unit a
+    /// sync, and a small one would take the place of the larger one that is forming.
+    fn is_batch_due(&self) -> bool {
+        !self.waiting.is_empty() && (self.records >= self.in_flight || self.fills_a_batch())
+    }
+
     /// Checks whether another worker is needed, and counts it as started.
     fn needs_worker(&mut self) -> bool {
-        let fills_a_batch = self.records >= RECORDS_MAX || self.bytes >= BYTES_MAX;
-        let workers_max = if fills_a_batch { WORKERS_MAX } else { WORKERS };
-        let start = !self.waiting.is_empty() && !self.starting && self.workers < workers_max;
+        let workers_max = if self.fills_a_batch() {
+            WORKERS_MAX
+        } else {
+            WORKERS
+        };
+        let start = self.is_batch_due() && !self.starting && self.workers < workers_max;
         if start {
             self.starting = true;
             self.workers += 1;
