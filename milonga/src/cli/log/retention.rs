@@ -134,7 +134,7 @@ pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots:
         return print_trim(
             context,
             &kept,
-            "no snapshot was written: add space if the disk is full, run `milonga retain --memory SIZE` if the object is large, or else the program that writes it",
+            "no snapshot was written: add space if the disk is full, run `milonga retain --memory SIZE` if the object is large, or else the program that writes it; for Kafka's topics, adding --force deletes their records below the position",
         );
     }
     let kept = open_retention(context)?.trim(to).await?;
