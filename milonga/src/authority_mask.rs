@@ -1,4 +1,4 @@
-//! Masks the `:authority` of HTTP/2 requests. Pure, but for [`with_masked_authority`].
+//! Masks the `:authority` of HTTP/2 requests.
 //!
 //! etcd ignores that header, and its clients send all kinds of things in it: gRPC for C++ and Python a
 //! list of addresses, the client for Go 3.5.0 `#initially=[…]`. The HTTP/2 library refuses whatever is
@@ -122,6 +122,7 @@ fn mask_fields(mut fields: &mut [u8]) -> Option<()> {
 }
 
 /// Takes an integer that begins in the lowest `bits` of a byte.
+#[allow(clippy::mut_mut, reason = "it shortens the slice")]
 fn take_integer(bytes: &mut &mut [u8], bits: u32) -> Option<usize> {
     let full = (1 << bits) - 1;
     let mut value = usize::from(*bytes.split_off_first_mut()?) & full;
@@ -139,6 +140,7 @@ fn take_integer(bytes: &mut &mut [u8], bits: u32) -> Option<usize> {
 }
 
 /// Takes a string. Returns true with it if it is in Huffman's code.
+#[allow(clippy::mut_mut, reason = "it shortens the slice")]
 fn take_string<'a>(bytes: &mut &'a mut [u8]) -> Option<(bool, &'a mut [u8])> {
     let is_huffman = *bytes.first()? >= 0x80;
     let length = take_integer(bytes, 7)?;
@@ -215,7 +217,7 @@ mod tests {
 
     #[test]
     fn other_protocols_and_large_frames_are_not_held_back() {
-        let large = frame(HEADERS, 4, &[0; PAYLOAD_BYTES_MAX + 1]);
+        let large = frame(HEADERS, 4, &vec![0; PAYLOAD_BYTES_MAX + 1]);
         for input in [
             b"PUT / HTTP/1.0\r\n\r\n".to_vec(),
             [PREFACE, &large[..20]].concat(),
