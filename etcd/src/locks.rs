@@ -17,12 +17,18 @@ use crate::proto::{
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
 const TTL: i64 = 60;
 
+/// Tries to take a key out of its queue while the keys before it come and go.
+const LEAVING_TRIES: usize = 8;
+
+/// A key, behind the revision that created it: its place in a queue.
+type QueuePlace = (i64, Bytes);
+
 /// A key in a queue of keys. If the caller goes before its turn, the key goes, too.
 struct QueuedKey {
     front: Frontend,
-    key: Bytes,
+    queue: KeyRange,
+    place: QueuePlace,
     lease: i64,
-    created: i64,
     /// The revision at which this caller wrote the key. Another call with the same lease writes it
     /// again, and then has it.
     written: i64,
@@ -34,17 +40,10 @@ impl Drop for QueuedKey {
         if self.is_kept {
             return;
         }
-        let (front, key, written) = (self.front.clone(), self.key.clone(), self.written);
-        let tasks = front.host().tasks.clone();
-        tasks.spawn(async move {
-            let delete = Operation::DeleteRange(delete(&key));
-            let is_ours = Compare {
-                target: ComparedField::MOD as i32,
-                key,
-                mod_revision: written,
-                ..Compare::default()
-            };
-            if let Err(error) = front.change_if(vec![is_ours], delete).await {
+        let (front, queue) = (self.front.clone(), self.queue.clone());
+        let (place, written) = (self.place.clone(), self.written);
+        self.front.host().tasks.spawn(async move {
+            if let Err(error) = front.leave(&queue, place, written).await {
                 tracing::debug!(%error, "a key stays queued until its lease ends");
             }
         });
@@ -56,7 +55,7 @@ impl Frontend {
         let queued = self
             .enter(&request.name, request.lease, Bytes::new())
             .await?;
-        let (key, revision) = self.await_turn(&request.name, queued).await?;
+        let (key, revision) = self.await_turn(queued).await?;
         Ok(LockResponse {
             header: Some(self.header(revision)),
             key,
@@ -72,8 +71,8 @@ impl Frontend {
         let queued = self
             .enter(&request.name, request.lease, request.value)
             .await?;
-        let (rev, lease) = (queued.created, queued.lease);
-        let (key, revision) = self.await_turn(&request.name, queued).await?;
+        let (rev, lease) = (queued.place.0, queued.lease);
+        let (key, revision) = self.await_turn(queued).await?;
         let leader = LeaderKey {
             name: request.name,
             key,
@@ -133,7 +132,10 @@ impl Frontend {
                 revisions.mark_unchanged();
                 let read = |keyspace: &Keyspace| {
                     let proclaimed = shown.as_ref().and_then(|kv| keyspace.next_value(kv));
-                    let leader = proclaimed.or_else(|| oldest(keyspace, &prefix));
+                    let leads =
+                        |kv: &&KeyValue| keyspace.created(&kv.key) == Some(kv.create_revision);
+                    let known = proclaimed.or_else(|| shown.as_ref().filter(leads).cloned());
+                    let leader = known.or_else(|| oldest(keyspace, &prefix));
                     (keyspace.revision(), leader)
                 };
                 let (revision, leader) = front.shared.view.read_stale(read);
@@ -186,29 +188,49 @@ impl Frontend {
         let written = revision_of(put.header);
         Ok(QueuedKey {
             front: self.clone(),
-            created: put.prev_kv.map_or(written, |before| before.create_revision),
-            key,
+            queue: keys_with(&queue_of(name)),
+            place: (
+                put.prev_kv.map_or(written, |before| before.create_revision),
+                key,
+            ),
             lease,
             written,
             is_kept: false,
         })
     }
 
-    /// Waits until `queued` is the oldest key of the queue `name`.
-    async fn await_turn(
-        &self,
-        name: &Bytes,
-        mut queued: QueuedKey,
-    ) -> Result<(Bytes, i64), EtcdError> {
-        let (queue, mut revisions) = (keys_with(&queue_of(name)), self.revisions());
-        let own = (queued.created, queued.key.clone());
-        let exists = |keyspace: &Keyspace, (created, key): &(i64, Bytes)| {
-            keyspace.created(key) == Some(*created)
-        };
+    /// Deletes a key that was last written at `written`. If an earlier call created it, that one may
+    /// have been granted the lock: then it is deleted only while another key is before it.
+    async fn leave(&self, queue: &KeyRange, own: QueuePlace, written: i64) -> Answer<()> {
+        for _ in 0..LEAVING_TRIES {
+            let mut conditions = vec![Compare {
+                target: ComparedField::MOD as i32,
+                key: own.1.clone(),
+                mod_revision: written,
+                ..Compare::default()
+            }];
+            let is_repeated = own.0 < written;
+            if is_repeated {
+                let before = self.read(|keyspace| place_before(keyspace, queue, &own));
+                let Some((created, key)) = before.await? else {
+                    break;
+                };
+                conditions.push(created_at(key, created));
+            }
+            let delete = Operation::DeleteRange(delete(&own.1));
+            if self.change_if(conditions, delete).await?.succeeded || !is_repeated {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until `queued` is the oldest key of its queue.
+    async fn await_turn(&self, mut queued: QueuedKey) -> Result<(Bytes, i64), EtcdError> {
+        let (queue, mut revisions) = (queued.queue.clone(), self.revisions());
+        let own = queued.place.clone();
         let read = |keyspace: &Keyspace| {
-            let older = keyspace.by_creation(&queue);
-            let before = older.filter(|older| *older < (own.0, &own.1)).max();
-            let before = before.map(|(created, key)| (created, key.clone()));
+            let before = place_before(keyspace, &queue, &own);
             (keyspace.revision(), exists(keyspace, &own), before)
         };
         let view = &self.shared.view;
@@ -219,7 +241,7 @@ impl Frontend {
             }
             let Some(before) = before else {
                 queued.is_kept = true;
-                return Ok((queued.key.clone(), revision));
+                return Ok((own.1, revision));
             };
             // If each waiter searched the queue at each revision, a long one would slow all writes.
             while view.read_stale(|keyspace| exists(keyspace, &own) && exists(keyspace, &before)) {
@@ -232,13 +254,27 @@ impl Frontend {
 impl LeaderKey {
     /// The condition that this is still the leader's key.
     fn holds(&self) -> Compare {
-        Compare {
-            target: ComparedField::CREATE as i32,
-            key: self.key.clone(),
-            create_revision: self.rev,
-            ..Compare::default()
-        }
+        created_at(self.key.clone(), self.rev)
     }
+}
+
+fn created_at(key: Bytes, create_revision: i64) -> Compare {
+    Compare {
+        target: ComparedField::CREATE as i32,
+        key,
+        create_revision,
+        ..Compare::default()
+    }
+}
+
+fn exists(keyspace: &Keyspace, (created, key): &QueuePlace) -> bool {
+    keyspace.created(key) == Some(*created)
+}
+
+fn place_before(keyspace: &Keyspace, queue: &KeyRange, own: &QueuePlace) -> Option<QueuePlace> {
+    let all = keyspace.by_creation(queue);
+    let (created, key) = all.filter(|other| *other < (own.0, &own.1)).max()?;
+    Some((created, key.clone()))
 }
 
 fn delete(key: &Bytes) -> DeleteRangeRequest {
@@ -335,6 +371,27 @@ mod tests {
         for value in values {
             assert_eq!(seen().await, value);
         }
+    }
+
+    /// Regression: the holder lost the lock, and did not know.
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_call_that_is_given_up_takes_out_a_waiter_but_no_holder() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let name = Bytes::from_static(b"mutex");
+        for lease in [1, 2] {
+            let grant = LeaseGrantRequest { ttl: 60, id: lease };
+            front.clone().grant_lease(grant).await.unwrap();
+            let mut first = front.enter(&name, lease, Bytes::new()).await.unwrap();
+            first.is_kept = true;
+        }
+
+        for lease in [1, 2] {
+            drop(front.enter(&name, lease, Bytes::new()).await.unwrap());
+            front.host().clock.sleep(Duration::from_secs(1)).await;
+        }
+
+        let left = |keyspace: &Keyspace| [b"mutex/1", b"mutex/2"].map(|key| keyspace.created(key));
+        assert_eq!(front.read(left).await.unwrap(), [Some(2), None]);
     }
 
     /// A waiter whose predecessor gives up waits for the one before.
