@@ -161,24 +161,37 @@ impl Keyspace {
     /// The changes from revision `from` on, up to the first revision with which they have at least
     /// `bytes_enough`.
     pub(crate) fn events(&self, from: i64, bytes_enough: usize) -> Vec<Event> {
+        self.events_of(from, (bytes_enough, usize::MAX), |_| true).0
+    }
+
+    /// Like [`Keyspace::events`], for some keys. Also ends with the first revision with which
+    /// `examined_enough` changes of any key were examined. Returns the last revision that it covers.
+    pub(crate) fn events_of(
+        &self,
+        from: i64,
+        (bytes_enough, examined_enough): (usize, usize),
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<Event>, i64) {
         if self.import.is_some() {
-            return vec![];
+            return (vec![], self.revision);
         }
         let start = self
             .changes
             .partition_point(|(revision, _)| *revision < from);
         let (mut events, mut bytes, mut last) = (vec![], 0, from);
-        for (revision, key) in self.changes.range(start..) {
-            if bytes >= bytes_enough && last != *revision {
-                break;
+        for (examined, (revision, key)) in self.changes.range(start..).enumerate() {
+            if (bytes >= bytes_enough || examined >= examined_enough) && last != *revision {
+                return (events, last);
             }
             last = *revision;
-            if let Some(event) = self.event(*revision, key) {
+            if is_wanted(key)
+                && let Some(event) = self.event(*revision, key)
+            {
                 bytes += event.encoded_len();
                 events.push(event);
             }
         }
-        events
+        (events, self.revision)
     }
 
     fn event(&self, revision: i64, key: &Bytes) -> Option<Event> {

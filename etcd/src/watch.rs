@@ -19,6 +19,8 @@ use crate::proto::{
 
 /// Bytes of events after which a response ends, with a whole revision.
 const RESPONSE_BYTES: usize = 1 << 20;
+/// Changes that a stream examines before other tasks run.
+const EXAMINED_AT_ONCE: usize = 2_048;
 /// Bytes of a fragment, for watchers that ask for them.
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// Responses that may wait for a slow client. It gets the rest from the history.
@@ -36,6 +38,8 @@ const NO_WATCHER: i64 = -1;
 struct Watchers {
     all: BTreeMap<i64, Watcher>,
     next_id: i64,
+    /// No watcher waits for a lower revision.
+    lowest: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -92,6 +96,7 @@ impl Watchers {
             request,
         };
         self.all.insert(id, watcher);
+        self.lowest = Some(self.lowest.map_or(next, |lowest| lowest.min(next)));
         WatchResponse {
             watch_id: id,
             created: true,
@@ -108,9 +113,16 @@ impl Watchers {
         })
     }
 
-    /// The lowest revision that a watcher waits for.
-    fn lowest(&self) -> Option<i64> {
-        self.all.values().map(|watcher| watcher.next).min()
+    /// The next events that a watcher wants, from revision `from` on, and the last revision that they
+    /// cover.
+    fn next_events(&self, keyspace: &Keyspace, from: i64) -> (Vec<Event>, i64) {
+        let behind = self
+            .all
+            .values()
+            .filter(|it| it.next <= keyspace.revision());
+        let ranges: Vec<&KeyRange> = behind.map(|watcher| &watcher.range).collect();
+        let is_wanted = |key: &[u8]| ranges.iter().any(|range| range.contains(key));
+        keyspace.events_of(from, (RESPONSE_BYTES, EXAMINED_AT_ONCE), is_wanted)
     }
 
     /// The watchers that get progress response number `round`.
@@ -139,7 +151,8 @@ impl Watchers {
 
     /// Ends all watchers that need events below `dropped`.
     fn end_dropped(&mut self, dropped: i64) -> Vec<WatchResponse> {
-        let ids: Vec<i64> = self.all.keys().copied().collect();
+        let late = self.all.iter().filter(|(_, it)| it.next < dropped);
+        let ids: Vec<i64> = late.map(|(id, _)| *id).collect();
         let ended = ids.into_iter();
         ended
             .filter_map(|id| self.end_if_before(id, dropped))
@@ -166,6 +179,7 @@ impl Watchers {
                 });
             }
         }
+        self.lowest = self.all.values().map(|watcher| watcher.next).min();
         responses
     }
 }
@@ -311,15 +325,15 @@ impl WatchSession {
     /// Sends all events up to the newest revision here, and returns it.
     async fn deliver(&mut self) -> Result<i64, Status> {
         loop {
-            let Some(lowest) = self.watchers.lowest() else {
-                return Ok(self.revision());
+            let revision = self.revision();
+            let Some(lowest) = self.watchers.lowest.filter(|lowest| *lowest <= revision) else {
+                return Ok(revision);
             };
-            let (events, revision, dropped) = self.front.shared.view.read_stale(|keyspace| {
-                let events = keyspace.events(lowest, RESPONSE_BYTES);
+            let view = &self.front.shared.view;
+            let ((events, reached), revision, dropped) = view.read_stale(|keyspace| {
+                let events = self.watchers.next_events(keyspace, lowest);
                 (events, keyspace.revision(), keyspace.dropped)
             });
-            let last = events.last().and_then(|event| event.kv.as_ref());
-            let reached = last.map_or(revision, |kv| kv.mod_revision);
             for ended in self.watchers.end_dropped(dropped) {
                 self.send(ended, revision).await?;
             }
@@ -329,6 +343,8 @@ impl WatchSession {
             if reached >= revision {
                 return Ok(revision);
             }
+            // Hundreds of streams may catch up at once, and find nothing to send.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -355,6 +371,7 @@ impl WatchSession {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use futures_util::future::join_all;
     use futures_util::stream::{iter, poll_fn};
     use miniature::Cluster;
 
@@ -401,7 +418,7 @@ mod tests {
         watchers.create(watch("a", 3), 9);
         watchers.create(watch("a", 0), 4);
         watchers.create(watch("b", 2), 9);
-        assert_eq!(watchers.lowest(), Some(2));
+        assert_eq!(watchers.lowest, Some(2));
 
         let events = [put("a", 3), put("b", 4), put("a", 5)];
         let sent = watchers.distribute(&events, 5);
@@ -411,7 +428,7 @@ mod tests {
         );
         assert!(sent[0].events[0].prev_kv.is_none());
         assert!(watchers.distribute(&events, 5).is_empty());
-        assert_eq!(watchers.lowest(), Some(6));
+        assert_eq!(watchers.lowest, Some(6));
     }
 
     /// A client may go on from its revision with another watch.
@@ -500,6 +517,31 @@ mod tests {
         }
     }
 
+    /// Regression: after a failover, the streams of quiet keys stopped a front end for a minute.
+    #[tokio::test(start_paused = true)]
+    async fn a_watcher_far_behind_catches_up_in_steps() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let put = |key: &'static str| {
+            let key = key.into();
+            front.clone().put(PutRequest {
+                key,
+                ..PutRequest::default()
+            })
+        };
+        join_all((0..=EXAMINED_AT_ONCE).map(|_| put("busy"))).await;
+        let last = revision_of(put("a").await.unwrap().header);
+        let mut watchers = Watchers::default();
+        watchers.create(watch("a", 1), last);
+
+        let first = front.read(|keyspace| watchers.next_events(keyspace, 1));
+        assert_eq!(first.await.unwrap(), (vec![], last - 2));
+
+        let request = Some(WatchCommand::Create(watch("a", 1)));
+        let answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
+        let answer = answers.skip(1).next().await.unwrap().unwrap();
+        assert_eq!(revisions(&[answer]), [(0, vec![last])]);
+    }
+
     #[test]
     fn large_responses_are_fragmented_on_request() {
         let mut watchers = Watchers::default();
@@ -528,7 +570,7 @@ mod tests {
         let ended = watchers.end_dropped(4);
         assert_eq!(ended.len(), 1);
         assert!(ended[0].canceled && ended[0].compact_revision == 4);
-        assert_eq!(watchers.lowest(), Some(4));
+        assert_eq!(watchers.all.keys().collect::<Vec<_>>(), [&1]);
     }
 
     #[test]
