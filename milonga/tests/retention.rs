@@ -1,5 +1,8 @@
 //! Retention and roll-backs, between real processes.
 
+use milonga_client::{ClusterConfig, Position};
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, Objects};
+
 use crate::support::{Dev, SMALL};
 
 /// Only a forced trim deletes records that an object needs, and the object is named. Objects can be
@@ -157,6 +160,36 @@ fn large_values_stay_in_the_log() {
     assert_eq!(lines[15]["position"], 15);
     assert_eq!(lines[16]["until"].to_string(), end);
     assert_ne!(lines[17]["kind"], "trimmed");
+}
+
+/// Regression: an object that got no snapshot was lost: a large one, or one of a program's own kind.
+#[test]
+fn a_forced_trim_with_snapshots_loses_no_object() {
+    #[derive(Default)]
+    struct OwnKind;
+    impl Object for OwnKind {
+        const KIND: &'static str = "own";
+        type Update = ();
+        type Outcome = ();
+        fn apply(&mut self, _: Position, (): ()) {}
+        fn snapshot(&self, _: &mut ImageWriter) {}
+        fn restore(_: &mut ImageReader) -> Result<Self, ImageError> {
+            Ok(Self)
+        }
+    }
+    let dev = Dev::start(&SMALL);
+    let config = ClusterConfig::load(dev.file("milonga.toml").as_ref()).unwrap();
+    milonga_host::Runtime::new().unwrap().block_on(async {
+        let objects = Objects::new(&config.connect().unwrap());
+        let own = objects.open::<OwnKind>("mine").await.unwrap();
+        own.update(&()).await.unwrap();
+    });
+    let end = dev.run(&["log", "end"]).done().out;
+
+    let refused = dev.run(&["log", "trim", end.trim(), "--snapshots", "--force"]);
+
+    assert!(refused.err.contains("object mine needs"), "{}", refused.err);
+    assert!(dev.run(&["object", "list"]).done().out.contains("mine"));
 }
 
 /// A value deleted by a forced trim is reported by its key, and blocks no other read or trim.

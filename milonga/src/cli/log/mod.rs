@@ -72,8 +72,8 @@ pub(super) enum LogCommand {
         /// the records.
         #[arg(long)]
         force: bool,
-        /// First writes the snapshots that the trim requires. With `--force`, Kafka's partitions lose
-        /// their old records only, not their offsets.
+        /// First writes the snapshots that the trim requires. With `--force`, no object is lost, but
+        /// Kafka's topics and readers lose records.
         #[arg(long)]
         snapshots: bool,
     },

@@ -13,7 +13,7 @@ use milonga_wire::Position;
 
 use crate::cli::arguments::{TimeArgument, parse_size};
 use crate::cli::context::CommandContext;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
 
@@ -131,11 +131,10 @@ fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
 pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots: bool) -> Outcome {
     if with_snapshots {
         let kept = Box::pin(RetentionTask::new(&open_on_full_disks(context)?).trim(to)).await?;
-        return print_trim(
-            context,
-            &kept,
-            "no snapshot was written: add space if the disk is full, run `milonga retain --memory SIZE` if the object is large, or else the program that writes it; for Kafka's topics, adding --force deletes their records below the position",
+        let hint = format!(
+            "{NO_SNAPSHOT_HINT}; for Kafka's topics, adding --force deletes their records below the position"
         );
+        return print_trim(context, &kept, &hint);
     }
     let kept = open_retention(context)?.trim(to).await?;
     print_trim(context, &kept, SNAPSHOTS_HINT)
@@ -147,6 +146,7 @@ pub(super) async fn trim_by_force(
     with_snapshots: bool,
 ) -> Outcome {
     let objects = open_on_full_disks(context)?;
+    let policy = RetentionPolicy::of(&objects);
     let end = objects.log().end().await?.counter;
     // A position beyond the end is refused below, and must not cost records.
     if with_snapshots && to <= end {
@@ -156,9 +156,15 @@ pub(super) async fn trim_by_force(
                 "partition {name} begins at offset {start} now"
             ));
         }
-        Box::pin(RetentionTask::new(&objects).trim(to)).await?;
+        let TrimResult { trimmed, .. } = Box::pin(RetentionTask::new(&objects).trim(to)).await?;
+        let is_lost = |need: &RequiredRange| need.from < to && need.what.starts_with("object ");
+        if let Some(need) = policy.needs().await?.into_iter().find(is_lost) {
+            let (what, from) = (need.what, need.from);
+            return Err(Failure::conflict(format!(
+                "trimmed to {trimmed} only: {what} needs positions from {from} on, and would be lost; {NO_SNAPSHOT_HINT}"
+            )));
+        }
     }
-    let policy = RetentionPolicy::of(&objects);
     let forced = Box::pin(policy.trim_by_force(to)).await?;
     for need in forced.lose {
         let (what, from) = (need.what, need.from);
@@ -173,6 +179,7 @@ pub(super) async fn trim_by_force(
     print_trim(context, &TrimResult { trimmed, held_by }, "")
 }
 
+const NO_SNAPSHOT_HINT: &str = "no snapshot was written: add space if the disk is full, run `milonga retain --memory SIZE` if the object is large, or else the program that writes it";
 pub(crate) const SNAPSHOTS_HINT: &str = "--snapshots writes a snapshot first";
 
 /// Prints the new trim point, and what held the trim back.
