@@ -71,6 +71,8 @@ impl ClientListener {
                  `milonga certs issue --role writer`",
             ));
         }
+        // Each client takes one.
+        crate::serve::process::raise_descriptors();
         let is_remote = !asked.ip().is_loopback();
         let credentials = if (encryption.tls || is_remote) && !encryption.plaintext {
             let clock = log.host().clock.clone();

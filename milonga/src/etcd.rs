@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::Json;
@@ -22,8 +23,10 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo};
+use milonga_host::Clock;
 use milonga_objects::Objects;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use crate::authority_mask::with_masked_authority;
@@ -41,6 +44,8 @@ const STREAMS_MAX: u32 = 1 << 16;
 /// Bytes of a connection's requests that may wait. The HTTP/2 library ends a connection if small
 /// messages that wait would fill half of it with 256 bytes each: clients renew all their leases at once.
 const WINDOW_BYTES: u32 = 64 << 20;
+/// Time for the requests in flight during a graceful shutdown. Watches never end by themselves.
+const DRAIN: Duration = Duration::from_secs(1);
 /// Default keyspace.
 pub(crate) const KEYSPACE: &str = "etcd";
 
@@ -124,8 +129,8 @@ impl EtcdServer {
         })
     }
 
-    /// Serves clients for as long as it is polled.
-    pub(crate) async fn run(self) -> Outcome {
+    /// Serves clients until `stop`, and then finishes the requests in flight.
+    pub(crate) async fn run(self, stop: impl Future<Output = ()>) -> Outcome {
         let config = self.config;
         let mut retention = ClientThread::start("retention", move || {
             let (log, transport) = config.connect_with_transport()?;
@@ -142,7 +147,7 @@ impl EtcdServer {
         let metrics = get(|| async move { metrics.response() });
         let others = LogApi::new(&self.log).routes().route("/metrics", metrics);
         let routes = self.frontend.routes(others);
-        let served = serve(self.listener, routes);
+        let served = serve(self.listener, routes, stop, &self.log.host().clock);
         tokio::select! {
             biased;
             () = retention.ended() => Err(Failure::failed("the retention thread has ended")),
@@ -152,7 +157,7 @@ impl EtcdServer {
             ))),
             () = listed => Ok(()),
             () = upkeep => Ok(()),
-            never = served => never,
+            () = served => Ok(()),
         }
     }
 }
@@ -162,7 +167,12 @@ impl EtcdServer {
 /// Connections are not spawned. Hundreds of requests that are answered together would run before a
 /// task that writes the answers, and the client would wait for all of them. The runtime polls its
 /// main future after a few dozen tasks.
-async fn serve(mut listener: ClientListener, mut routes: EtcdRoutes) -> ! {
+async fn serve(
+    mut listener: ClientListener,
+    mut routes: EtcdRoutes,
+    stop: impl Future<Output = ()>,
+    clock: &Clock,
+) {
     if !listener.is_encrypted() && listener.address.ip().is_loopback() {
         routes.others = routes.others.layer(from_fn(refuse_other_names));
     }
@@ -175,12 +185,14 @@ async fn serve(mut listener: ClientListener, mut routes: EtcdRoutes) -> ! {
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .initial_connection_window_size(WINDOW_BYTES)
         .auto_date_header(false);
+    let (mut stop, draining) = (pin!(stop), CancellationToken::new());
     let mut connections = FuturesUnordered::new();
     loop {
         let client = tokio::select! {
             biased;
             // First, or new clients could starve existing connections.
             Some(()) = connections.next() => continue,
+            () = &mut stop => break,
             client = listener.accept() => client,
         };
         let caller = client.caller;
@@ -193,14 +205,24 @@ async fn serve(mut listener: ClientListener, mut routes: EtcdRoutes) -> ! {
                 }
                 request
             });
-        let server = server.clone();
+        let (server, draining) = (server.clone(), draining.child_token());
         connections.push(confined(async move {
             let service = TowerToHyperService::new(routes);
             let stream = TokioIo::new(with_masked_authority(client.stream));
-            let serving = server.serve_connection(stream, service);
+            let serving = async {
+                let mut connection = pin!(server.serve_connection(stream, service));
+                if let Some(ended) = draining.run_until_cancelled(&mut connection).await {
+                    return ended;
+                }
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            };
             serve_while_trusted(client.distrusted, client.address, serving).await;
         }));
     }
+    drop(listener);
+    draining.cancel();
+    let _ = clock.within(DRAIN, connections.count()).await;
 }
 
 /// Confines a panic, which has been reported, to one connection.

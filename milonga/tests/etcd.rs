@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -170,6 +171,22 @@ fn a_connection_outlives_many_requests_that_time_out_together() {
     let frames: Vec<_> = cancelled.chain([version_request(401, b"")]).collect();
 
     assert_version(&front.address, &frames, 401);
+}
+
+/// Regression: clients went on to send writes, which ended with unknown outcomes. A stream that
+/// never ends does not keep it running.
+#[test]
+fn a_front_end_that_is_stopped_sends_its_clients_away_first() {
+    let dev = Dev::start(&SMALL);
+    let mut front = Frontend::start(&dev);
+    let watch = frame(HEADERS, 4, 1, b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch");
+    let mut frames = http2(&front.address, &[watch, version_request(3, b"")]);
+    frames.find(|(kind, ..)| *kind == DATA);
+
+    kill_process(Pid::from_child(&front.process), Signal::TERM).unwrap();
+
+    assert!(frames.any(|(kind, ..)| kind == GOAWAY));
+    assert_eq!(front.process.wait().unwrap().code(), Some(0));
 }
 
 /// Regression: a client with thousands of leases lost its connection whenever it renewed them.

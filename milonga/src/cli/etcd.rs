@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
+use futures_util::FutureExt;
 use milonga_etcd::EtcdSnapshot;
 use milonga_objects::Objects;
 use serde::Serialize;
@@ -43,6 +44,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         None => None,
     };
     let imported = imported.transpose().map_err(Failure::failed)?;
+    let shutdown = crate::serve::catch_signals()?;
     let url = server.url.clone();
     let printed = PrintedFrontend {
         url: &url,
@@ -55,7 +57,8 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
             format!("imported {versions} versions of keys, up to revision {revision}\n{served}")
         })
     })?;
-    server.run().await
+    let stop = shutdown.requested(&log.host().tasks).map(drop);
+    server.run(stop).await
 }
 
 fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {

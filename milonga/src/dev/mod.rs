@@ -141,7 +141,7 @@ impl FrontendTasks {
             let options = EtcdOptions::new(address);
             let server = EtcdServer::bind(metrics, &log, &config, options).await?;
             notice(format_args!("etcd's clients are served at {}", server.url));
-            started.running.spawn(server.run());
+            started.running.spawn(server.run(std::future::pending()));
         }
         if let Some(address) = kafka {
             let options = KafkaOptions::new(address);

@@ -9,7 +9,7 @@ mod expiry;
 mod layout;
 mod logunit;
 mod parts;
-mod process;
+pub(crate) mod process;
 mod sequencer;
 
 use std::net::SocketAddr;

@@ -12,7 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// Raises the limit of open files to its maximum. The low default exists for programs that use
 /// `select`.
-pub(super) fn raise_descriptors() {
+pub(crate) fn raise_descriptors() {
     let limit = getrlimit(Resource::Nofile);
     let most = Rlimit {
         current: limit.maximum,
