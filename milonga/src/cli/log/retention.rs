@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_client::agreed_time;
+use milonga_client::{TrimError, agreed_time};
 use milonga_objects::retention::{
     RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate, SnapshotInterval,
     TrimResult,
@@ -132,7 +132,7 @@ pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots:
     if with_snapshots {
         let kept = Box::pin(RetentionTask::new(&open_on_full_disks(context)?).trim(to)).await?;
         let hint = format!(
-            "{NO_SNAPSHOT_HINT}; for Kafka's topics, adding --force deletes their records below the position"
+            "{NO_SNAPSHOT_HINT}; Kafka's topics need --force, too, which deletes their records below the position, and those that cursors have not read"
         );
         return print_trim(context, &kept, &hint);
     }
@@ -147,9 +147,12 @@ pub(super) async fn trim_by_force(
 ) -> Outcome {
     let objects = open_on_full_disks(context)?;
     let policy = RetentionPolicy::of(&objects);
-    let end = objects.log().end().await?.counter;
-    // A position beyond the end is refused below, and must not cost records.
-    if with_snapshots && to <= end {
+    if with_snapshots {
+        // Before any record is deleted.
+        let end = objects.log().end().await?.counter;
+        if to > end {
+            return Err(TrimError::BeyondEnd { asked: to, end }.into());
+        }
         let shortened = milonga_kafka::Frontend::delete_records_below(&objects, to);
         for (name, start) in Box::pin(shortened).await? {
             notice(format_args!(
@@ -157,12 +160,11 @@ pub(super) async fn trim_by_force(
             ));
         }
         let TrimResult { trimmed, .. } = Box::pin(RetentionTask::new(&objects).trim(to)).await?;
-        let is_lost = |need: &RequiredRange| need.from < to && need.what.starts_with("object ");
-        if let Some(need) = policy.needs().await?.into_iter().find(is_lost) {
-            let (what, from) = (need.what, need.from);
-            return Err(Failure::conflict(format!(
-                "trimmed to {trimmed} only: {what} needs positions from {from} on, and would be lost; {NO_SNAPSHOT_HINT}"
-            )));
+        let is_of_object =
+            |need: &RequiredRange| need.from < to && need.what.starts_with("object ");
+        if let Some(need) = policy.needs().await?.into_iter().find(is_of_object) {
+            let why = explain_short_trim(trimmed, &need, NO_SNAPSHOT_HINT);
+            return Err(Failure::conflict(why));
         }
     }
     let forced = Box::pin(policy.trim_by_force(to)).await?;
@@ -186,22 +188,24 @@ pub(crate) const SNAPSHOTS_HINT: &str = "--snapshots writes a snapshot first";
 pub(crate) fn print_trim(context: &CommandContext, kept: &TrimResult, hint: &str) -> Outcome {
     let trimmed = kept.trimmed;
     if let Some(need) = &kept.held_by {
-        let (what, from) = (&need.what, need.from);
-        let why = match need.until {
-            Some(until) => format!(
-                "{what} was rolled back, and its history from {from} on is kept until the log reaches {until}"
-            ),
-            None if what.starts_with("cursor ") => format!(
-                "{what} needs positions from {from} on; move it with `milonga cursor set`, or delete it"
-            ),
-            None => format!("{what} needs positions from {from} on; {hint}"),
-        };
-        notice(format_args!(
-            "trimmed to {trimmed} only: {why}; see `milonga log retention`"
-        ));
+        notice(explain_short_trim(trimmed, need, hint));
     }
     let text = || format!("trimmed to {trimmed}");
     context.output.one(kept, text)
+}
+
+fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> String {
+    let (what, from) = (&need.what, need.from);
+    let why = match need.until {
+        Some(until) => format!(
+            "{what} was rolled back, and its history from {from} on is kept until the log reaches {until}"
+        ),
+        None if what.starts_with("cursor ") => format!(
+            "{what} needs positions from {from} on; move it with `milonga cursor set`, or delete it"
+        ),
+        None => format!("{what} needs positions from {from} on; {hint}"),
+    };
+    format!("trimmed to {trimmed} only: {why}; see `milonga log retention`")
 }
 
 pub(super) async fn at(context: &CommandContext, time: TimeArgument) -> Outcome {
