@@ -108,7 +108,8 @@ impl Object for DirectoryState {
 impl<O: Object> View<O> {
     /// True if the name under which this object was opened has been removed, or lost by a forced
     /// trim. Sends no request: the directory is replayed with the object, so `false` after an update
-    /// means that the update took place before any removal.
+    /// means that the update took place before any removal. A copy that a forced trim has overtaken
+    /// learns of it later, in [`View::removed`].
     pub fn is_removed(&self) -> bool {
         let state = self.objects().replay_state();
         let directory = state.typed::<DirectoryState>(StreamId::of_name(DirectoryState::KIND));
