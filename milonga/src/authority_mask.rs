@@ -218,10 +218,7 @@ mod tests {
     #[test]
     fn other_protocols_and_large_frames_are_not_held_back() {
         let large = frame(HEADERS, 4, &vec![0; PAYLOAD_BYTES_MAX + 1]);
-        for input in [
-            b"PUT / HTTP/1.0\r\n\r\n".to_vec(),
-            [PREFACE, &large[..20]].concat(),
-        ] {
+        for input in [b"PUT /".to_vec(), [PREFACE, &large[..20]].concat()] {
             assert_eq!(masked(&input, 1), input);
         }
     }
