@@ -8,8 +8,8 @@
 /// 100 µs, the time for one batch of requests.
 const SLICE_NANOS: u64 = 100_000;
 
-/// Requests a short slice for the calling thread and those it starts later. Errors are ignored:
-/// only speed is lost.
+/// Requests a short slice for the calling thread and those it starts later. Its policy and its
+/// nice value stay. Errors are ignored: only speed is lost.
 pub fn ask_for_short_slice() {
     let _ = set_slice(SLICE_NANOS);
 }
@@ -18,11 +18,14 @@ pub fn ask_for_short_slice() {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn set_slice(nanos: u64) -> bool {
+    let Ok(nice) = rustix::process::getpriority_process(None) else {
+        return false;
+    };
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_OTHER as u32,
-        sched_flags: 0,
-        sched_nice: 0,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: nice,
         sched_priority: 0,
         sched_runtime: nanos,
         sched_deadline: 0,
@@ -52,13 +55,14 @@ fn set_slice(_nanos: u64) -> bool {
 mod tests {
     use super::*;
 
-    /// No privilege is needed. The effect is up to the kernel.
+    /// No privilege is needed. The effect is up to the kernel. Regression: the request undid `nice`.
     #[cfg(target_os = "linux")]
     #[test]
-    fn the_kernel_takes_the_request() {
+    fn the_kernel_takes_the_request_and_keeps_the_nice_value() {
         std::thread::spawn(|| {
+            let nice = rustix::process::nice(1).unwrap();
             assert!(set_slice(SLICE_NANOS));
-            ask_for_short_slice();
+            assert_eq!(rustix::process::getpriority_process(None), Ok(nice));
         })
         .join()
         .unwrap();
