@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tonic::Status;
 
 use crate::error::EtcdError;
+use crate::key_watch::{KeyWaiters, KeyWatch};
 use crate::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, ResponseHeader};
@@ -65,6 +66,7 @@ pub(crate) struct FrontendState {
     /// The newest revision here.
     revision: watch::Sender<i64>,
     watched: Notify,
+    pub(crate) waiters: Mutex<KeyWaiters>,
     pub(crate) leases: Mutex<LeaseClocks>,
 }
 
@@ -84,6 +86,7 @@ impl Frontend {
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
             revision: watch::Sender::new(view.read_stale(Keyspace::revision)),
             watched: Notify::new(),
+            waiters: Mutex::default(),
             leases: Mutex::default(),
             view,
             info,
@@ -98,6 +101,13 @@ impl Frontend {
                 };
                 let watched = async move { shared.watched.notified().await };
                 let _ = host.clock.within(pause, watched).await;
+            }
+        });
+        let (waker, mut revisions) = (Arc::downgrade(&shared), shared.revision.subscribe());
+        log.host().tasks.spawn(async move {
+            while let (Ok(()), Some(shared)) = (revisions.changed().await, waker.upgrade()) {
+                let mut waiters = shared.waiters.lock();
+                shared.view.read_stale(|keyspace| waiters.wake(keyspace));
             }
         });
         let (expiry, host) = (Arc::downgrade(&shared), log.host().clone());
@@ -173,7 +183,8 @@ impl Frontend {
             return PAUSE;
         }
         self.publish_revision();
-        if shared.revision.receiver_count() == 0 {
+        // One receiver wakes the waiters; the others belong to watches.
+        if shared.revision.receiver_count() == 1 {
             // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
             // long as this one.
             let took = shared.view.objects().age().unwrap_or_default();
@@ -228,11 +239,13 @@ impl Frontend {
         guarded.boxed()
     }
 
-    /// The newest revision here, now and whenever it changes.
-    pub(crate) fn revisions(&self) -> watch::Receiver<i64> {
-        let revisions = self.shared.revision.subscribe();
+    pub(crate) fn key_watch(&self) -> KeyWatch {
+        let watch = KeyWatch {
+            front: self.clone(),
+            _receiver: self.shared.revision.subscribe(),
+        };
         self.shared.watched.notify_one();
-        revisions
+        watch
     }
 
     fn publish_revision(&self) {

@@ -175,11 +175,8 @@ impl Keyspace {
         if self.import.is_some() {
             return (vec![], self.revision);
         }
-        let start = self
-            .changes
-            .partition_point(|(revision, _)| *revision < from);
         let (mut events, mut bytes, mut last) = (vec![], 0, from);
-        for (examined, (revision, key)) in self.changes.range(start..).enumerate() {
+        for (examined, (revision, key)) in self.changes_from(from).enumerate() {
             if (bytes >= bytes_enough || examined >= examined_enough) && last != *revision {
                 return (events, last);
             }
@@ -192,6 +189,19 @@ impl Keyspace {
             }
         }
         (events, self.revision)
+    }
+
+    /// The key of each change from revision `from` on; `None` if they are more than `count_max`, or
+    /// not all known.
+    pub(crate) fn keys_changed(&self, from: i64, count_max: usize) -> Option<Vec<&Bytes>> {
+        let changes = self.changes_from(from);
+        let is_known = self.is_ready() && from >= self.dropped;
+        (is_known && changes.len() <= count_max).then(|| changes.map(|(_, key)| key).collect())
+    }
+
+    fn changes_from(&self, from: i64) -> impl ExactSizeIterator<Item = &(i64, Bytes)> {
+        let start = self.changes.partition_point(|(at, _)| *at < from);
+        self.changes.range(start..)
     }
 
     fn event(&self, revision: i64, key: &Bytes) -> Option<Event> {

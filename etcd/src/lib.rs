@@ -13,6 +13,7 @@ mod check;
 mod error;
 mod frontend;
 mod json;
+mod key_watch;
 mod keyspace;
 mod kv;
 mod leases;

@@ -127,9 +127,8 @@ impl Frontend {
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
             front.read(|_| ()).await?;
-            let (mut revisions, mut shown) = (front.revisions(), None::<KeyValue>);
+            let (watch, mut shown) = (front.key_watch(), None::<KeyValue>);
             while !out.is_closed() {
-                revisions.mark_unchanged();
                 let read = |keyspace: &Keyspace| {
                     let proclaimed = shown.as_ref().and_then(|kv| keyspace.next_value(kv));
                     let leads =
@@ -145,10 +144,12 @@ impl Frontend {
                     let _ = out.send(Ok(LeaderResponse { header, kv: leader })).await;
                     continue;
                 }
+                let queue = keys_with(&prefix);
+                let waiter = watch.after(revision, move |keys| keys.overlaps(&queue));
                 tokio::select! {
                     biased;
                     () = out.closed() => {}
-                    _ = revisions.changed() => {}
+                    () = waiter.changed() => {}
                 }
             }
             Ok(())
@@ -227,7 +228,7 @@ impl Frontend {
 
     /// Waits until `queued` is the oldest key of its queue.
     async fn await_turn(&self, mut queued: QueuedKey) -> Result<(Bytes, i64), EtcdError> {
-        let (queue, mut revisions) = (queued.queue.clone(), self.revisions());
+        let (queue, watch) = (queued.queue.clone(), self.key_watch());
         let own = queued.place.clone();
         let read = |keyspace: &Keyspace| {
             let before = place_before(keyspace, &queue, &own);
@@ -243,9 +244,16 @@ impl Frontend {
                 queued.is_kept = true;
                 return Ok((own.1, revision));
             };
-            // If each waiter searched the queue at each revision, a long one would slow all writes.
-            while view.read_stale(|keyspace| exists(keyspace, &own) && exists(keyspace, &before)) {
-                revisions.changed().await.or(Err(EtcdError::TimedOut))?;
+            // If each waiter searched the queue at each of its changes, a long one would slow all writes.
+            let waits = |keyspace: &Keyspace| {
+                (exists(keyspace, &own) && exists(keyspace, &before)).then(|| keyspace.revision())
+            };
+            while let Some(revision) = view.read_stale(waits) {
+                let both = [&own.1, &before.1].map(|key| KeyRange::new(key, &Bytes::new()));
+                let waiter = watch.after(revision, move |keys| {
+                    both.iter().any(|it| keys.overlaps(it))
+                });
+                waiter.changed().await;
             }
         }
     }

@@ -4,6 +4,7 @@
 //!   to it: clients resume from there.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::StreamExt;
@@ -34,7 +35,7 @@ const IDLE_ROUNDS: u64 = 120;
 const NO_WATCHER: i64 = -1;
 
 /// The watchers of one connection. Pure.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Watchers {
     all: BTreeMap<i64, Watcher>,
     next_id: i64,
@@ -42,7 +43,7 @@ struct Watchers {
     lowest: Option<i64>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Watcher {
     range: KeyRange,
     /// The first revision whose events were not sent yet.
@@ -224,7 +225,8 @@ impl Watcher {
 
 struct WatchSession {
     front: Frontend,
-    watchers: Watchers,
+    /// Shared only while the session waits for a change.
+    watchers: Arc<Watchers>,
     out: mpsc::Sender<Result<WatchResponse, Status>>,
 }
 
@@ -232,7 +234,7 @@ impl Frontend {
     pub(crate) fn watch(self, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
         let front = self.clone();
         self.answer_from(RESPONSES_WAITING, |out| {
-            let watchers = Watchers::default();
+            let watchers = Arc::default();
             let session = WatchSession {
                 front,
                 watchers,
@@ -247,27 +249,42 @@ impl WatchSession {
     async fn run(mut self, requests: Messages<WatchRequest>) -> Result<(), Status> {
         // Watches go on after the last request.
         let mut requests = requests.chain(futures_util::stream::pending());
-        let mut revisions = self.front.revisions();
-        let clock = self.front.host().clock.clone();
+        let (watch, clock) = (self.front.key_watch(), self.front.host().clock.clone());
         let (mut progress, mut round) = (clock.now().plus(PROGRESS), 0);
         loop {
-            let out = self.out.clone();
-            tokio::select! {
+            let (revision, watchers) = (self.deliver().await?, self.watchers.clone());
+            let waiter = watch.after(revision, move |keys| {
+                watchers.all.values().any(|it| keys.overlaps(&it.range))
+            });
+            let request = tokio::select! {
                 biased;
-                () = out.closed() => return Ok(()),
+                () = self.out.closed() => return Ok(()),
                 request = requests.next() => match request {
-                    Some(Ok(request)) => self.serve(request).await?,
+                    Some(Ok(request)) => Some(request),
                     Some(Err(_)) | None => return Ok(()),
                 },
-                _ = revisions.changed() => {}
-                () = clock.sleep_until(progress) => {
-                    round += 1;
-                    self.report_progress(round).await?;
-                    progress = clock.now().plus(PROGRESS);
-                }
+                () = waiter.changed() => None,
+                () = clock.sleep_until(progress) => None,
+            };
+            let unchanged = waiter.unchanged();
+            drop(waiter);
+            if unchanged > revision {
+                // That history may have been compacted.
+                self.watchers_mut().distribute(&[], unchanged);
             }
-            self.deliver().await?;
+            if let Some(request) = request {
+                self.serve(request).await?;
+            }
+            if clock.now() >= progress {
+                round += 1;
+                self.report_progress(round).await?;
+                progress = clock.now().plus(PROGRESS);
+            }
         }
+    }
+
+    fn watchers_mut(&mut self) -> &mut Watchers {
+        Arc::make_mut(&mut self.watchers)
     }
 
     async fn serve(&mut self, request: WatchRequest) -> Result<(), Status> {
@@ -276,19 +293,19 @@ impl WatchSession {
                 // Events from before this request must not come.
                 let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.compacted);
                 let (revision, compacted) = self.front.read(read).await?;
-                let created = self.watchers.create(request, revision);
+                let created = self.watchers_mut().create(request, revision);
                 let id = (!created.canceled).then_some(created.watch_id);
                 let watcher = id.and_then(|id| self.watchers.all.get(&id));
                 let reached = watcher.map_or(revision, |watcher| watcher.next - 1);
                 self.send(created, reached.min(revision).max(1)).await?;
-                match id.and_then(|id| self.watchers.end_if_before(id, compacted)) {
+                match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted)) {
                     Some(ended) => self.send(ended, revision).await,
                     None => Ok(()),
                 }
             }
             Some(WatchCommand::Cancel(request)) => {
                 let revision = self.revision();
-                match self.watchers.cancel(request.watch_id) {
+                match self.watchers_mut().cancel(request.watch_id) {
                     Some(canceled) => self.send(canceled, revision).await,
                     None => Ok(()),
                 }
@@ -334,10 +351,10 @@ impl WatchSession {
                 let events = self.watchers.next_events(keyspace, lowest);
                 (events, keyspace.revision(), keyspace.dropped)
             });
-            for ended in self.watchers.end_dropped(dropped) {
+            for ended in self.watchers_mut().end_dropped(dropped) {
                 self.send(ended, revision).await?;
             }
-            for response in self.watchers.distribute(&events, reached) {
+            for response in self.watchers_mut().distribute(&events, reached) {
                 self.send(response, reached).await?;
             }
             if reached >= revision {
@@ -378,7 +395,7 @@ mod tests {
     use super::*;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
-    use crate::proto::{Empty, KeyValue, PutRequest};
+    use crate::proto::{CompactionRequest, Empty, KeyValue, PutRequest};
 
     fn put(key: &'static str, revision: i64) -> Event {
         let kv = |mod_revision| KeyValue {
@@ -540,6 +557,32 @@ mod tests {
         let answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
         let answer = answers.skip(1).next().await.unwrap().unwrap();
         assert_eq!(revisions(&[answer]), [(0, vec![last])]);
+    }
+
+    /// ETCD-12: a stream that sleeps through changes of other keys does not need them.
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_watcher_outlasts_compactions() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let request = Some(WatchCommand::Create(watch("a", 0)));
+        let requests = iter([Ok(WatchRequest { request })]).boxed();
+        let mut answers = front.clone().watch(requests);
+        assert!(answers.next().await.unwrap().unwrap().created);
+
+        for (revision, key) in (2..).zip(["b", "b", "b", "b", "a"]) {
+            let put = PutRequest {
+                key: key.into(),
+                ..PutRequest::default()
+            };
+            front.clone().put(put).await.unwrap();
+            let compaction = CompactionRequest {
+                revision,
+                ..CompactionRequest::default()
+            };
+            front.clone().compact(compaction).await.unwrap();
+        }
+
+        let answer = answers.next().await.unwrap().unwrap();
+        assert_eq!(revisions(&[answer]), [(0, vec![6])]);
     }
 
     #[test]

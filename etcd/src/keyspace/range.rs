@@ -29,6 +29,10 @@ impl KeyRange {
         Self { start, end }
     }
 
+    pub(crate) fn start(&self) -> &Bytes {
+        &self.start
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }

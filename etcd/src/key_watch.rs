@@ -1,0 +1,191 @@
+//! Waiting for changes of some keys, for streams of watches, locks and elections.
+//!
+//! One task compares the changed keys with what each waiter wants. Waking thousands of waiters at each
+//! revision would take longer than the write.
+//!
+//! - ETCD-12 None of a waiter's keys has changed up to the revision that it is given.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+
+use crate::frontend::Frontend;
+use crate::keyspace::{KeyRange, Keyspace};
+
+/// Changes that are compared at a time. More wake every waiter, which examines them in steps.
+const COMPARED_MAX: usize = 4_096;
+
+/// Keys that have changed, in ascending order.
+pub(crate) struct ChangedKeys<'a>(Vec<&'a Bytes>);
+
+impl ChangedKeys<'_> {
+    pub(crate) fn overlaps(&self, range: &KeyRange) -> bool {
+        let first = self.0.partition_point(|key| *key < range.start());
+        self.0.get(first).is_some_and(|key| range.contains(key))
+    }
+}
+
+/// One wait for a change.
+pub(crate) struct KeyWaiter {
+    is_wanted: Box<dyn Fn(&ChangedKeys<'_>) -> bool + Send + Sync>,
+    unchanged: AtomicI64,
+    woken: Notify,
+}
+
+impl KeyWaiter {
+    /// Waits until a wanted key may have changed.
+    pub(crate) async fn changed(&self) {
+        self.woken.notified().await;
+    }
+
+    /// The revision up to which no wanted key has changed (ETCD-12).
+    pub(crate) fn unchanged(&self) -> i64 {
+        self.unchanged.load(Ordering::Relaxed)
+    }
+}
+
+/// All waiters of a front end.
+#[derive(Default)]
+pub(crate) struct KeyWaiters(Vec<Weak<KeyWaiter>>);
+
+impl KeyWaiters {
+    fn add(&mut self, waiter: &Arc<KeyWaiter>) {
+        // Without writes, nothing else removes those that have stopped waiting.
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|waiter| waiter.strong_count() > 0);
+            self.0.reserve(self.0.len());
+        }
+        self.0.push(Arc::downgrade(waiter));
+    }
+
+    /// Wakes and removes the waiters whose keys have changed. The others move on to the newest revision.
+    pub(crate) fn wake(&mut self, keyspace: &Keyspace) {
+        let waiters = self.0.iter().filter_map(Weak::upgrade);
+        let Some(unchanged) = waiters.map(|waiter| waiter.unchanged()).min() else {
+            return;
+        };
+        let mut changed = keyspace
+            .keys_changed(unchanged + 1, COMPARED_MAX)
+            .map(ChangedKeys);
+        if let Some(keys) = &mut changed {
+            keys.0.sort_unstable();
+        }
+        self.0.retain(|waiter| {
+            let Some(waiter) = waiter.upgrade() else {
+                return false;
+            };
+            let is_woken = changed.as_ref().is_none_or(&waiter.is_wanted);
+            if is_woken {
+                waiter.woken.notify_one();
+            } else {
+                waiter
+                    .unchanged
+                    .store(keyspace.revision(), Ordering::Relaxed);
+            }
+            !is_woken
+        });
+    }
+}
+
+/// The source of a task's waiters. While one exists, the front end follows the log closely.
+pub(crate) struct KeyWatch {
+    pub(crate) front: Frontend,
+    /// Only counted.
+    pub(crate) _receiver: watch::Receiver<i64>,
+}
+
+impl KeyWatch {
+    /// A waiter for wanted changes after `revision`.
+    pub(crate) fn after(
+        &self,
+        revision: i64,
+        is_wanted: impl Fn(&ChangedKeys<'_>) -> bool + Send + Sync + 'static,
+    ) -> Arc<KeyWaiter> {
+        let waiter = Arc::new(KeyWaiter {
+            is_wanted: Box::new(is_wanted),
+            unchanged: AtomicI64::new(revision),
+            woken: Notify::new(),
+        });
+        // Locked first, so that a revision that is published after the check finds this waiter.
+        let mut waiters = self.front.shared.waiters.lock();
+        if self.front.shared.view.read_stale(Keyspace::revision) > revision {
+            waiter.woken.notify_one();
+        } else {
+            waiters.add(&waiter);
+        }
+        waiter
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::kv::revision_of;
+    use crate::leases::tests::frontend;
+    use crate::proto::PutRequest;
+
+    async fn put(front: &Frontend, key: &'static str) -> i64 {
+        let put = PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        };
+        revision_of(front.clone().put(put).await.unwrap().header)
+    }
+
+    fn waiter(front: &Frontend, revision: i64) -> Arc<KeyWaiter> {
+        let range = KeyRange::new(&"b".into(), &"d".into());
+        let is_wanted = move |keys: &ChangedKeys<'_>| keys.overlaps(&range);
+        front.key_watch().after(revision, is_wanted)
+    }
+
+    async fn is_woken(front: &Frontend, waiter: &KeyWaiter) -> bool {
+        let clock = &front.host().clock;
+        let woken = clock.within(Duration::from_secs(1), waiter.changed());
+        woken.await.is_ok()
+    }
+
+    /// ETCD-12. Regression: 3,000 quiet streams made each put four times slower.
+    #[tokio::test(start_paused = true)]
+    async fn a_waiter_sleeps_through_changes_of_other_keys() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let waiter = waiter(&front, 1);
+
+        let (_, last) = (put(&front, "a").await, put(&front, "d").await);
+        assert!(!is_woken(&front, &waiter).await);
+        assert_eq!(waiter.unchanged(), last);
+
+        tokio::join!(put(&front, "e"), put(&front, "a"), put(&front, "c"));
+        assert!(is_woken(&front, &waiter).await);
+        put(&front, "a").await;
+        assert!(!is_woken(&front, &waiter).await);
+        assert!(waiter.unchanged() < last + 3);
+    }
+
+    /// ETCD-12.
+    #[tokio::test(start_paused = true)]
+    async fn a_waiter_that_starts_behind_is_woken_at_once() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        put(&front, "b").await;
+        front.host().clock.sleep(Duration::from_secs(1)).await;
+
+        let waiter = waiter(&front, 1);
+
+        assert!(is_woken(&front, &waiter).await);
+        assert_eq!(waiter.unchanged(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiters_that_have_ended_are_forgotten_without_a_write() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        for _ in 0..1_000 {
+            waiter(&front, 1);
+        }
+        assert!(front.shared.waiters.lock().0.len() < 10);
+    }
+}
