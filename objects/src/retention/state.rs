@@ -156,10 +156,15 @@ impl RetentionState {
     ///
     /// [`agreed_time`]: milonga_client::agreed_time
     pub fn retained_from(&self, now_ms: Option<u64>) -> Position {
+        self.retained_at_least(now_ms, 0)
+    }
+
+    /// Like [`RetentionState::retained_from`], with a limit of size of at least `bytes_min`.
+    pub(super) fn retained_at_least(&self, now_ms: Option<u64>, bytes_min: u64) -> Position {
         let Retention { age_ms, bytes } = self.retention;
         let by_age = age_ms.zip(now_ms);
         let by_age = by_age.map(|(age, now)| self.position_at(now.saturating_sub(age)));
-        let by_size = bytes.map(|bytes| self.position_before(bytes));
+        let by_size = bytes.map(|bytes| self.position_before(bytes.max(bytes_min)));
         by_age.max(by_size).unwrap_or(Position::FIRST)
     }
 

@@ -36,6 +36,9 @@ const CHECKS_PER_SNAPSHOT: u64 = 16;
 /// This fraction of the kept log is searched for values that are copied forward with those that
 /// block a trim.
 const COPY_AHEAD: u64 = 4;
+/// A limit of size makes snapshots due only beyond this multiple of their own size. One round writes
+/// each at most twice (R4), and must not make the next round due.
+const ROOM: u64 = 2;
 
 /// Background task that carries out a [`RetentionPolicy`]. Any number may run at once: a lock lets
 /// one at a time write snapshots, and the other steps are idempotent.
@@ -49,6 +52,8 @@ pub struct RetentionTask {
     memory: u64,
     /// Kind of the objects that get snapshots; `None` for all.
     kind: Option<&'static str>,
+    /// Name of the only object that gets snapshots; `None` for all.
+    name: Option<String>,
     lock: Option<Lock>,
     pins: ObservedLeases,
     /// End of the log, and estimated bytes by which it has grown since this task started.
@@ -66,6 +71,7 @@ impl RetentionTask {
             owner: Bytes::from(objects.log().session().to_string()),
             memory: MEMORY,
             kind: None,
+            name: None,
             lock: None,
             pins: ObservedLeases::default(),
             log_size: (Position::FIRST, 0),
@@ -88,6 +94,13 @@ impl RetentionTask {
     pub fn only<O: Object>(mut self) -> Self {
         self.kind = Some(O::KIND);
         self.policy.objects().register::<O>();
+        self
+    }
+
+    /// Writes snapshots of the object `name` only: other objects may not fit this process's memory.
+    #[must_use]
+    pub fn named(mut self, name: &str) -> Self {
+        self.name = Some(name.to_owned());
         self
     }
 
@@ -136,9 +149,15 @@ impl RetentionTask {
                 );
             }
             self.expire_pins().await?;
-            let known = |state: &RetentionState| (state.retained_from(now_ms), state.every());
-            let (to, every) = self.policy.read(known).await?;
-            self.write_blocking_snapshots(to, every).await?;
+            let histories = self.policy.histories().await?;
+            let bytes: u64 = histories.iter().map(ObjectHistory::snapshot_bytes).sum();
+            let known = |state: &RetentionState| {
+                let released = state.retained_at_least(now_ms, bytes.saturating_mul(ROOM));
+                (state.retained_from(now_ms), released, state.every())
+            };
+            let (to, released, every) = self.policy.read(known).await?;
+            self.write_blocking_snapshots(histories, released, every)
+                .await?;
             if to <= self.trimmed {
                 return Ok(None);
             }
@@ -156,7 +175,8 @@ impl RetentionTask {
     pub fn trim(&mut self, to: Position) -> BoxFuture<'_, Result<TrimResult, RetentionError>> {
         Box::pin(async move {
             let every = self.policy.read(RetentionState::every).await?;
-            self.write_blocking_snapshots(to, every).await?;
+            let histories = self.policy.histories().await?;
+            self.write_blocking_snapshots(histories, to, every).await?;
             self.policy.trim(to).await
         })
     }
@@ -223,11 +243,13 @@ impl RetentionTask {
     /// are older than those written after them (R4).
     async fn write_blocking_snapshots(
         &mut self,
+        histories: Vec<ObjectHistory>,
         to: Position,
         every: SnapshotInterval,
     ) -> Result<(), RetentionError> {
-        if self.write_snapshots(to, every).await? {
-            self.write_snapshots(to, every).await?;
+        if self.write_snapshots(histories, to, every).await? {
+            let histories = self.policy.histories().await?;
+            self.write_snapshots(histories, to, every).await?;
         }
         Ok(())
     }
@@ -236,6 +258,7 @@ impl RetentionTask {
     /// `to`. Returns true if any blocked it.
     async fn write_snapshots(
         &mut self,
+        mut histories: Vec<ObjectHistory>,
         to: Position,
         every: SnapshotInterval,
     ) -> Result<bool, RetentionError> {
@@ -246,7 +269,7 @@ impl RetentionTask {
         }
         let (end, bytes) = self.log_size;
         let mut is_any_blocking = false;
-        let mut histories = self.policy.histories().await?;
+        histories.retain(|history| self.name.as_ref().is_none_or(|name| *name == history.name));
         histories.retain(|history| self.kind.is_none_or(|kind| kind == history.object.kind));
         // The last one needs no second snapshot (R4), so it should be the largest.
         histories.sort_by_key(|history| (!history.is_internal(), history.snapshot_bytes()));

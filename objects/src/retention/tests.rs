@@ -256,9 +256,9 @@ async fn records_that_decide_an_unpublished_transaction_are_kept() {
     assert_eq!(value(&behind, "k").await, 2);
 }
 
-/// A process with a kind of its own does not load the maps of others.
+/// A process with a kind or an object of its own does not load the maps of others.
 #[tokio::test(start_paused = true)]
-async fn a_task_for_one_kind_leaves_the_others_alone() {
+async fn a_task_for_one_kind_or_name_leaves_the_others_alone() {
     let cluster = Cluster::new(1, 2, 1);
     let objects = Objects::new(&cluster.client(Role::Control));
     let policy = RetentionPolicy::of(&objects);
@@ -280,8 +280,14 @@ async fn a_task_for_one_kind_leaves_the_others_alone() {
     };
     let task = RetentionTask::new(&objects);
     task.only::<RetentionState>().work().await.unwrap();
+    let task = RetentionTask::new(&objects);
+    task.named("other").work().await.unwrap();
     assert!(!has_snapshot().await);
-    RetentionTask::new(&objects).work().await.unwrap();
+    RetentionTask::new(&objects)
+        .named("m")
+        .work()
+        .await
+        .unwrap();
     assert!(has_snapshot().await);
 }
 
@@ -368,6 +374,49 @@ async fn a_large_object_gets_a_snapshot_after_more_updates() {
         written.push(manifests.unwrap().len());
     }
     assert_eq!(written, [1, 1, 2]);
+}
+
+/// Regression: each snapshot filled the log beyond its limit, and so made the next one due.
+#[tokio::test(start_paused = true)]
+async fn objects_larger_than_the_limit_of_size_get_no_snapshots_while_idle() {
+    let cluster = Cluster::new(1, 2, 1);
+    let objects = Objects::new(&cluster.client(Role::Control));
+    let (log, mut task) = (objects.log(), RetentionTask::new(&objects));
+    let retention = RetentionUpdate::Retain(Retention {
+        age_ms: None,
+        bytes: Some(20_000),
+    });
+    RetentionPolicy::of(&objects)
+        .update(&retention)
+        .await
+        .unwrap();
+    let mut rounds = async || {
+        for _ in 0..10 {
+            task.work().await.unwrap();
+            log.host().clock.sleep(Duration::from_secs(11)).await;
+        }
+        log.end().await.unwrap().counter
+    };
+    rounds().await;
+    let mut maps = vec![];
+    for name in ["m", "n"] {
+        maps.push(Map::open(&objects, name).await.unwrap());
+    }
+    let put_all = async || {
+        for (map, key) in maps.iter().cycle().zip(0..400) {
+            map.put(key.to_string(), "x".repeat(1_000)).await.unwrap();
+        }
+    };
+
+    put_all().await;
+    let idle = rounds().await;
+    assert_eq!(rounds().await, idle);
+
+    for _ in 0..4 {
+        put_all().await;
+    }
+    rounds().await;
+    assert!(log.trimmed().await.unwrap() > idle);
 }
 
 /// Of several retention tasks, one writes a due snapshot, and none writes it early.
