@@ -54,7 +54,8 @@ pub(crate) enum EtcdError {
     /// This front end has lost the log: its watchers miss what others write.
     #[error("etcdserver: no leader")]
     LogLost,
-    /// Others came between the two records of a large request; nothing was changed.
+    /// Others came between the two records of a large request, or too many snapshots are being sent;
+    /// nothing was changed.
     #[error("etcdserver: too many requests")]
     TooManyLargeRequests,
 }

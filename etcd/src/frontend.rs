@@ -11,7 +11,7 @@ use milonga_host::{Host, Moment};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, UpdateError, View};
 use milonga_wire::{Caller, Position, Refusal, Role};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tonic::Status;
 
 use crate::error::EtcdError;
@@ -19,6 +19,7 @@ use crate::key_watch::{KeyWaiters, KeyWatch};
 use crate::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, ResponseHeader};
+use crate::snapshot::SNAPSHOTS_MAX;
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
 const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -68,6 +69,7 @@ pub(crate) struct FrontendState {
     watched: Notify,
     pub(crate) waiters: Mutex<KeyWaiters>,
     pub(crate) leases: Mutex<LeaseClocks>,
+    pub(crate) snapshots: Semaphore,
 }
 
 impl Frontend {
@@ -88,6 +90,7 @@ impl Frontend {
             watched: Notify::new(),
             waiters: Mutex::default(),
             leases: Mutex::default(),
+            snapshots: Semaphore::new(SNAPSHOTS_MAX),
             view,
             info,
         });
@@ -151,11 +154,11 @@ impl Frontend {
         caller.is_none_or(|caller| caller.may(Role::Writer) && caller.may_write_to(stream))
     }
 
-    /// The background work that writes snapshots of the keys, so that the log can be trimmed and the
-    /// next front end starts soon. It has its own copy of the keys, and is busy for seconds if they are
-    /// many: run it on another thread, with a client of its own.
-    pub fn retention(log: &Log) -> RetentionTask {
-        let task = RetentionTask::new(&Objects::new(log));
+    /// The background work that writes snapshots of the keyspace `name`, so that the log can be trimmed
+    /// and the next front end starts soon. It has its own copy of the keys, and is busy for seconds if
+    /// they are many: run it on another thread, with a client of its own.
+    pub fn retention(log: &Log, name: &str) -> RetentionTask {
+        let task = RetentionTask::new(&Objects::new(log)).named(name);
         task.only::<Keyspace>().memory(SNAPSHOT_BYTES_MAX)
     }
 

@@ -8,28 +8,14 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 
 use crate::frontend::Frontend;
-use crate::keyspace::{KeyRange, Keyspace};
-
-/// Changes that are compared at a time. More wake every waiter, which examines them in steps.
-const COMPARED_MAX: usize = 4_096;
-
-/// Keys that have changed, in ascending order.
-pub(crate) struct ChangedKeys<'a>(Vec<&'a Bytes>);
-
-impl ChangedKeys<'_> {
-    pub(crate) fn overlaps(&self, range: &KeyRange) -> bool {
-        let first = self.0.partition_point(|key| *key < range.start());
-        self.0.get(first).is_some_and(|key| range.contains(key))
-    }
-}
+use crate::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 
 /// One wait for a change.
 pub(crate) struct KeyWaiter {
-    is_wanted: Box<dyn Fn(&ChangedKeys<'_>) -> bool + Send + Sync>,
+    is_wanted: Box<dyn Fn(&SortedKeys<'_>) -> bool + Send + Sync>,
     unchanged: AtomicI64,
     woken: Notify,
 }
@@ -66,17 +52,13 @@ impl KeyWaiters {
         let Some(unchanged) = waiters.map(|waiter| waiter.unchanged()).min() else {
             return;
         };
-        let mut changed = keyspace
-            .keys_changed(unchanged + 1, COMPARED_MAX)
-            .map(ChangedKeys);
-        if let Some(keys) = &mut changed {
-            keys.0.sort_unstable();
-        }
+        let is_known = unchanged + 1 >= keyspace.dropped;
+        let changed = keyspace.keys_changed(HistoryCursor::at(unchanged + 1), usize::MAX);
         self.0.retain(|waiter| {
             let Some(waiter) = waiter.upgrade() else {
                 return false;
             };
-            let is_woken = changed.as_ref().is_none_or(&waiter.is_wanted);
+            let is_woken = !is_known || (waiter.is_wanted)(&changed);
             if is_woken {
                 waiter.woken.notify_one();
             } else {
@@ -101,7 +83,7 @@ impl KeyWatch {
     pub(crate) fn after(
         &self,
         revision: i64,
-        is_wanted: impl Fn(&ChangedKeys<'_>) -> bool + Send + Sync + 'static,
+        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
     ) -> Arc<KeyWaiter> {
         let waiter = Arc::new(KeyWaiter {
             is_wanted: Box::new(is_wanted),
@@ -126,6 +108,7 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
+    use crate::keyspace::KeyRange;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
     use crate::proto::PutRequest;
@@ -140,7 +123,7 @@ mod tests {
 
     fn waiter(front: &Frontend, revision: i64) -> Arc<KeyWaiter> {
         let range = KeyRange::new(&"b".into(), &"d".into());
-        let is_wanted = move |keys: &ChangedKeys<'_>| keys.overlaps(&range);
+        let is_wanted = move |keys: &SortedKeys<'_>| keys.overlaps(&range);
         front.key_watch().after(revision, is_wanted)
     }
 

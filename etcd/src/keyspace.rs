@@ -10,6 +10,7 @@
 //!
 //! Source: the documentation of etcd's API, and its servers' answers.
 
+mod history;
 mod import;
 mod lease;
 mod range;
@@ -26,9 +27,10 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::error::EtcdError;
-use crate::proto::{Event, EventType, KeyValue, Member, TxnRequest, TxnResponse};
+use crate::proto::{KeyValue, Member, TxnRequest, TxnResponse};
 
-pub(crate) use self::import::{ImportStep, StoredKeyspace};
+pub(crate) use self::history::{HistoryCursor, SortedKeys};
+pub(crate) use self::import::{ImportStep, KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::lease::Lease;
 pub(crate) use self::range::KeyRange;
 
@@ -156,73 +158,6 @@ impl Keyspace {
 
     pub(crate) fn revision(&self) -> i64 {
         self.revision
-    }
-
-    /// The changes from revision `from` on, up to the first revision with which they have at least
-    /// `bytes_enough`.
-    pub(crate) fn events(&self, from: i64, bytes_enough: usize) -> Vec<Event> {
-        self.events_of(from, (bytes_enough, usize::MAX), |_| true).0
-    }
-
-    /// Like [`Keyspace::events`], for some keys. Also ends with the first revision with which
-    /// `examined_enough` changes of any key were examined. Returns the last revision that it covers.
-    pub(crate) fn events_of(
-        &self,
-        from: i64,
-        (bytes_enough, examined_enough): (usize, usize),
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> (Vec<Event>, i64) {
-        if self.import.is_some() {
-            return (vec![], self.revision);
-        }
-        let (mut events, mut bytes, mut last) = (vec![], 0, from);
-        for (examined, (revision, key)) in self.changes_from(from).enumerate() {
-            if (bytes >= bytes_enough || examined >= examined_enough) && last != *revision {
-                return (events, last);
-            }
-            last = *revision;
-            if is_wanted(key)
-                && let Some(event) = self.event(*revision, key)
-            {
-                bytes += event.encoded_len();
-                events.push(event);
-            }
-        }
-        (events, self.revision)
-    }
-
-    /// The key of each change from revision `from` on; `None` if they are more than `count_max`, or
-    /// not all known.
-    pub(crate) fn keys_changed(&self, from: i64, count_max: usize) -> Option<Vec<&Bytes>> {
-        let changes = self.changes_from(from);
-        let is_known = self.is_ready() && from >= self.dropped;
-        (is_known && changes.len() <= count_max).then(|| changes.map(|(_, key)| key).collect())
-    }
-
-    fn changes_from(&self, from: i64) -> impl ExactSizeIterator<Item = &(i64, Bytes)> {
-        let start = self.changes.partition_point(|(at, _)| *at < from);
-        self.changes.range(start..)
-    }
-
-    fn event(&self, revision: i64, key: &Bytes) -> Option<Event> {
-        let versions = self.keys.get(key)?;
-        let index = versions
-            .binary_search_by_key(&revision, |version| version.revision)
-            .ok()?;
-        let now = &versions[index];
-        let before = index.checked_sub(1).map(|before| &versions[before]);
-        let kind = if now.value.is_some() {
-            EventType::PUT
-        } else {
-            EventType::DELETE
-        };
-        Some(Event {
-            r#type: kind as i32,
-            kv: Some(now.to_kv(key)),
-            prev_kv: before
-                .filter(|before| before.value.is_some())
-                .map(|before| before.to_kv(key)),
-        })
     }
 
     /// The revision at which `key` was created, if it exists.

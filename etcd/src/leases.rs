@@ -200,7 +200,17 @@ impl Frontend {
         request: LeaseTimeToLiveRequest,
     ) -> Answer<LeaseTimeToLiveResponse> {
         let id = request.id;
-        let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.lease(id).cloned());
+        let copy = |lease: &Lease| Lease {
+            keys: lease
+                .keys
+                .iter()
+                .take_while(|_| request.keys)
+                .cloned()
+                .collect(),
+            member: None,
+            ..*lease
+        };
+        let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.lease(id).map(copy));
         let (revision, lease) = self.read(read).await?;
         let now = self.host().clock.now();
         let clocks = self.shared.leases.lock();
@@ -210,9 +220,7 @@ impl Frontend {
             id,
             ttl: lease.as_ref().map_or(-1, ttl),
             granted_ttl: lease.as_ref().map_or(0, |lease| lease.ttl),
-            keys: lease
-                .filter(|_| request.keys)
-                .map_or(vec![], |lease| lease.keys.into_iter().collect()),
+            keys: lease.map_or(vec![], |lease| lease.keys.into_iter().collect()),
         })
     }
 

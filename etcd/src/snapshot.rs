@@ -16,7 +16,9 @@ use crate::API_VERSION;
 use crate::bolt::{self, BoltError, BoltReader, Pair, Pairs};
 use crate::error::EtcdError;
 use crate::frontend::{Frontend, Messages};
-use crate::keyspace::{ImportStep, KeyVersion, Keyspace, KeyspaceUpdate, StoredKeyspace};
+use crate::keyspace::{
+    ImportStep, KeyVersion, Keyspace, KeyspaceCopy, KeyspaceUpdate, StoredKeyspace,
+};
 use crate::proto::{Empty, KeyValue, LeaseRecord, SnapshotResponse};
 
 /// Bytes of a file in one message, about.
@@ -27,6 +29,10 @@ const RECORD_BYTES: usize = 256 << 10;
 const PAIR_BYTES_MAX: usize = 2 * (ENTRY_BYTES_MAX - 256);
 /// Messages that wait for the client.
 const BLOBS_AHEAD: usize = 4;
+/// Keys or changes that are copied before other tasks run.
+const COPIED_AT_ONCE: usize = 1_024;
+/// Snapshots that a front end sends at a time. Each holds a list of all versions.
+pub(crate) const SNAPSHOTS_MAX: usize = 4;
 /// Bytes read at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -323,14 +329,23 @@ impl Frontend {
     pub(crate) fn snapshot(self, _: Messages<Empty>) -> Messages<SnapshotResponse> {
         let front = self.clone();
         self.answer_from(BLOBS_AHEAD, |to| async move {
-            let read = |keyspace: &Keyspace| {
+            let permit = front.shared.snapshots.try_acquire();
+            let _permit = permit.or(Err(EtcdError::TooManyLargeRequests))?;
+            let begin = |keyspace: &Keyspace| {
                 keyspace.check_revision(0)?;
-                Ok::<_, EtcdError>((keyspace.revision(), keyspace.stored()))
+                Ok::<_, EtcdError>(KeyspaceCopy::begin(keyspace, COPIED_AT_ONCE))
             };
-            let (revision, stored) = front.read(read).await??;
-            let header = front.header(revision);
+            let mut copy = front.read(begin).await??;
+            while !front
+                .shared
+                .view
+                .read_stale(|keyspace| copy.advance(keyspace))
+            {
+                tokio::task::yield_now().await;
+            }
+            let header = front.header(copy.revision());
             let encode = move || {
-                for blob in blobs(stored) {
+                for blob in blobs(copy.finish()) {
                     let response = SnapshotResponse {
                         header: Some(header.clone()),
                         ..blob
@@ -371,9 +386,11 @@ impl Frontend {
 mod tests {
     use std::io::Cursor;
 
+    use futures_util::stream::{StreamExt, empty};
     use milonga_objects::Object;
     use milonga_wire::Position;
     use miniature::Cluster;
+    use tonic::Code;
 
     use super::*;
     use crate::leases::tests::frontend;
@@ -440,6 +457,55 @@ mod tests {
         assert_eq!(versions, expected);
     }
 
+    fn copied(keyspace: &Keyspace) -> StoredKeyspace {
+        let mut copy = KeyspaceCopy::begin(keyspace, usize::MAX);
+        while !copy.advance(keyspace) {}
+        copy.finish()
+    }
+
+    /// Regression: a copy in one step held up all requests, a second for a million keys.
+    #[test]
+    fn a_copy_in_steps_is_of_one_revision_whatever_happens_meanwhile() {
+        for compacts in [false, true] {
+            let mut keyspace = filled();
+            let mut states = vec![copied(&keyspace)];
+            let mut copy = KeyspaceCopy::begin(&keyspace, 50);
+            while !copy.advance(&keyspace) {
+                let mut txn = TxnRequest::default();
+                txn.success.push(put(states.len() * 31, 0));
+                keyspace.apply(Position(0), KeyspaceUpdate::Txn(txn));
+                if compacts {
+                    let revision = keyspace.revision();
+                    keyspace.apply(Position(0), KeyspaceUpdate::Compact { revision });
+                }
+                states.push(copied(&keyspace));
+                assert!(states.len() < 100, "the copy never ends");
+            }
+
+            let copy = copy.finish();
+            let found = states.iter().position(|state| *state == copy);
+            assert!(states.len() > 2);
+            assert_eq!(found.map(|step| step > 0), Some(compacts));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn too_many_snapshots_at_once_are_refused() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let others = front
+            .shared
+            .snapshots
+            .try_acquire_many(SNAPSHOTS_MAX as u32);
+        let _others = others.unwrap();
+
+        let refused = front.clone().snapshot(empty().boxed()).next().await;
+
+        assert_eq!(
+            refused.unwrap().unwrap_err().code(),
+            Code::ResourceExhausted
+        );
+    }
+
     /// Kubernetes stores secrets of 1 MiB, and larger objects.
     #[tokio::test(start_paused = true)]
     async fn the_largest_key_is_imported() {
@@ -462,7 +528,7 @@ mod tests {
         let snapshot = EtcdSnapshot::read(Cursor::new(file.collect::<Vec<_>>()));
         front.import(snapshot.unwrap()).await.unwrap();
 
-        assert!(front.read(Keyspace::stored).await.unwrap() == stored);
+        assert!(front.read(copied).await.unwrap() == stored);
     }
 
     /// Regression: for half a second it acknowledged writes that no later front end had.
@@ -481,7 +547,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_holds_all_and_goes_into_an_empty_keyspace_once() {
-        let stored = filled().stored();
+        let stored = copied(&filled());
         assert!(
             stored
                 .versions
@@ -507,7 +573,7 @@ mod tests {
             assert_eq!(keyspace.check_revision(0).is_ok(), is_whole);
             assert_eq!(!keyspace.events(0, 1).is_empty(), is_whole);
         }
-        assert_eq!(keyspace.stored(), stored);
+        assert_eq!(copied(&keyspace), stored);
         let again = KeyspaceUpdate::Import {
             id: 3,
             step: ImportStep::Begin,

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::frontend::{Frontend, Messages};
-use crate::keyspace::{KeyRange, Keyspace};
+use crate::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 use crate::proto::{
     Event, EventType, FilterType, WatchCommand, WatchCreateRequest, WatchRequest, WatchResponse,
 };
@@ -41,6 +41,8 @@ struct Watchers {
     next_id: i64,
     /// No watcher waits for a lower revision.
     lowest: Option<i64>,
+    /// Events that wait for the rest of their revision.
+    unfinished: Option<(Vec<Event>, HistoryCursor)>,
 }
 
 #[derive(Clone, Debug)]
@@ -115,15 +117,27 @@ impl Watchers {
     }
 
     /// The next events that a watcher wants, from revision `from` on, and the last revision that they
-    /// cover.
-    fn next_events(&self, keyspace: &Keyspace, from: i64) -> (Vec<Event>, i64) {
+    /// cover. `None` if it has paused within a revision: call it again.
+    fn next_events(&mut self, keyspace: &Keyspace, from: i64) -> Option<(Vec<Event>, i64)> {
+        let unfinished = self.unfinished.take();
+        let unfinished = unfinished.filter(|(_, from)| from.revision >= keyspace.dropped);
+        let (mut events, from) = unfinished.unwrap_or((vec![], HistoryCursor::at(from)));
+        let keys = keyspace.keys_changed(from, EXAMINED_AT_ONCE);
+        let mut wanted = vec![false; keys.len()];
         let behind = self
             .all
             .values()
             .filter(|it| it.next <= keyspace.revision());
-        let ranges: Vec<&KeyRange> = behind.map(|watcher| &watcher.range).collect();
-        let is_wanted = |key: &[u8]| ranges.iter().any(|range| range.contains(key));
-        keyspace.events_of(from, (RESPONSE_BYTES, EXAMINED_AT_ONCE), is_wanted)
+        for index in behind.flat_map(|watcher| keys.within(&watcher.range)) {
+            wanted[index] = true;
+        }
+        let (more, next) = keyspace.events_of(from, RESPONSE_BYTES, wanted.into_iter());
+        events.extend(more);
+        if next.passed > 0 {
+            self.unfinished = Some((events, next));
+            return None;
+        }
+        Some((events, next.revision - 1))
     }
 
     /// The watchers that get progress response number `round`.
@@ -136,11 +150,9 @@ impl Watchers {
         due.map(|(id, _)| *id).collect()
     }
 
-    /// Ends a watcher that needs events below `compacted`.
-    fn end_if_before(&mut self, id: i64, compacted: i64) -> Option<WatchResponse> {
-        self.all
-            .get(&id)
-            .filter(|watcher| watcher.next < compacted)?;
+    /// Ends a watcher that needs events below `revision`. It may start again at `compacted`.
+    fn end_if_before(&mut self, id: i64, revision: i64, compacted: i64) -> Option<WatchResponse> {
+        self.all.get(&id).filter(|it| it.next < revision)?;
         self.all.remove(&id);
         Some(WatchResponse {
             watch_id: id,
@@ -151,20 +163,24 @@ impl Watchers {
     }
 
     /// Ends all watchers that need events below `dropped`.
-    fn end_dropped(&mut self, dropped: i64) -> Vec<WatchResponse> {
+    fn end_dropped(&mut self, dropped: i64, compacted: i64) -> Vec<WatchResponse> {
         let late = self.all.iter().filter(|(_, it)| it.next < dropped);
         let ids: Vec<i64> = late.map(|(id, _)| *id).collect();
         let ended = ids.into_iter();
         ended
-            .filter_map(|id| self.end_if_before(id, dropped))
+            .filter_map(|id| self.end_if_before(id, dropped, compacted))
             .collect()
     }
 
     /// Distributes `events`, which are all from the lowest awaited revision up to `revision`.
     fn distribute(&mut self, events: &[Event], revision: i64) -> Vec<WatchResponse> {
         let mut responses = vec![];
+        // Every event has a key.
+        let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| &kv.key));
         for (id, watcher) in &mut self.all {
-            let wanted = events.iter().filter_map(|event| watcher.take(event));
+            let mut within: Vec<usize> = keys.within(&watcher.range).collect();
+            within.sort_unstable();
+            let wanted = within.iter().filter_map(|at| watcher.take(&events[*at]));
             let wanted: Vec<Event> = wanted.collect();
             watcher.next = watcher.next.max(revision + 1);
             if let Some(kv) = wanted.last().and_then(|event| event.kv.as_ref()) {
@@ -197,9 +213,8 @@ impl Watcher {
             Some(EventType::DELETE) => FilterType::NODELETE,
             Some(EventType::PUT) | None => FilterType::NOPUT,
         };
-        let is_wanted = kv.mod_revision >= self.next
-            && self.range.contains(&kv.key)
-            && !self.request.filters.contains(&(unwanted as i32));
+        let is_wanted =
+            kv.mod_revision >= self.next && !self.request.filters.contains(&(unwanted as i32));
         is_wanted.then(|| Event {
             prev_kv: event.prev_kv.clone().filter(|_| self.request.prev_kv),
             ..event.clone()
@@ -298,7 +313,8 @@ impl WatchSession {
                 let watcher = id.and_then(|id| self.watchers.all.get(&id));
                 let reached = watcher.map_or(revision, |watcher| watcher.next - 1);
                 self.send(created, reached.min(revision).max(1)).await?;
-                match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted)) {
+                match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted, compacted))
+                {
                     Some(ended) => self.send(ended, revision).await,
                     None => Ok(()),
                 }
@@ -346,19 +362,22 @@ impl WatchSession {
             let Some(lowest) = self.watchers.lowest.filter(|lowest| *lowest <= revision) else {
                 return Ok(revision);
             };
-            let view = &self.front.shared.view;
-            let ((events, reached), revision, dropped) = view.read_stale(|keyspace| {
-                let events = self.watchers.next_events(keyspace, lowest);
-                (events, keyspace.revision(), keyspace.dropped)
+            let watchers = Arc::make_mut(&mut self.watchers);
+            let step = self.front.shared.view.read_stale(|keyspace| {
+                let (events, reached) = watchers.next_events(keyspace, lowest)?;
+                let ended = watchers.end_dropped(keyspace.dropped, keyspace.compacted);
+                Some((events, reached, ended, keyspace.revision()))
             });
-            for ended in self.watchers_mut().end_dropped(dropped) {
-                self.send(ended, revision).await?;
-            }
-            for response in self.watchers_mut().distribute(&events, reached) {
-                self.send(response, reached).await?;
-            }
-            if reached >= revision {
-                return Ok(revision);
+            if let Some((events, reached, ended, revision)) = step {
+                for ended in ended {
+                    self.send(ended, revision).await?;
+                }
+                for response in self.watchers_mut().distribute(&events, reached) {
+                    self.send(response, reached).await?;
+                }
+                if reached >= revision {
+                    return Ok(revision);
+                }
             }
             // Hundreds of streams may catch up at once, and find nothing to send.
             tokio::task::yield_now().await;
@@ -390,12 +409,18 @@ mod tests {
     use bytes::Bytes;
     use futures_util::future::join_all;
     use futures_util::stream::{iter, poll_fn};
+    use milonga_objects::Object;
+    use milonga_wire::Position;
     use miniature::Cluster;
 
     use super::*;
+    use crate::keyspace::KeyspaceUpdate;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
-    use crate::proto::{CompactionRequest, Empty, KeyValue, PutRequest};
+    use crate::proto::{
+        CompactionRequest, DeleteRangeRequest, Empty, KeyValue, Operation, PutRequest, RequestOp,
+        TxnRequest,
+    };
 
     fn put(key: &'static str, revision: i64) -> Event {
         let kv = |mod_revision| KeyValue {
@@ -551,12 +576,83 @@ mod tests {
         watchers.create(watch("a", 1), last);
 
         let first = front.read(|keyspace| watchers.next_events(keyspace, 1));
-        assert_eq!(first.await.unwrap(), (vec![], last - 2));
+        assert_eq!(first.await.unwrap(), Some((vec![], last - 2)));
 
         let request = Some(WatchCommand::Create(watch("a", 1)));
         let answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
         let answer = answers.skip(1).next().await.unwrap().unwrap();
         assert_eq!(revisions(&[answer]), [(0, vec![last])]);
+    }
+
+    /// A keyspace whose last revision has deleted the keys `0000` and up, in more than two steps.
+    fn with_large_deletion() -> Keyspace {
+        let mut keyspace = Keyspace::default();
+        for number in 0..=2 * EXAMINED_AT_ONCE {
+            put_in(&mut keyspace, format!("{number:04}"));
+        }
+        let all = DeleteRangeRequest {
+            key: "0".into(),
+            range_end: "9".into(),
+            ..DeleteRangeRequest::default()
+        };
+        apply(&mut keyspace, Operation::DeleteRange(all));
+        keyspace
+    }
+
+    fn put_in(keyspace: &mut Keyspace, key: impl Into<Bytes>) {
+        let put = PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        };
+        apply(keyspace, Operation::Put(put));
+    }
+
+    fn apply(keyspace: &mut Keyspace, operation: Operation) {
+        let mut txn = TxnRequest::default();
+        let request = Some(operation);
+        txn.success.push(RequestOp { request });
+        keyspace.apply(Position(0), KeyspaceUpdate::Txn(txn));
+    }
+
+    /// ETCD-11. Regression: each stream read a large deletion without a pause, and leases ended meanwhile.
+    #[test]
+    fn a_large_revision_is_read_in_steps_and_sent_whole() {
+        let mut keyspace = with_large_deletion();
+        let deleted = keyspace.revision();
+        put_in(&mut keyspace, "0000");
+        let mut watchers = Watchers::default();
+        for key in ["0000", "2048", "4096"] {
+            watchers.create(watch(key, deleted), deleted);
+        }
+
+        let steps = [(); 3].map(|()| watchers.next_events(&keyspace, deleted));
+
+        let [None, None, Some((events, reached))] = steps else {
+            panic!("{steps:?}");
+        };
+        let expected = [0, 1, 2].map(|id| (id, vec![deleted]));
+        assert_eq!(revisions(&watchers.distribute(&events, reached)), expected);
+        assert_eq!(watchers.lowest, Some(deleted + 1));
+    }
+
+    /// ETCD-11.
+    #[test]
+    fn a_compaction_during_a_large_revision_hides_no_later_event() {
+        let mut keyspace = with_large_deletion();
+        let deleted = keyspace.revision();
+        let mut watchers = Watchers::default();
+        watchers.create(watch("0000", deleted), deleted);
+        watchers.create(watch("a", 0), deleted);
+        assert_eq!(watchers.next_events(&keyspace, deleted), None);
+
+        for revision in [deleted + 1, deleted + 2] {
+            put_in(&mut keyspace, "a");
+            keyspace.apply(Position(0), KeyspaceUpdate::Compact { revision });
+        }
+
+        let (events, reached) = watchers.next_events(&keyspace, deleted).unwrap();
+        let sent = revisions(&watchers.distribute(&events, reached));
+        assert_eq!(sent, [(1, vec![deleted + 1, deleted + 2])]);
     }
 
     /// ETCD-12: a stream that sleeps through changes of other keys does not need them.
@@ -610,9 +706,10 @@ mod tests {
         let mut watchers = Watchers::default();
         watchers.create(watch("a", 3), 9);
         watchers.create(watch("a", 4), 9);
-        let ended = watchers.end_dropped(4);
+        let ended = watchers.end_dropped(4, 7);
         assert_eq!(ended.len(), 1);
-        assert!(ended[0].canceled && ended[0].compact_revision == 4);
+        // A new watch from 4 would be refused.
+        assert!(ended[0].canceled && ended[0].compact_revision == 7);
         assert_eq!(watchers.all.keys().collect::<Vec<_>>(), [&1]);
     }
 

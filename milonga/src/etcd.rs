@@ -131,10 +131,10 @@ impl EtcdServer {
 
     /// Serves clients until `stop`, and then finishes the requests in flight.
     pub(crate) async fn run(self, stop: impl Future<Output = ()>) -> Outcome {
-        let config = self.config;
+        let (config, keyspace) = (self.config, self.keyspace.clone());
         let mut retention = ClientThread::start("retention", move || {
             let (log, transport) = config.connect_with_transport()?;
-            Ok((transport, Frontend::retention(&log).run()))
+            Ok((transport, Frontend::retention(&log, &keyspace).run()))
         })?;
         let row = FrontEndRow {
             protocol: "etcd".to_owned(),

@@ -31,30 +31,80 @@ pub(crate) enum ImportStep {
     End { revision: i64, compacted: i64 },
 }
 
-impl Keyspace {
-    pub(crate) fn stored(&self) -> StoredKeyspace {
-        let known = self.changes.front().map_or(i64::MAX, |(first, _)| *first);
-        // Versions from before the known changes, of which only the revision is left.
-        let keys = self.keys.iter();
-        let mut versions: Vec<_> = keys
-            .flat_map(|(key, versions)| {
-                let old = versions.iter().take_while(|old| old.revision < known);
-                old.map(|old| (key.clone(), old.clone()))
-            })
-            .collect();
-        versions.sort_by_key(|(_, version)| version.revision);
-        versions.extend(self.changes.iter().filter_map(|(revision, key)| {
-            let versions = self.keys.get(key)?;
+/// A copy of the keyspace at one revision, made in steps while the keyspace goes on.
+pub(crate) struct KeyspaceCopy {
+    stored: StoredKeyspace,
+    /// The revision of the oldest change. Of older versions, only the revision is known.
+    known: i64,
+    /// The next key whose older versions are copied; `None` after the last one.
+    next_key: Option<Bytes>,
+    next_change: usize,
+    /// Keys or changes in one step.
+    step: usize,
+}
+
+impl KeyspaceCopy {
+    pub(crate) fn begin(keyspace: &Keyspace, step: usize) -> Self {
+        let leases = keyspace.leases().filter(|(_, it)| it.member.is_none());
+        Self {
+            stored: StoredKeyspace {
+                revision: keyspace.revision,
+                compacted: keyspace.compacted,
+                leases: leases.map(|(id, lease)| (id, lease.ttl)).collect(),
+                versions: vec![],
+            },
+            known: keyspace.oldest_change(),
+            next_key: Some(Bytes::new()),
+            next_change: 0,
+            step,
+        }
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.stored.revision
+    }
+
+    /// Copies some more. Returns true once the copy is whole.
+    pub(crate) fn advance(&mut self, keyspace: &Keyspace) -> bool {
+        if keyspace.oldest_change() != self.known {
+            // A compaction has removed versions. With longer steps, the copy comes between two.
+            *self = Self::begin(keyspace, self.step.saturating_mul(2));
+        }
+        let (revision, copied) = (self.stored.revision, &mut self.stored.versions);
+        if let Some(from) = self.next_key.take() {
+            let mut keys = keyspace.keys.range(from..);
+            for (key, versions) in keys.by_ref().take(self.step) {
+                let old = versions.iter().take_while(|old| old.revision < self.known);
+                copied.extend(old.map(|old| (key.clone(), old.clone())));
+            }
+            self.next_key = keys.next().map(|(key, _)| key.clone());
+            if self.next_key.is_some() {
+                return false;
+            }
+        }
+        let end = keyspace.changes.partition_point(|(at, _)| *at <= revision);
+        let start = self.next_change;
+        self.next_change = end.min(start.saturating_add(self.step));
+        let changes = keyspace.changes.range(start..self.next_change);
+        copied.extend(changes.filter_map(|(revision, key)| {
+            let versions = keyspace.keys.get(key)?;
             let at = versions.binary_search_by_key(revision, |version| version.revision);
             Some((key.clone(), versions[at.ok()?].clone()))
         }));
-        let leases = self.leases().filter(|(_, lease)| lease.member.is_none());
-        StoredKeyspace {
-            revision: self.revision,
-            compacted: self.compacted,
-            leases: leases.map(|(id, lease)| (id, lease.ttl)).collect(),
-            versions,
-        }
+        self.next_change == end
+    }
+
+    /// Sorts the whole copy, which takes long.
+    pub(crate) fn finish(mut self) -> StoredKeyspace {
+        self.stored.versions.sort_by_key(|(_, it)| it.revision);
+        self.stored
+    }
+}
+
+impl Keyspace {
+    fn oldest_change(&self) -> i64 {
+        let oldest = self.changes.front();
+        oldest.map_or(self.revision + 1, |(revision, _)| *revision)
     }
 
     pub(super) fn import(

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::proto::{
-    DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, EventType, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 fn txn(operations: Vec<Operation>) -> KeyspaceUpdate {
