@@ -243,19 +243,22 @@ impl Map {
 }
 
 /// Copies the values that the map stores below `to` to the end of the log, in batches. Afterwards
-/// only the map's past refers to the old records.
+/// only the map's past refers to the old records. Returns the bytes of all its values in the log.
 pub(crate) async fn copy_forward(
     objects: &Objects,
     stream: StreamId,
     to: Position,
-) -> Result<(), SnapshotError> {
+) -> Result<u64, SnapshotError> {
     let map: Map = objects.host(stream);
     map.sync().await?;
     let mut after: Option<Bytes> = None;
     loop {
         let batch = map.read_stale(|state| values_below(state, to, after.as_ref()));
         let Some((last, _)) = batch.last() else {
-            return Ok(());
+            return Ok(map.read_stale(|state| {
+                let all = state.stored_below(Position(u64::MAX), None);
+                all.map(|(_, stored)| u64::from(stored.bytes)).sum()
+            }));
         };
         after = Some(last.clone());
         let to = match copy(objects.log(), &batch).await {

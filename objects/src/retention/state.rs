@@ -159,7 +159,7 @@ impl RetentionState {
         self.retained_at_least(now_ms, 0)
     }
 
-    /// Like [`RetentionState::retained_from`], with a limit of size of at least `bytes_min`.
+    /// Like [`RetentionState::retained_from`], with a size limit of at least `bytes_min`.
     pub(super) fn retained_at_least(&self, now_ms: Option<u64>, bytes_min: u64) -> Position {
         let Retention { age_ms, bytes } = self.retention;
         let by_age = age_ms.zip(now_ms);

@@ -36,9 +36,9 @@ const CHECKS_PER_SNAPSHOT: u64 = 16;
 /// This fraction of the kept log is searched for values that are copied forward with those that
 /// block a trim.
 const COPY_AHEAD: u64 = 4;
-/// A limit of size makes snapshots due only beyond this multiple of their own size. One round writes
-/// each at most twice (R4), and must not make the next round due.
-const ROOM: u64 = 2;
+/// A size limit forces snapshots only beyond this multiple of the bytes of all objects. One round
+/// writes each object at most twice (R4), and must not make the next round due.
+const OBJECT_BYTES_FACTOR: u64 = 2;
 
 /// Background task that carries out a [`RetentionPolicy`]. Any number may run at once: a lock lets
 /// one at a time write snapshots, and the other steps are idempotent.
@@ -60,6 +60,8 @@ pub struct RetentionTask {
     log_size: (Position, u64),
     /// `log_size` when each object was last examined.
     examined: BTreeMap<ObjectId, (Position, u64)>,
+    /// Bytes of each map's values in the log, when this task last copied some.
+    value_bytes: BTreeMap<ObjectId, u64>,
     trimmed: Position,
 }
 
@@ -76,6 +78,7 @@ impl RetentionTask {
             pins: ObservedLeases::default(),
             log_size: (Position::FIRST, 0),
             examined: BTreeMap::new(),
+            value_bytes: BTreeMap::new(),
             trimmed: Position::FIRST,
         }
     }
@@ -150,9 +153,11 @@ impl RetentionTask {
             }
             self.expire_pins().await?;
             let histories = self.policy.histories().await?;
-            let bytes: u64 = histories.iter().map(ObjectHistory::snapshot_bytes).sum();
+            let values = |it: &ObjectHistory| self.value_bytes.get(&it.object).map_or(0, |it| *it);
+            let bytes = histories.iter().map(|it| it.snapshot_bytes() + values(it));
+            let bytes_min = bytes.sum::<u64>().saturating_mul(OBJECT_BYTES_FACTOR);
             let known = |state: &RetentionState| {
-                let released = state.retained_at_least(now_ms, bytes.saturating_mul(ROOM));
+                let released = state.retained_at_least(now_ms, bytes_min);
                 (state.retained_from(now_ms), released, state.every())
             };
             let (to, released, every) = self.policy.read(known).await?;
@@ -337,7 +342,7 @@ impl RetentionTask {
     }
 
     async fn write_with_lock(
-        &self,
+        &mut self,
         view: &UntypedView,
         history: &ObjectHistory,
         to: Position,
@@ -358,7 +363,9 @@ impl RetentionTask {
         if blocks_trim && history.object.kind == MapState::KIND {
             // Copies somewhat more than necessary, or the next round would find the next few.
             let more = self.log_size.0.since(to) / COPY_AHEAD;
-            in_log::copy_forward(view.objects(), history.object.stream, to.plus(more)).await?;
+            let copied = in_log::copy_forward(view.objects(), history.object.stream, to.plus(more));
+            self.value_bytes
+                .insert(history.object.clone(), copied.await?);
         }
         let written = view.snapshot().await?;
         tracing::info!(name = history.name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");

@@ -378,7 +378,17 @@ async fn a_large_object_gets_a_snapshot_after_more_updates() {
 
 /// Regression: each snapshot filled the log beyond its limit, and so made the next one due.
 #[tokio::test(start_paused = true)]
-async fn objects_larger_than_the_limit_of_size_get_no_snapshots_while_idle() {
+async fn objects_larger_than_the_size_limit_get_no_snapshots_while_idle() {
+    idle_beyond_the_size_limit(None).await;
+}
+
+/// Regression: the copies of its values did the same.
+#[tokio::test(start_paused = true)]
+async fn values_beyond_the_size_limit_are_not_copied_while_idle() {
+    idle_beyond_the_size_limit(Some(100)).await;
+}
+
+async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
     let cluster = Cluster::new(1, 2, 1);
     let objects = Objects::new(&cluster.client(Role::Control));
     let (log, mut task) = (objects.log(), RetentionTask::new(&objects));
@@ -400,7 +410,9 @@ async fn objects_larger_than_the_limit_of_size_get_no_snapshots_while_idle() {
     rounds().await;
     let mut maps = vec![];
     for name in ["m", "n"] {
-        maps.push(Map::open(&objects, name).await.unwrap());
+        let map = Map::open(&objects, name).await.unwrap();
+        map.keep_in_log(in_log_from).await.unwrap();
+        maps.push(map);
     }
     let put_all = async || {
         for (map, key) in maps.iter().cycle().zip(0..400) {
@@ -414,8 +426,8 @@ async fn objects_larger_than_the_limit_of_size_get_no_snapshots_while_idle() {
 
     for _ in 0..4 {
         put_all().await;
+        rounds().await;
     }
-    rounds().await;
     assert!(log.trimmed().await.unwrap() > idle);
 }
 

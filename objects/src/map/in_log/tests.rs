@@ -443,8 +443,9 @@ async fn values_are_brought_forward_before_what_lies_around_them_is_trimmed() {
     let mut task = RetentionTask::new(&objects);
     for _ in 0..3 {
         log.host().clock.sleep(Duration::from_secs(11)).await;
+        // More than twice the map, or no size limit would apply.
         for _ in 0..9 {
-            log.append("more").await.unwrap();
+            log.append(long("x")).await.unwrap();
         }
         task.work().await.unwrap();
     }
