@@ -54,8 +54,8 @@ pub(crate) enum EtcdError {
     /// This front end has lost the log: its watchers miss what others write.
     #[error("etcdserver: no leader")]
     LogLost,
-    /// Others came between the two records of a large request, or too many snapshots are being sent;
-    /// nothing was changed.
+    /// Other large requests came between the two records of this one, or too many snapshots are being
+    /// sent; nothing was changed.
     #[error("etcdserver: too many requests")]
     TooManyLargeRequests,
 }

@@ -15,11 +15,11 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tonic::Status;
 
 use crate::error::EtcdError;
-use crate::key_watch::{KeyWaiters, KeyWatch};
 use crate::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, ResponseHeader};
 use crate::snapshot::SNAPSHOTS_MAX;
+use crate::waiters::{KeySubscription, KeyWaiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
 const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -186,7 +186,7 @@ impl Frontend {
             return PAUSE;
         }
         self.publish_revision();
-        // One receiver wakes the waiters; the others belong to watches.
+        // One receiver wakes the waiters; the others belong to subscriptions.
         if shared.revision.receiver_count() == 1 {
             // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
             // long as this one.
@@ -242,13 +242,13 @@ impl Frontend {
         guarded.boxed()
     }
 
-    pub(crate) fn key_watch(&self) -> KeyWatch {
-        let watch = KeyWatch {
+    pub(crate) fn subscribe(&self) -> KeySubscription {
+        let subscription = KeySubscription {
             front: self.clone(),
             _receiver: self.shared.revision.subscribe(),
         };
         self.shared.watched.notify_one();
-        watch
+        subscription
     }
 
     fn publish_revision(&self) {

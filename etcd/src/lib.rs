@@ -13,7 +13,6 @@ mod check;
 mod error;
 mod frontend;
 mod json;
-mod key_watch;
 mod keyspace;
 mod kv;
 mod leases;
@@ -23,6 +22,7 @@ mod proto;
 mod routes;
 mod snapshot;
 mod unary;
+mod waiters;
 mod watch;
 
 pub use bolt::BoltError;

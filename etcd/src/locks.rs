@@ -127,7 +127,7 @@ impl Frontend {
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
             front.read(|_| ()).await?;
-            let (watch, mut shown) = (front.key_watch(), None::<KeyValue>);
+            let (subscription, mut shown) = (front.subscribe(), None::<KeyValue>);
             while !out.is_closed() {
                 let read = |keyspace: &Keyspace| {
                     let proclaimed = shown.as_ref().and_then(|kv| keyspace.next_value(kv));
@@ -145,7 +145,7 @@ impl Frontend {
                     continue;
                 }
                 let queue = keys_with(&prefix);
-                let waiter = watch.after(revision, move |keys| keys.overlaps(&queue));
+                let waiter = subscription.wait_after(revision, move |keys| keys.overlaps(&queue));
                 tokio::select! {
                     biased;
                     () = out.closed() => {}
@@ -228,7 +228,7 @@ impl Frontend {
 
     /// Waits until `queued` is the oldest key of its queue.
     async fn await_turn(&self, mut queued: QueuedKey) -> Result<(Bytes, i64), EtcdError> {
-        let (queue, watch) = (queued.queue.clone(), self.key_watch());
+        let (queue, subscription) = (queued.queue.clone(), self.subscribe());
         let own = queued.place.clone();
         let read = |keyspace: &Keyspace| {
             let before = place_before(keyspace, &queue, &own);
@@ -250,7 +250,7 @@ impl Frontend {
             };
             while let Some(revision) = view.read_stale(waits) {
                 let both = [&own.1, &before.1].map(|key| KeyRange::new(key, &Bytes::new()));
-                let waiter = watch.after(revision, move |keys| {
+                let waiter = subscription.wait_after(revision, move |keys| {
                     both.iter().any(|it| keys.overlaps(it))
                 });
                 waiter.changed().await;

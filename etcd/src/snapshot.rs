@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::iter::from_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use tokio::sync::oneshot;
 
 use crate::API_VERSION;
 use crate::bolt::{self, BoltError, BoltReader, Pair, Pairs};
@@ -33,6 +35,8 @@ const BLOBS_AHEAD: usize = 4;
 const COPIED_AT_ONCE: usize = 1_024;
 /// Snapshots that a front end sends at a time. Each holds a list of all versions.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
+/// Time after which a client that has stopped reading loses its snapshot to make room for others.
+const SEND_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes read at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -344,19 +348,15 @@ impl Frontend {
                 tokio::task::yield_now().await;
             }
             let header = front.header(copy.revision());
-            let encode = move || {
-                for blob in blobs(copy.finish()) {
-                    let response = SnapshotResponse {
-                        header: Some(header.clone()),
-                        ..blob
-                    };
-                    if to.blocking_send(Ok(response)).is_err() {
-                        return;
-                    }
+            let (clock, (reply, prepared)) = (&front.host().clock, oneshot::channel());
+            milonga_host::run_blocking(clock, move || drop(reply.send(blobs(copy.finish())))).await;
+            for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
+                let header = Some(header.clone());
+                let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
+                if !matches!(clock.within(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {
+                    return Err(EtcdError::TimedOut.into());
                 }
-            };
-            // On another thread, at the pace of the client.
-            milonga_host::run_blocking(&front.host().clock, encode).await;
+            }
             Ok(())
         })
     }
@@ -490,20 +490,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn too_many_snapshots_at_once_are_refused() {
+    async fn few_snapshots_run_at_once_and_none_waits_long_for_its_client() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-        let others = front
-            .shared
-            .snapshots
-            .try_acquire_many(SNAPSHOTS_MAX as u32);
-        let _others = others.unwrap();
+        let put = PutRequest {
+            key: "k".into(),
+            value: vec![1; 500_000].into(),
+            ..PutRequest::default()
+        };
+        for _ in 0..2 * BLOBS_AHEAD {
+            front.clone().put(put.clone()).await.unwrap();
+        }
+        let save = || front.clone().snapshot(empty().boxed());
+        let mut stalled = [(); SNAPSHOTS_MAX].map(|()| save());
+        stalled[SNAPSHOTS_MAX - 1].next().await.unwrap().unwrap();
 
-        let refused = front.clone().snapshot(empty().boxed()).next().await;
+        let refused = save().next().await.unwrap().unwrap_err();
+        front.host().clock.sleep(2 * SEND_TIMEOUT).await;
+        let saved: Vec<_> = save().collect().await;
 
-        assert_eq!(
-            refused.unwrap().unwrap_err().code(),
-            Code::ResourceExhausted
-        );
+        assert_eq!(refused.code(), Code::ResourceExhausted);
+        assert_eq!(saved.last().unwrap().as_ref().unwrap().remaining_bytes, 0);
+        let [stalled, ..] = stalled;
+        assert!(stalled.collect::<Vec<_>>().await.last().unwrap().is_err());
     }
 
     /// Kubernetes stores secrets of 1 MiB, and larger objects.

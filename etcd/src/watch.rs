@@ -121,7 +121,9 @@ impl Watchers {
     fn next_events(&mut self, keyspace: &Keyspace, from: i64) -> Option<(Vec<Event>, i64)> {
         let unfinished = self.unfinished.take();
         let unfinished = unfinished.filter(|(_, from)| from.revision >= keyspace.dropped);
-        let (mut events, from) = unfinished.unwrap_or((vec![], HistoryCursor::at(from)));
+        // An import leaves changes below `dropped`.
+        let start = HistoryCursor::at(from.max(keyspace.dropped));
+        let (mut events, from) = unfinished.unwrap_or((vec![], start));
         let keys = keyspace.keys_changed(from, EXAMINED_AT_ONCE);
         let mut wanted = vec![false; keys.len()];
         let behind = self
@@ -264,11 +266,11 @@ impl WatchSession {
     async fn run(mut self, requests: Messages<WatchRequest>) -> Result<(), Status> {
         // Watches go on after the last request.
         let mut requests = requests.chain(futures_util::stream::pending());
-        let (watch, clock) = (self.front.key_watch(), self.front.host().clock.clone());
+        let (subscription, clock) = (self.front.subscribe(), self.front.host().clock.clone());
         let (mut progress, mut round) = (clock.now().plus(PROGRESS), 0);
         loop {
             let (revision, watchers) = (self.deliver().await?, self.watchers.clone());
-            let waiter = watch.after(revision, move |keys| {
+            let waiter = subscription.wait_after(revision, move |keys| {
                 watchers.all.values().any(|it| keys.overlaps(&it.range))
             });
             let request = tokio::select! {
@@ -281,10 +283,10 @@ impl WatchSession {
                 () = waiter.changed() => None,
                 () = clock.sleep_until(progress) => None,
             };
-            let unchanged = waiter.unchanged();
+            let unchanged = waiter.unchanged_upto();
             drop(waiter);
             if unchanged > revision {
-                // That history may have been compacted.
+                // Skips the revisions without wanted changes, which may be compacted.
                 self.watchers_mut().distribute(&[], unchanged);
             }
             if let Some(request) = request {
@@ -653,6 +655,19 @@ mod tests {
         let (events, reached) = watchers.next_events(&keyspace, deleted).unwrap();
         let sent = revisions(&watchers.distribute(&events, reached));
         assert_eq!(sent, [(1, vec![deleted + 1, deleted + 2])]);
+    }
+
+    /// Otherwise the stream would pause at the same change forever.
+    #[test]
+    fn a_large_revision_that_was_imported_as_compacted_is_skipped() {
+        let mut keyspace = with_large_deletion();
+        let deleted = keyspace.revision();
+        put_in(&mut keyspace, "a");
+        keyspace.dropped = deleted + 1;
+
+        let step = Watchers::default().next_events(&keyspace, deleted);
+
+        assert_eq!(step, Some((vec![], deleted + 1)));
     }
 
     /// ETCD-12: a stream that sleeps through changes of other keys does not need them.

@@ -31,7 +31,7 @@ pub(crate) enum ImportStep {
     End { revision: i64, compacted: i64 },
 }
 
-/// A copy of the keyspace at one revision, made in steps while the keyspace goes on.
+/// A copy of the keyspace at one revision, made in steps while writes continue.
 pub(crate) struct KeyspaceCopy {
     stored: StoredKeyspace,
     /// The revision of the oldest change. Of older versions, only the revision is known.
@@ -40,11 +40,11 @@ pub(crate) struct KeyspaceCopy {
     next_key: Option<Bytes>,
     next_change: usize,
     /// Keys or changes in one step.
-    step: usize,
+    step_items: usize,
 }
 
 impl KeyspaceCopy {
-    pub(crate) fn begin(keyspace: &Keyspace, step: usize) -> Self {
+    pub(crate) fn begin(keyspace: &Keyspace, step_items: usize) -> Self {
         let leases = keyspace.leases().filter(|(_, it)| it.member.is_none());
         Self {
             stored: StoredKeyspace {
@@ -56,7 +56,7 @@ impl KeyspaceCopy {
             known: keyspace.oldest_change(),
             next_key: Some(Bytes::new()),
             next_change: 0,
-            step,
+            step_items,
         }
     }
 
@@ -64,16 +64,16 @@ impl KeyspaceCopy {
         self.stored.revision
     }
 
-    /// Copies some more. Returns true once the copy is whole.
+    /// Copies the next step. Returns true once the copy is complete.
     pub(crate) fn advance(&mut self, keyspace: &Keyspace) -> bool {
-        if keyspace.oldest_change() != self.known {
-            // A compaction has removed versions. With longer steps, the copy comes between two.
-            *self = Self::begin(keyspace, self.step.saturating_mul(2));
+        if keyspace.oldest_change() != self.known || keyspace.revision < self.stored.revision {
+            // Versions were removed. Longer steps let the copy finish between two compactions.
+            *self = Self::begin(keyspace, self.step_items.saturating_mul(2));
         }
         let (revision, copied) = (self.stored.revision, &mut self.stored.versions);
         if let Some(from) = self.next_key.take() {
             let mut keys = keyspace.keys.range(from..);
-            for (key, versions) in keys.by_ref().take(self.step) {
+            for (key, versions) in keys.by_ref().take(self.step_items) {
                 let old = versions.iter().take_while(|old| old.revision < self.known);
                 copied.extend(old.map(|old| (key.clone(), old.clone())));
             }
@@ -84,7 +84,7 @@ impl KeyspaceCopy {
         }
         let end = keyspace.changes.partition_point(|(at, _)| *at <= revision);
         let start = self.next_change;
-        self.next_change = end.min(start.saturating_add(self.step));
+        self.next_change = end.min(start.saturating_add(self.step_items));
         let changes = keyspace.changes.range(start..self.next_change);
         copied.extend(changes.filter_map(|(revision, key)| {
             let versions = keyspace.keys.get(key)?;

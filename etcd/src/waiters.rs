@@ -3,7 +3,7 @@
 //! One task compares the changed keys with what each waiter wants. Waking thousands of waiters at each
 //! revision would take longer than the write.
 //!
-//! - ETCD-12 None of a waiter's keys has changed up to the revision that it is given.
+//! - ETCD-12 None of a waiter's keys has changed up to [`KeyWaiter::unchanged_upto`].
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -27,7 +27,7 @@ impl KeyWaiter {
     }
 
     /// The revision up to which no wanted key has changed (ETCD-12).
-    pub(crate) fn unchanged(&self) -> i64 {
+    pub(crate) fn unchanged_upto(&self) -> i64 {
         self.unchanged.load(Ordering::Relaxed)
     }
 }
@@ -49,7 +49,7 @@ impl KeyWaiters {
     /// Wakes and removes the waiters whose keys have changed. The others move on to the newest revision.
     pub(crate) fn wake(&mut self, keyspace: &Keyspace) {
         let waiters = self.0.iter().filter_map(Weak::upgrade);
-        let Some(unchanged) = waiters.map(|waiter| waiter.unchanged()).min() else {
+        let Some(unchanged) = waiters.map(|waiter| waiter.unchanged_upto()).min() else {
             return;
         };
         let is_known = unchanged + 1 >= keyspace.dropped;
@@ -72,15 +72,15 @@ impl KeyWaiters {
 }
 
 /// The source of a task's waiters. While one exists, the front end follows the log closely.
-pub(crate) struct KeyWatch {
+pub(crate) struct KeySubscription {
     pub(crate) front: Frontend,
-    /// Only counted.
+    /// Never read: the front end counts the receivers.
     pub(crate) _receiver: watch::Receiver<i64>,
 }
 
-impl KeyWatch {
+impl KeySubscription {
     /// A waiter for wanted changes after `revision`.
-    pub(crate) fn after(
+    pub(crate) fn wait_after(
         &self,
         revision: i64,
         is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
@@ -124,7 +124,7 @@ mod tests {
     fn waiter(front: &Frontend, revision: i64) -> Arc<KeyWaiter> {
         let range = KeyRange::new(&"b".into(), &"d".into());
         let is_wanted = move |keys: &SortedKeys<'_>| keys.overlaps(&range);
-        front.key_watch().after(revision, is_wanted)
+        front.subscribe().wait_after(revision, is_wanted)
     }
 
     async fn is_woken(front: &Frontend, waiter: &KeyWaiter) -> bool {
@@ -141,13 +141,13 @@ mod tests {
 
         let (_, last) = (put(&front, "a").await, put(&front, "d").await);
         assert!(!is_woken(&front, &waiter).await);
-        assert_eq!(waiter.unchanged(), last);
+        assert_eq!(waiter.unchanged_upto(), last);
 
         tokio::join!(put(&front, "e"), put(&front, "a"), put(&front, "c"));
         assert!(is_woken(&front, &waiter).await);
         put(&front, "a").await;
         assert!(!is_woken(&front, &waiter).await);
-        assert!(waiter.unchanged() < last + 3);
+        assert!(waiter.unchanged_upto() < last + 3);
     }
 
     /// ETCD-12.
@@ -160,7 +160,7 @@ mod tests {
         let waiter = waiter(&front, 1);
 
         assert!(is_woken(&front, &waiter).await);
-        assert_eq!(waiter.unchanged(), 1);
+        assert_eq!(waiter.unchanged_upto(), 1);
     }
 
     #[tokio::test(start_paused = true)]
