@@ -95,6 +95,24 @@ pub(crate) struct SavedGeneration {
     pub(crate) members: Vec<SavedMember>,
 }
 
+impl SavedGeneration {
+    /// This generation without subscriptions and assignments, for a group whose own exceed a record.
+    pub(crate) fn abridged(mut self) -> Self {
+        self.leader.clear();
+        for member in &mut self.members {
+            member.assignment.clear();
+            for (_, metadata) in &mut member.protocols {
+                metadata.clear();
+            }
+        }
+        self
+    }
+
+    pub(crate) fn is_abridged(&self) -> bool {
+        self.leader.is_empty() && !self.members.is_empty()
+    }
+}
+
 /// An offset that a group has committed.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CommittedOffset {

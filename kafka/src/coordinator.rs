@@ -156,7 +156,13 @@ impl Frontend {
             group.sync(now, (&name.member, name.generation), assignments)
         });
         if let Some(saved) = assigned? {
-            self.save_group(&name.group, saved.clone()).await?;
+            match self.save_group(&name.group, saved.clone()).await {
+                Err(KafkaError::BatchTooLarge) => {
+                    self.save_group(&name.group, saved.clone().abridged())
+                        .await?;
+                }
+                other => other?,
+            }
             group.change(|group, now| group.stabilize(now, saved));
         }
         let assignment = |group: &mut Group| group.assignment(&name.member, name.generation);

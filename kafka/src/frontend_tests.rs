@@ -76,6 +76,10 @@ fn member(id: &str, generation: i32) -> MemberName {
 
 /// Joins the group `g` alone. Returns the member's id and generation.
 async fn join(front: &Frontend) -> (String, i32) {
+    join_with(front, Bytes::new()).await
+}
+
+async fn join_with(front: &Frontend, subscription: Bytes) -> (String, i32) {
     let member_without_id = SavedMember {
         id: String::new(),
         instance: None,
@@ -83,7 +87,7 @@ async fn join(front: &Frontend) -> (String, i32) {
         host: String::new(),
         session_ms: 20_000,
         rebalance_ms: 20_000,
-        protocols: vec![("range".to_owned(), Bytes::new())],
+        protocols: vec![("range".to_owned(), subscription)],
         assignment: Bytes::new(),
     };
     let (id, joined) = front
@@ -222,6 +226,21 @@ async fn members_stay_when_their_coordinator_ends() {
     second.heartbeat(member(&id, generation)).await.unwrap();
     second.leave_group("g", &id).await.unwrap();
     assert_eq!(second.describe_group("g").await.unwrap().1, "Empty");
+}
+
+/// Regression: 50 consumers of 200 topics never got their partitions.
+#[tokio::test(start_paused = true)]
+async fn a_group_too_large_for_a_record_forms_and_rebalances_at_its_next_coordinator() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let first = front_end(&cluster, 1).await;
+    let (id, generation) = join_with(&first, vec![1; 2 << 20].into()).await;
+    first.heartbeat(member(&id, generation)).await.unwrap();
+
+    first.hand_over().await;
+    let second = front_end(&cluster, 2).await;
+
+    let heartbeat = second.heartbeat(member(&id, generation)).await;
+    assert_eq!(heartbeat, Err(KafkaError::RebalanceInProgress));
 }
 
 /// Clients of a front end that knows nothing new must go to another one.

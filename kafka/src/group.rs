@@ -76,8 +76,10 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// The group as its last coordinator saved it. Members get a full session timeout.
+    /// The group as its last coordinator saved it. Members get a full session timeout. They
+    /// rebalance if their assignments were not saved.
     pub(crate) fn restored(saved: SavedGeneration, now: Moment) -> Self {
+        let is_abridged = saved.is_abridged();
         let members = saved.members.into_iter().map(|saved| {
             let (id, is_waiting) = (saved.id.clone(), false);
             let heartbeat_at = now;
@@ -90,7 +92,7 @@ impl Group {
                 },
             )
         });
-        Self {
+        let mut group = Self {
             generation: saved.number,
             protocol_type: saved.protocol_type,
             protocol: saved.protocol,
@@ -100,7 +102,11 @@ impl Group {
             phase: Phase::Stable,
             renamed: None,
             is_unsaved: false,
+        };
+        if is_abridged {
+            group.begin_rebalance(now, None, false);
         }
+        group
     }
 
     /// The generation to save. Assignments are those of the last one, unless `assigned` has others.
