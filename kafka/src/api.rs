@@ -8,6 +8,7 @@ mod topics;
 mod transactions;
 
 use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::catalog::PartitionName;
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
@@ -85,6 +86,8 @@ pub(crate) struct ClientRequest<'a> {
     /// no longer listed.
     pub(crate) is_librdkafka: bool,
     body: Reader,
+    /// The memory of a response to a fetch. Keep the request until that is sent.
+    memory: Option<OwnedSemaphorePermit>,
 }
 
 impl<'a> ClientRequest<'a> {
@@ -110,6 +113,7 @@ impl<'a> ClientRequest<'a> {
             host,
             is_librdkafka: false,
             body,
+            memory: None,
         })
     }
 
@@ -182,12 +186,11 @@ async fn answer_each<T, A, F: Future<Output = A>>(
 /// Answers every request except `Produce`.
 pub(crate) async fn answer(
     front: &Frontend,
-    mut request: ClientRequest<'_>,
+    asked: &mut ClientRequest<'_>,
 ) -> Result<(i32, Bytes), Malformed> {
     let clock = front.log().host().clock.clone();
     let began = clock.now();
-    let kind = format!("{:?}", request.api);
-    let asked = &mut request;
+    let kind = format!("{:?}", asked.api);
     let response = match asked.api {
         ApiKey::Produce => unreachable!("the connection handles it"),
         ApiKey::ApiVersions => versions(asked.version),
@@ -220,7 +223,7 @@ pub(crate) async fn answer(
         ApiKey::DeleteGroups => front.delete_groups(asked).await?,
     };
     count_request(kind, clock.now().since(began));
-    Ok((request.correlation, response.finish()))
+    Ok((asked.correlation, response.finish()))
 }
 
 /// Lists the versions served. A client that asks in an unknown form is answered in the first one:

@@ -122,7 +122,7 @@ impl Frontend {
                 writing_bytes -= bytes;
                 clock.within(SEND_MAX, send(&mut writer, answer)).await??;
             }
-            let answer = api::answer(self, request).await?;
+            let answer = api::answer(self, &mut request).await?;
             clock
                 .within(SEND_MAX, send(&mut writer, Some(answer)))
                 .await??;

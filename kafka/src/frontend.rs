@@ -11,7 +11,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError, View};
 use milonga_wire::{Caller, Position, Role, StreamId};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::DropGuard;
 
 use crate::catalog::{BrokerAddress, Catalog, CatalogUpdate, Topic};
@@ -41,6 +41,8 @@ const DRAIN: Duration = Duration::from_millis(300);
 /// Time without the log after which clients go to other front ends.
 const OFFLINE_AFTER: Duration = Duration::from_secs(8);
 
+/// Bytes of batches in all responses that are being read or sent. Beyond that, responses are small.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Largest snapshot of a partition's index. With more, the log is not trimmed any more.
 const SNAPSHOT_BYTES_MAX: u64 = 3 << 30;
 
@@ -145,6 +147,8 @@ pub(crate) struct FrontendState {
     pub(crate) lag: Mutex<BTreeMap<GroupPartition, u64>>,
     /// Topics that this front end feeds with changes.
     pub(crate) feeds: Mutex<BTreeMap<(String, Position), DropGuard>>,
+    /// The part of [`RESPONSE_BYTES_MAX`] that is free.
+    pub(crate) response_bytes: Arc<Semaphore>,
     /// All records below this position were replayed here.
     played: watch::Sender<Position>,
     awaited: Notify,
@@ -183,6 +187,7 @@ impl Frontend {
             open_transactions: Mutex::default(),
             lag: Mutex::default(),
             feeds: Mutex::default(),
+            response_bytes: Arc::new(Semaphore::new(RESPONSE_BYTES_MAX)),
             incarnation,
             is_replaced: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
@@ -201,10 +206,20 @@ impl Frontend {
             while let Some(front) = follower.upgrade().map(Self::own) {
                 pause = front.follow(pause).await;
                 host.clock.sleep(pause).await;
-                if front.shared.played.receiver_count() == 0 {
+                // One receiver wakes the fetches; the others are theirs.
+                if front.shared.played.receiver_count() == 1 {
                     let awaited = async move { front.shared.awaited.notified().await };
                     let _ = host.clock.within(PAUSE, awaited).await;
                 }
+            }
+        });
+        let (waker, mut played) = (
+            Arc::downgrade(&front.shared),
+            front.shared.played.subscribe(),
+        );
+        log.host().tasks.spawn(async move {
+            while let (Ok(()), Some(shared)) = (played.changed().await, waker.upgrade()) {
+                Self::own(shared).wake_fetches();
             }
         });
         front.repeat(PAUSE, |front| async move { front.check_heartbeats().await });

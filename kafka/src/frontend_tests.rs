@@ -568,6 +568,88 @@ fn produced(mut answer: &[u8]) -> (i16, i64) {
     (answer.get_i16(), answer.get_i64())
 }
 
+/// A request for all records of the topic `t`, which waits a minute for one.
+fn fetch() -> Vec<u8> {
+    let mut fetch = Writer::default();
+    fetch.i16(1);
+    fetch.i16(4);
+    fetch.i32(0);
+    fetch.nullable_string(None);
+    for replica_wait_min_max in [-1, 60_000, 1, i32::MAX] {
+        fetch.i32(replica_wait_min_max);
+    }
+    fetch.i8(0);
+    fetch.array([()], |fetch, ()| {
+        fetch.string("t");
+        fetch.array([0_i32], |fetch, partition| {
+            fetch.i32(partition);
+            fetch.i64(0);
+            fetch.i32(i32::MAX);
+        });
+    });
+    let fetch = fetch.finish();
+    [&(fetch.len() as u32).to_be_bytes(), &fetch[..]].concat()
+}
+
+/// A client that has sent [`fetch`].
+async fn consumer(front: &Frontend) -> DuplexStream {
+    let ((mut client, server), front) = (duplex(1 << 10), front.clone());
+    tokio::spawn(async move { front.serve(server, "h").await });
+    client.write_all(&fetch()).await.unwrap();
+    client
+}
+
+/// Regression: each append made all consumers look up all their partitions.
+#[tokio::test(start_paused = true)]
+async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
+    for ending in ["written here", "written elsewhere", "deleted", "stopped"] {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let (front, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+        let clock = front.log().host().clock.clone();
+        let send = async |front, topic| write(front, topic, batch(PLAIN, 0, &["a"])).await;
+        create(&front, "t").await;
+        create(&front, "u").await;
+        let mut client = consumer(&front).await;
+        clock.sleep(SECOND).await;
+        send(&front, "u").await.unwrap();
+        assert!(clock.within(SECOND, client.read_u32()).await.is_err());
+        let partition = front.partition("t", 0).await.unwrap();
+        assert_eq!(partition.offsets.receiver_count(), 1);
+
+        match ending {
+            "written here" => drop(send(&front, "t").await),
+            "written elsewhere" => drop(send(&other, "t").await),
+            "deleted" => other.delete_topic("t".to_owned()).await.unwrap(),
+            _ => front.hand_over().await,
+        }
+
+        let answered = clock.within(SECOND, answer(&mut client)).await;
+        assert!(matches!(answered, Ok(Ok(_))), "{ending}");
+    }
+}
+
+/// Regression: 50 consumers that caught up together took 2 GB.
+#[tokio::test(start_paused = true)]
+async fn responses_shrink_while_others_are_not_read() {
+    let front = front_end(&Cluster::new(1, 2, 8, 1), 1).await;
+    create(&front, "t").await;
+    let sent = of_records(&[TopicRecord::new("k", "v".repeat(100_000))]);
+    for _ in 0..10 {
+        write(&front, "t", sent.clone()).await.unwrap();
+    }
+    let others = front.shared.response_bytes.clone();
+    let _others = others.try_acquire_many((RESPONSE_BYTES_MAX - 8_400_000) as u32);
+    let batches = async |client: &mut DuplexStream| client.read_u32().await.unwrap() / 100_000;
+
+    let mut stalled = consumer(&front).await;
+    assert_eq!(batches(&mut stalled).await, 10);
+    assert_eq!(batches(&mut consumer(&front).await).await, 9);
+
+    drop(stalled);
+    front.log().host().clock.sleep(SECOND).await;
+    assert_eq!(batches(&mut consumer(&front).await).await, 10);
+}
+
 /// Server certificates are refused.
 #[tokio::test(start_paused = true)]
 async fn a_certificate_decides_what_its_client_may_do() {

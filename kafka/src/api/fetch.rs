@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::{Answer, ClientRequest, answer_each, names_in};
 use crate::batch;
@@ -11,11 +12,13 @@ use crate::catalog::PartitionName;
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
-use crate::open_partition::PartitionHandle;
+use crate::open_partition::{FetchOffsets, PartitionHandle};
 use crate::partition::{BatchEntry, Partition, PartitionUpdate};
 
-/// Bytes of batches in one response.
-const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// One response takes this fraction of the bytes that the others have left, or the minimum. It never
+/// waits for them, since a client that has stopped reading holds its share for a minute.
+const RESPONSE_SHARE: usize = 8;
+const RESPONSE_BYTES_MIN: usize = 256 << 10;
 /// Longest time that a fetch waits for records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Special timestamps of `ListOffsets`.
@@ -33,8 +36,8 @@ struct FetchPartition {
 struct FoundPartition {
     handle: Option<Arc<PartitionHandle>>,
     batches: Result<Vec<(BatchEntry, Option<Bytes>)>, KafkaError>,
-    /// High watermark, last stable offset and log start offset; -1 if unknown.
-    bounds: [i64; 3],
+    /// -1 if unknown.
+    bounds: FetchOffsets,
     /// Producers and first offsets of aborted transactions.
     aborted: Vec<(i64, u64)>,
 }
@@ -72,6 +75,11 @@ fn wanted(version: i16) -> impl Fn(&mut Reader) -> Result<FetchPartition, Malfor
     }
 }
 
+fn offsets_of(partition: &Partition) -> FetchOffsets {
+    let (start, next) = partition.bounds();
+    [next, partition.last_stable_offset(), start].map(u64::cast_signed)
+}
+
 /// Looks up the batches to fetch in this front end's copy of a partition.
 fn find(
     partition: &Partition,
@@ -79,9 +87,8 @@ fn find(
     bytes_max: usize,
     read_committed: bool,
 ) -> FoundPartition {
-    let (start, next) = partition.bounds();
-    let committed = partition.last_stable_offset();
-    let end = if read_committed { committed } else { next };
+    let bounds @ [next, committed, _] = offsets_of(partition);
+    let end = if read_committed { committed } else { next }.cast_unsigned();
     let offset = u64::try_from(wanted.offset).map_err(|_| KafkaError::OffsetOutOfRange);
     let mut batches = offset.and_then(|offset| partition.batches_from(offset, end, bytes_max));
     if let Ok(found) = &mut batches
@@ -99,7 +106,7 @@ fn find(
     FoundPartition {
         handle: None,
         batches,
-        bounds: [next, committed, start].map(u64::cast_signed),
+        bounds,
         aborted,
     }
 }
@@ -121,18 +128,26 @@ impl Frontend {
         self.open_partitions(names_in(&topics)).await;
         let clock = &self.log().host().clock;
         let until = clock.now().plus(wait.min(WAIT_MAX));
-        let bytes_max = bytes_max.min(RESPONSE_BYTES_MAX);
+        let memory = &self.shared.response_bytes;
         let found = loop {
+            let share = (memory.available_permits() / RESPONSE_SHARE).max(RESPONSE_BYTES_MIN);
+            let bytes_max = bytes_max.min(share);
             let mut progress = self.progress();
             let found = self.find_batches(&topics, bytes_max, read_committed).await;
             let partitions = || found.iter().flat_map(|(_, partitions)| partitions);
             let bytes: usize = partitions().map(|(_, found)| found.bytes()).sum();
             let is_failed = partitions().any(|(_, found)| found.batches.is_err());
             let left = until.since(clock.now());
-            if bytes >= bytes_min || is_failed || left.is_zero() {
+            if bytes >= bytes_min.min(share) || is_failed || left.is_zero() {
+                let taken = bytes.min(memory.available_permits()) as u32;
+                request.memory = memory.clone().try_acquire_many_owned(taken).ok();
                 break found;
             }
-            let _ = clock.within(left, progress.changed()).await;
+            let changed = async {
+                let _ = progress.changed().await;
+                self.await_change(&found).await;
+            };
+            let _ = clock.within(left, changed).await;
         };
 
         let mut response = request.throttled(0);
@@ -152,6 +167,40 @@ impl Frontend {
             }
         }
         Ok(response)
+    }
+
+    /// Waits until one of these partitions has other offsets. Looking up each of them after each append
+    /// would let a few hundred idle consumers fill the processor.
+    async fn await_change(&self, found: &ByTopic<FoundPartition>) {
+        let partitions = found.iter().flat_map(|(_, partitions)| partitions);
+        let changes = partitions.filter_map(|(_, found)| {
+            let partition = found.handle.as_ref()?;
+            let (mut offsets, seen) = (partition.offsets.subscribe(), Some(found.bounds));
+            self.publish_offsets(partition);
+            Some(async move { offsets.wait_for(|now| *now != seen).await.is_ok() })
+        });
+        changes.collect::<FuturesUnordered<_>>().next().await;
+    }
+
+    /// Wakes the fetches that wait for partitions which have changed.
+    pub(crate) fn wake_fetches(&self) {
+        let partitions = self.shared.partitions.lock();
+        let awaited = partitions.values();
+        let awaited = awaited.filter(|partition| partition.offsets.receiver_count() > 0);
+        let awaited: Vec<_> = awaited.cloned().collect();
+        drop(partitions);
+        for partition in awaited {
+            self.publish_offsets(&partition);
+        }
+    }
+
+    fn publish_offsets(&self, partition: &PartitionHandle) {
+        let created = self.topic(&partition.topic, |topic| topic.created);
+        let is_served = created == Some(partition.created) && !partition.view.is_removed();
+        let now = partition.view.read_local(offsets_of).ok();
+        let now = now.filter(|_| is_served && !self.is_offline());
+        let offsets = &partition.offsets;
+        offsets.send_if_modified(|before| std::mem::replace(before, now) != now);
     }
 
     /// Reads the batches that were found, and writes them into the response.
