@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use milonga_client::agreed_time;
 use milonga_host::Moment;
+use milonga_objects::retention::RetentionState;
 use milonga_objects::{Object, Objects, OpenError, PlayError, RetentionPolicy, UpdateVolume, View};
 use milonga_wire::Position;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
@@ -221,11 +222,28 @@ impl Frontend {
                 }
             }
         }
+        self.warn_of_size(retention.read_stale(RetentionState::retention).bytes);
         if self.owner_of("unused").0 == self.broker_id() {
             self.remove_cursors().await?;
             self.forget_unused(now_ms).await?;
         }
         Ok(())
+    }
+
+    /// Warns if the copies of batches would fill the log's size limit by themselves.
+    fn warn_of_size(&self, limit_bytes: Option<u64>) {
+        let open = self.shared.partitions.lock().clone();
+        let bytes = open.values().map(|it| it.view.read_stale(Partition::bytes));
+        let topic_bytes: u64 = bytes.sum();
+        if let Some(limit_bytes) = limit_bytes.filter(|limit| topic_bytes > limit - limit / FORWARD)
+        {
+            tracing::warn!(
+                topic_bytes,
+                limit_bytes,
+                "the topics fill the log's size limit, and are copied again and again; \
+                 raise it with `milonga log retention --size`"
+            );
+        }
     }
 
     fn forget_partitions(&self, created: &BTreeSet<Position>) {
@@ -329,6 +347,8 @@ impl Frontend {
                     CompactedBatch::Smaller(batch) => smaller.push(place.replaced_by(batch)),
                     CompactedBatch::Empty => removed.push((place.offset, place.position)),
                 }
+                // Together, compressed batches can take seconds.
+                tokio::task::yield_now().await;
             }
             write_all(partition, smaller).await?;
         }

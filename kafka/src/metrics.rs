@@ -40,10 +40,13 @@ impl Frontend {
 
     pub(crate) fn report_lag(&self) {
         let mut reported = self.shared.lag.lock();
-        // Another front end may serve some of them now.
-        reported.values_mut().for_each(|records| *records = 0);
-        reported.extend(self.lag());
-        for ((group, topic, partition), records) in &*reported {
+        let before = std::mem::replace(&mut *reported, self.lag().into_iter().collect());
+        // They were deleted, or another front end serves them now.
+        let ended = before.keys().filter(|name| !reported.contains_key(name));
+        let changed = reported
+            .iter()
+            .filter(|(name, now)| before.get(name) != Some(now));
+        for ((group, topic, partition), records) in changed.chain(ended.map(|name| (name, &0))) {
             let (group, topic) = (group.clone(), topic.clone());
             let partition = partition.to_string();
             let labels = [("group", group), ("topic", topic), ("partition", partition)];

@@ -219,6 +219,10 @@ impl Partition {
         self.batches.len()
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.batches.iter().map(|it| u64::from(it.bytes)).sum()
+    }
+
     pub(crate) fn fed(&self) -> ChangeId {
         self.fed
     }
@@ -277,11 +281,7 @@ impl Partition {
 
     /// The offset below which all records exceed the retention time or size; `None` if none do.
     pub(crate) fn old_below(&self, limits: RetentionLimits, now_ms: i64) -> Option<u64> {
-        let mut kept: u64 = self
-            .batches
-            .iter()
-            .map(|batch| u64::from(batch.bytes))
-            .sum();
+        let mut kept = self.bytes();
         let mut below = self.start;
         for (index, batch) in self.batches.iter().enumerate() {
             kept -= u64::from(batch.bytes);

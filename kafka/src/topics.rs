@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_objects::OpenError;
 use milonga_wire::Position;
@@ -19,7 +19,7 @@ use crate::open_partition::{AppendResult, PartitionHandle};
 use crate::partition::{BatchEntry, Partition};
 use crate::settings::{CHANGES, check_setting};
 
-/// Partitions that are opened at the same time.
+/// Partitions that are opened, or removed, at the same time.
 const OPENED_TOGETHER: usize = 100;
 
 impl Frontend {
@@ -68,14 +68,19 @@ impl Frontend {
         self.change(&CatalogUpdate::DeleteTopic { name: name.clone() })
             .await?;
         let objects = self.shared.catalog.objects();
-        for partition in 0..topic.partitions {
+        let removals = (0..topic.partitions).map(|partition| {
             let object = object_of(&self.shared.options.name, &name, partition, topic.created);
-            if objects.look_up(&object).await?.is_some()
-                && let Err(error) = objects.remove(&object).await
-            {
-                tracing::warn!(%error, object, "the records of a deleted topic are kept");
+            async move {
+                if objects.look_up(&object).await?.is_some()
+                    && let Err(error) = objects.remove(&object).await
+                {
+                    tracing::warn!(%error, object, "the records of a deleted topic are kept");
+                }
+                Ok::<(), KafkaError>(())
             }
-        }
+        });
+        let removals = stream::iter(removals).buffered(OPENED_TOGETHER);
+        removals.try_collect::<()>().await?;
         if topic.settings.contains_key(CHANGES)
             && let Err(error) = self.remove_cursors().await
         {
