@@ -60,7 +60,7 @@ pub struct RetentionTask {
     log_size: (Position, u64),
     /// `log_size` when each object was last examined.
     examined: BTreeMap<ObjectId, (Position, u64)>,
-    /// Bytes of each map's values in the log, when this task last copied some.
+    /// Bytes of each map's values in the log, as of the last snapshot that this task wrote.
     value_bytes: BTreeMap<ObjectId, u64>,
     trimmed: Position,
 }
@@ -360,10 +360,15 @@ impl RetentionTask {
         if !blocks_trim && unsaved.updates < every.updates && unsaved.bytes < every.bytes {
             return Ok(());
         }
-        if blocks_trim && history.object.kind == MapState::KIND {
+        if history.object.kind == MapState::KIND {
             // Copies somewhat more than necessary, or the next round would find the next few.
             let more = self.log_size.0.since(to) / COPY_AHEAD;
-            let copied = in_log::copy_forward(view.objects(), history.object.stream, to.plus(more));
+            let below = if blocks_trim {
+                to.plus(more)
+            } else {
+                Position::FIRST
+            };
+            let copied = in_log::copy_forward(view.objects(), history.object.stream, below);
             self.value_bytes
                 .insert(history.object.clone(), copied.await?);
         }
