@@ -91,12 +91,13 @@ pub(crate) struct SavedGeneration {
     pub(crate) number: i32,
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
+    /// Empty without members, and in an abridged generation: the format has no field for that.
     pub(crate) leader: String,
     pub(crate) members: Vec<SavedMember>,
 }
 
 impl SavedGeneration {
-    /// This generation without subscriptions and assignments, for a group whose own exceed a record.
+    /// This generation without subscriptions and assignments, for a group too large for one record.
     pub(crate) fn abridged(mut self) -> Self {
         self.leader.clear();
         for member in &mut self.members {

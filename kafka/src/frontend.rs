@@ -42,7 +42,7 @@ const DRAIN: Duration = Duration::from_millis(300);
 const OFFLINE_AFTER: Duration = Duration::from_secs(8);
 
 /// Bytes of batches in all responses that are being read or sent. Beyond that, responses are small.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BUDGET_BYTES: usize = 256 << 20;
 /// Largest snapshot of a partition's index. With more, the log is not trimmed any more.
 const SNAPSHOT_BYTES_MAX: u64 = 3 << 30;
 
@@ -147,8 +147,8 @@ pub(crate) struct FrontendState {
     pub(crate) lag: Mutex<BTreeMap<GroupPartition, u64>>,
     /// Topics that this front end feeds with changes.
     pub(crate) feeds: Mutex<BTreeMap<(String, Position), DropGuard>>,
-    /// The part of [`RESPONSE_BYTES_MAX`] that is free.
-    pub(crate) response_bytes: Arc<Semaphore>,
+    /// The part of [`RESPONSE_BUDGET_BYTES`] that is free.
+    pub(crate) response_budget: Arc<Semaphore>,
     /// All records below this position were replayed here.
     played: watch::Sender<Position>,
     awaited: Notify,
@@ -187,7 +187,7 @@ impl Frontend {
             open_transactions: Mutex::default(),
             lag: Mutex::default(),
             feeds: Mutex::default(),
-            response_bytes: Arc::new(Semaphore::new(RESPONSE_BYTES_MAX)),
+            response_budget: Arc::new(Semaphore::new(RESPONSE_BUDGET_BYTES)),
             incarnation,
             is_replaced: AtomicBool::new(false),
             has_left: AtomicBool::new(false),
@@ -206,7 +206,7 @@ impl Frontend {
             while let Some(front) = follower.upgrade().map(Self::own) {
                 pause = front.follow(pause).await;
                 host.clock.sleep(pause).await;
-                // One receiver wakes the fetches; the others are theirs.
+                // One receiver wakes the fetches; the others belong to fetches that wait.
                 if front.shared.played.receiver_count() == 1 {
                     let awaited = async move { front.shared.awaited.notified().await };
                     let _ = host.clock.within(PAUSE, awaited).await;

@@ -568,14 +568,14 @@ fn produced(mut answer: &[u8]) -> (i16, i64) {
     (answer.get_i16(), answer.get_i64())
 }
 
-/// A request for all records of the topic `t`, which waits a minute for one.
-fn fetch() -> Vec<u8> {
+/// A request for all records of the topic `t`, which waits a minute for `bytes_min`.
+fn fetch(bytes_min: i32) -> Vec<u8> {
     let mut fetch = Writer::default();
     fetch.i16(1);
     fetch.i16(4);
     fetch.i32(0);
     fetch.nullable_string(None);
-    for replica_wait_min_max in [-1, 60_000, 1, i32::MAX] {
+    for replica_wait_min_max in [-1, 60_000, bytes_min, i32::MAX] {
         fetch.i32(replica_wait_min_max);
     }
     fetch.i8(0);
@@ -592,10 +592,10 @@ fn fetch() -> Vec<u8> {
 }
 
 /// A client that has sent [`fetch`].
-async fn consumer(front: &Frontend) -> DuplexStream {
+async fn consumer(front: &Frontend, bytes_min: i32) -> DuplexStream {
     let ((mut client, server), front) = (duplex(1 << 10), front.clone());
     tokio::spawn(async move { front.serve(server, "h").await });
-    client.write_all(&fetch()).await.unwrap();
+    client.write_all(&fetch(bytes_min)).await.unwrap();
     client
 }
 
@@ -609,7 +609,7 @@ async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
         let send = async |front, topic| write(front, topic, batch(PLAIN, 0, &["a"])).await;
         create(&front, "t").await;
         create(&front, "u").await;
-        let mut client = consumer(&front).await;
+        let mut client = consumer(&front, 1).await;
         clock.sleep(SECOND).await;
         send(&front, "u").await.unwrap();
         assert!(clock.within(SECOND, client.read_u32()).await.is_err());
@@ -637,17 +637,19 @@ async fn responses_shrink_while_others_are_not_read() {
     for _ in 0..10 {
         write(&front, "t", sent.clone()).await.unwrap();
     }
-    let others = front.shared.response_bytes.clone();
-    let _others = others.try_acquire_many((RESPONSE_BYTES_MAX - 8_400_000) as u32);
+    let others = front.shared.response_budget.clone();
+    let _others = others.try_acquire_many((RESPONSE_BUDGET_BYTES - 8_400_000) as u32);
     let batches = async |client: &mut DuplexStream| client.read_u32().await.unwrap() / 100_000;
 
-    let mut stalled = consumer(&front).await;
+    let mut stalled = consumer(&front, 1).await;
     assert_eq!(batches(&mut stalled).await, 10);
-    assert_eq!(batches(&mut consumer(&front).await).await, 9);
+    let (clock, mut next) = (&front.log().host().clock, consumer(&front, 1 << 20).await);
+    assert_eq!(clock.within(SECOND, batches(&mut next)).await.ok(), Some(9));
+    drop(next);
 
     drop(stalled);
-    front.log().host().clock.sleep(SECOND).await;
-    assert_eq!(batches(&mut consumer(&front).await).await, 10);
+    clock.sleep(SECOND).await;
+    assert_eq!(batches(&mut consumer(&front, 1).await).await, 10);
 }
 
 /// Server certificates are refused.

@@ -222,7 +222,7 @@ impl Frontend {
                 }
             }
         }
-        self.warn_of_size(retention.read_stale(RetentionState::retention).bytes);
+        self.check_size_limit(retention.read_stale(RetentionState::retention).bytes);
         if self.owner_of("unused").0 == self.broker_id() {
             self.remove_cursors().await?;
             self.forget_unused(now_ms).await?;
@@ -230,8 +230,8 @@ impl Frontend {
         Ok(())
     }
 
-    /// Warns if the copies of batches would fill the log's size limit by themselves.
-    fn warn_of_size(&self, limit_bytes: Option<u64>) {
+    /// Warns if the copies of this front end's batches would fill the log's size limit by themselves.
+    fn check_size_limit(&self, limit_bytes: Option<u64>) {
         let open = self.shared.partitions.lock().clone();
         let bytes = open.values().map(|it| it.view.read_stale(Partition::bytes));
         let topic_bytes: u64 = bytes.sum();
@@ -240,7 +240,7 @@ impl Frontend {
             tracing::warn!(
                 topic_bytes,
                 limit_bytes,
-                "the topics fill the log's size limit, and are copied again and again; \
+                "the topics fill the log's size limit, and are copied repeatedly; \
                  raise it with `milonga log retention --size`"
             );
         }
@@ -347,7 +347,7 @@ impl Frontend {
                     CompactedBatch::Smaller(batch) => smaller.push(place.replaced_by(batch)),
                     CompactedBatch::Empty => removed.push((place.offset, place.position)),
                 }
-                // Together, compressed batches can take seconds.
+                // Recompressing many batches can take seconds.
                 tokio::task::yield_now().await;
             }
             write_all(partition, smaller).await?;

@@ -41,7 +41,7 @@ impl Frontend {
     pub(crate) fn report_lag(&self) {
         let mut reported = self.shared.lag.lock();
         let before = std::mem::replace(&mut *reported, self.lag().into_iter().collect());
-        // They were deleted, or another front end serves them now.
+        // These groups or partitions were deleted, or another front end serves them now.
         let ended = before.keys().filter(|name| !reported.contains_key(name));
         let changed = reported
             .iter()

@@ -20,7 +20,7 @@ use crate::partition::{BatchEntry, Partition};
 use crate::settings::{CHANGES, check_setting};
 
 /// Partitions that are opened, or removed, at the same time.
-const OPENED_TOGETHER: usize = 100;
+const CONCURRENT_PARTITIONS_MAX: usize = 100;
 
 impl Frontend {
     /// Creates a topic. `None` gives it the default number of partitions.
@@ -79,7 +79,7 @@ impl Frontend {
                 Ok::<(), KafkaError>(())
             }
         });
-        let removals = stream::iter(removals).buffered(OPENED_TOGETHER);
+        let removals = stream::iter(removals).buffered(CONCURRENT_PARTITIONS_MAX);
         removals.try_collect::<()>().await?;
         if topic.settings.contains_key(CHANGES)
             && let Err(error) = self.remove_cursors().await
@@ -160,7 +160,7 @@ impl Frontend {
             let opening = closed.into_iter().map(|(topic, number)| async move {
                 let _ = self.partition(&topic, number).await;
             });
-            let opening = stream::iter(opening).buffered(OPENED_TOGETHER);
+            let opening = stream::iter(opening).buffered(CONCURRENT_PARTITIONS_MAX);
             opening.collect::<()>().await;
         })
     }

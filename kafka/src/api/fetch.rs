@@ -15,9 +15,9 @@ use crate::frontend::Frontend;
 use crate::open_partition::{FetchOffsets, PartitionHandle};
 use crate::partition::{BatchEntry, Partition, PartitionUpdate};
 
-/// One response takes this fraction of the bytes that the others have left, or the minimum. It never
-/// waits for them, since a client that has stopped reading holds its share for a minute.
-const RESPONSE_SHARE: usize = 8;
+/// One response takes this fraction of the free budget, or the minimum. It never waits for the
+/// budget, since a client that has stopped reading holds its share for a minute.
+const RESPONSE_SHARE_DIVISOR: usize = 8;
 const RESPONSE_BYTES_MIN: usize = 256 << 10;
 /// Longest time that a fetch waits for records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -40,6 +40,8 @@ struct FoundPartition {
     bounds: FetchOffsets,
     /// Producers and first offsets of aborted transactions.
     aborted: Vec<(i64, u64)>,
+    /// True if the response has no room for its other batches.
+    has_more: bool,
 }
 
 impl FoundPartition {
@@ -49,6 +51,7 @@ impl FoundPartition {
             batches: Err(error),
             bounds: [-1; 3],
             aborted: vec![],
+            has_more: false,
         }
     }
 
@@ -103,8 +106,11 @@ fn find(
     {
         aborted = partition.aborted(first.offset, last.offset + u64::from(last.records));
     }
+    let last = batches.as_ref().ok().and_then(|found| found.last());
+    let has_more = last.is_some_and(|(last, _)| last.offset + u64::from(last.records) < end);
     FoundPartition {
         handle: None,
+        has_more,
         batches,
         bounds,
         aborted,
@@ -128,9 +134,10 @@ impl Frontend {
         self.open_partitions(names_in(&topics)).await;
         let clock = &self.log().host().clock;
         let until = clock.now().plus(wait.min(WAIT_MAX));
-        let memory = &self.shared.response_bytes;
+        let memory = &self.shared.response_budget;
         let found = loop {
-            let share = (memory.available_permits() / RESPONSE_SHARE).max(RESPONSE_BYTES_MIN);
+            let share =
+                (memory.available_permits() / RESPONSE_SHARE_DIVISOR).max(RESPONSE_BYTES_MIN);
             let bytes_max = bytes_max.min(share);
             let mut progress = self.progress();
             let found = self.find_batches(&topics, bytes_max, read_committed).await;
@@ -138,7 +145,8 @@ impl Frontend {
             let bytes: usize = partitions().map(|(_, found)| found.bytes()).sum();
             let is_failed = partitions().any(|(_, found)| found.batches.is_err());
             let left = until.since(clock.now());
-            if bytes >= bytes_min.min(share) || is_failed || left.is_zero() {
+            let has_more = partitions().any(|(_, found)| found.has_more);
+            if bytes >= bytes_min.min(share) || has_more || is_failed || left.is_zero() {
                 let taken = bytes.min(memory.available_permits()) as u32;
                 request.memory = memory.clone().try_acquire_many_owned(taken).ok();
                 break found;
@@ -169,8 +177,8 @@ impl Frontend {
         Ok(response)
     }
 
-    /// Waits until one of these partitions has other offsets. Looking up each of them after each append
-    /// would let a few hundred idle consumers fill the processor.
+    /// Waits until the offsets of one of these partitions change. Looking up each of them after each
+    /// append would let a few hundred idle consumers saturate the processor.
     async fn await_change(&self, found: &ByTopic<FoundPartition>) {
         let partitions = found.iter().flat_map(|(_, partitions)| partitions);
         let changes = partitions.filter_map(|(_, found)| {
@@ -195,12 +203,13 @@ impl Frontend {
     }
 
     fn publish_offsets(&self, partition: &PartitionHandle) {
-        let created = self.topic(&partition.topic, |topic| topic.created);
-        let is_served = created == Some(partition.created) && !partition.view.is_removed();
-        let now = partition.view.read_local(offsets_of).ok();
-        let now = now.filter(|_| is_served && !self.is_offline());
-        let offsets = &partition.offsets;
-        offsets.send_if_modified(|before| std::mem::replace(before, now) != now);
+        partition.offsets.send_if_modified(|before| {
+            let created = self.topic(&partition.topic, |topic| topic.created);
+            let is_served = created == Some(partition.created) && !partition.view.is_removed();
+            let now = partition.view.read_local(offsets_of).ok();
+            let now = now.filter(|_| is_served && !self.is_offline());
+            std::mem::replace(before, now) != now
+        });
     }
 
     /// Reads the batches that were found, and writes them into the response.
