@@ -15,11 +15,10 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tonic::Status;
 
 use crate::error::EtcdError;
-use crate::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer, UpdateResult};
+use crate::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, ResponseHeader};
-use crate::snapshot::SNAPSHOTS_MAX;
-use crate::waiters::{KeySubscription, KeyWaiters};
+use crate::waiters::{KeyWaiter, KeyWaiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
 const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -32,6 +31,8 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 const JOIN_EVERY: Duration = Duration::from_secs(MEMBER_TTL as u64 / 3);
 /// Largest snapshot of the keys. With more, the log is not trimmed any more.
 const SNAPSHOT_BYTES_MAX: u64 = 3 << 30;
+/// Snapshots for etcd's tools that are sent at a time. Each holds a list of all versions.
+pub(crate) const SNAPSHOTS_MAX: usize = 4;
 
 pub(crate) type Answer<M> = Result<M, EtcdError>;
 /// Messages to or from a client.
@@ -326,6 +327,27 @@ impl Frontend {
         let records = [view.record(&first)?, view.record(&second)?];
         let mut applied = view.update_batch(&records).await;
         applied.pop().expect("each record has an outcome")
+    }
+}
+
+/// The source of a task's waiters. While one exists, the front end follows the log closely.
+pub(crate) struct KeySubscription {
+    front: Frontend,
+    /// Never read: the front end counts the receivers.
+    _receiver: watch::Receiver<i64>,
+}
+
+impl KeySubscription {
+    /// A waiter for wanted changes after `revision`.
+    pub(crate) fn wait_after(
+        &self,
+        revision: i64,
+        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
+    ) -> Arc<KeyWaiter> {
+        let shared = &self.front.shared;
+        let mut waiters = shared.waiters.lock();
+        let add = |keyspace: &Keyspace| waiters.add(keyspace, revision, is_wanted);
+        shared.view.read_stale(add)
     }
 }
 

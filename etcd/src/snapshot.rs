@@ -33,8 +33,6 @@ const PAIR_BYTES_MAX: usize = 2 * (ENTRY_BYTES_MAX - 256);
 const BLOBS_AHEAD: usize = 4;
 /// Keys or changes that are copied before other tasks run.
 const COPIED_AT_ONCE: usize = 1_024;
-/// Snapshots that a front end sends at a time. Each holds a list of all versions.
-pub(crate) const SNAPSHOTS_MAX: usize = 4;
 /// Time after which a client that has stopped reading loses its snapshot to make room for others.
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes read at a time.
@@ -393,6 +391,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::frontend::SNAPSHOTS_MAX;
     use crate::leases::tests::frontend;
     use crate::proto::{Operation, PutRequest, RequestOp, TxnRequest};
 

@@ -8,9 +8,8 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
-use crate::frontend::Frontend;
 use crate::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 
 /// One wait for a change.
@@ -37,13 +36,29 @@ impl KeyWaiter {
 pub(crate) struct KeyWaiters(Vec<Weak<KeyWaiter>>);
 
 impl KeyWaiters {
-    fn add(&mut self, waiter: &Arc<KeyWaiter>) {
+    /// Adds a waiter for wanted changes after `revision`. It is woken at once if the keyspace is newer.
+    pub(crate) fn add(
+        &mut self,
+        keyspace: &Keyspace,
+        revision: i64,
+        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
+    ) -> Arc<KeyWaiter> {
+        let waiter = Arc::new(KeyWaiter {
+            is_wanted: Box::new(is_wanted),
+            unchanged: AtomicI64::new(revision),
+            woken: Notify::new(),
+        });
+        if keyspace.revision() > revision {
+            waiter.woken.notify_one();
+            return waiter;
+        }
         // Without writes, nothing else removes those that have stopped waiting.
         if self.0.len() == self.0.capacity() {
             self.0.retain(|waiter| waiter.strong_count() > 0);
             self.0.reserve(self.0.len());
         }
-        self.0.push(Arc::downgrade(waiter));
+        self.0.push(Arc::downgrade(&waiter));
+        waiter
     }
 
     /// Wakes and removes the waiters whose keys have changed. The others move on to the newest revision.
@@ -71,36 +86,6 @@ impl KeyWaiters {
     }
 }
 
-/// The source of a task's waiters. While one exists, the front end follows the log closely.
-pub(crate) struct KeySubscription {
-    pub(crate) front: Frontend,
-    /// Never read: the front end counts the receivers.
-    pub(crate) _receiver: watch::Receiver<i64>,
-}
-
-impl KeySubscription {
-    /// A waiter for wanted changes after `revision`.
-    pub(crate) fn wait_after(
-        &self,
-        revision: i64,
-        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
-    ) -> Arc<KeyWaiter> {
-        let waiter = Arc::new(KeyWaiter {
-            is_wanted: Box::new(is_wanted),
-            unchanged: AtomicI64::new(revision),
-            woken: Notify::new(),
-        });
-        // Locked first, so that a revision that is published after the check finds this waiter.
-        let mut waiters = self.front.shared.waiters.lock();
-        if self.front.shared.view.read_stale(Keyspace::revision) > revision {
-            waiter.woken.notify_one();
-        } else {
-            waiters.add(&waiter);
-        }
-        waiter
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -108,6 +93,7 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
+    use crate::frontend::Frontend;
     use crate::keyspace::KeyRange;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
