@@ -156,7 +156,7 @@ ETCDCTL_ENDPOINTS=127.0.0.1:$PORT_1 etcdctl snapshot save saved.db
 tool=$(command -v etcdutl || echo etcdctl) # Version 3.4 has one program for both.
 "$tool" snapshot status saved.db
 "$tool" snapshot restore saved.db --data-dir restored
-if command -v etcd; then
+if [ -x "$2/etcd" ]; then # Only one package brings the server.
     "$MILONGA" certs issue --dir "$certs" --role writer --name front --host localhost
     sed "s/admin[.]/front./" "$WORK/cluster/milonga.toml" >"$WORK/cluster/front.toml"
     move_from_etcd restored get colour
