@@ -165,5 +165,6 @@ if [ -x "$2/etcd" ]; then # Only one package brings the server.
 fi
 
 echo check
-check() { ETCDCTL_ENDPOINTS=127.0.0.1:$PORT_1 etcdctl check perf --load=m; }
-check || check # Other work on the machine may have spoilt the first one.
+check() { ETCDCTL_ENDPOINTS=127.0.0.1:$PORT_1 etcdctl check perf --load=m | grep -Eo '(PASS|FAIL).*'; }
+# Its pacing never catches up after a late wake-up, so other work on the machine lowers its throughput.
+check || check
