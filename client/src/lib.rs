@@ -66,7 +66,7 @@ pub use log::Log;
 pub use read::end::End;
 pub use read::entry::{Entry, EntryKind};
 pub use read::follow::Follower;
-pub use read::streams::{MergedEntry, MergedReader, StreamReader, WantedStream};
+pub use read::streams::{MergedEntry, MergedReader, StreamReader};
 pub use read::time::{CLOCKS_APART_MAX, agreed_by_machines, agreed_time};
 pub use trim::TrimError;
 

@@ -1,11 +1,11 @@
 //! Reads the streams of some objects in order, from where it stopped.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use metrics::Gauge;
 use milonga_client::{
     End, EntryKind, Log, MergedEntry, MergedReader, Options, StreamReader, Unavailable,
-    WantedStream,
 };
 use milonga_host::Host;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
@@ -32,7 +32,7 @@ type FetchedBatch = Result<Option<Vec<MergedEntry>>, Unavailable>;
 pub(crate) struct Playback {
     log: Log,
     /// Each stream with the position from which it is needed.
-    streams: BTreeMap<StreamId, Position>,
+    streams: Arc<BTreeMap<StreamId, Position>>,
     /// All records below it that were issued up to `term` were consumed.
     played: Position,
     term: Term,
@@ -46,8 +46,8 @@ pub(crate) struct Playback {
 }
 
 impl Playback {
-    /// Starts before the first record of `streams`, each from its position on.
-    pub(crate) fn new(log: &Log, streams: impl IntoIterator<Item = (StreamId, Position)>) -> Self {
+    /// Starts before the first record, without streams.
+    pub(crate) fn new(log: &Log) -> Self {
         // Holes must be filled before replay may pass them, whatever the client's options say.
         let options = Options {
             resolve_holes: true,
@@ -55,7 +55,7 @@ impl Playback {
         };
         Self {
             log: log.with_options(options),
-            streams: streams.into_iter().collect(),
+            streams: Arc::default(),
             played: Position::FIRST,
             term: Term::GENESIS,
             applied: None,
@@ -82,16 +82,13 @@ impl Playback {
 
     /// Sets the streams to read. New ones must have been replayed up to the same position.
     pub(crate) fn set_streams(&mut self, streams: impl IntoIterator<Item = (StreamId, Position)>) {
-        self.streams = streams.into_iter().collect();
+        self.streams = Arc::new(streams.into_iter().collect());
         self.reading = None;
         self.ready.clear();
     }
 
-    pub(crate) fn has_streams(&self, streams: impl Iterator<Item = (StreamId, Position)>) -> bool {
-        self.streams
-            .keys()
-            .copied()
-            .eq(streams.map(|(stream, _)| stream))
+    pub(crate) fn stream_count(&self) -> usize {
+        self.streams.len()
     }
 
     /// Takes over the progress of another playback.
@@ -114,18 +111,13 @@ impl Playback {
         &mut self,
         end: Position,
         term: Term,
-        mut last: BTreeMap<StreamId, Backpointers>,
+        last: BTreeMap<StreamId, Backpointers>,
     ) {
         self.ready.clear();
         let behind = end.0.saturating_sub(self.played.0);
         self.set_lag(behind);
-        let next = self.next(term);
-        let wanted = self.streams.iter().map(|(stream, from)| WantedStream {
-            stream: *stream,
-            from: next.max(*from).min(end),
-            last: last.remove(stream),
-        });
-        let reader = MergedReader::new(&self.log, wanted.collect(), end);
+        let span = Span::new(self.next(term).min(end), end);
+        let reader = MergedReader::new(&self.log, Arc::clone(&self.streams), last, span);
         self.reading = Some((BatchSource::Here(reader), end, term));
     }
 
@@ -170,7 +162,8 @@ impl Playback {
                 if let Some(first) = found.iter().position(later) {
                     let end = found[first].entry.position;
                     found.truncate(first);
-                    let nothing = MergedReader::new(&self.log, vec![], end);
+                    let (streams, empty) = (Arc::clone(&self.streams), Span::new(end, end));
+                    let nothing = MergedReader::new(&self.log, streams, BTreeMap::new(), empty);
                     self.reading = Some((BatchSource::Here(nothing), end, term));
                 }
                 self.ready = found.into();
@@ -307,7 +300,8 @@ mod tests {
         for stream in [one, other] {
             log.append_to("a", &[stream]).await.unwrap();
         }
-        let mut playback = Playback::new(&log, [one, other].map(|it| (it, Position::FIRST)));
+        let mut playback = Playback::new(&log);
+        playback.set_streams([one, other].map(|it| (it, Position::FIRST)));
         playback.begin(&log.end_of(&[one, other]).await.unwrap());
         assert_eq!(all(&mut playback).await, [0, 1]);
         cluster.burn(4, &[one]);
@@ -335,7 +329,8 @@ mod tests {
         for _ in 0..3 {
             log.append_to("a", &[stream]).await.unwrap();
         }
-        let mut playback = Playback::new(&log, [(stream, Position::FIRST)]);
+        let mut playback = Playback::new(&log);
+        playback.set_streams([(stream, Position::FIRST)]);
         let end = log.end_of(&[stream]).await.unwrap();
         playback.begin_to(Position(1), end.term, BTreeMap::new());
         assert_eq!(all(&mut playback).await, [0]);

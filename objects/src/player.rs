@@ -95,7 +95,7 @@ impl Player {
             log: log.clone(),
             kinds: Arc::clone(kinds),
             replay_state: Arc::new(Mutex::new(ReplayState::new(session))),
-            playback: Playback::new(log, []),
+            playback: Playback::new(log),
             scan: DecisionScan::default(),
             isolates_failures: session.is_some(),
         }
@@ -163,10 +163,10 @@ impl Player {
         self.playback.set_streams(state.streams());
     }
 
-    /// Stops reading streams of unloaded objects.
+    /// Stops reading streams of unloaded objects. Only the player adds streams, so their number tells.
     pub(crate) fn refresh_streams(&mut self) {
         let state = self.replay_state.lock();
-        if !self.playback.has_streams(state.streams()) {
+        if self.playback.stream_count() != state.streams().len() {
             self.playback.set_streams(state.streams());
         }
     }

@@ -105,7 +105,7 @@ impl ReplayState {
     }
 
     /// Streams of all objects, each with the position from which it is needed.
-    pub(crate) fn streams(&self) -> impl Iterator<Item = (StreamId, Position)> {
+    pub(crate) fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, Position)> {
         let from =
             |objects: &Vec<Box<dyn AnyObject>>| objects.iter().map(|object| object.start()).min();
         let all = self.objects.iter();

@@ -17,7 +17,7 @@ mod scan;
 use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Span, StreamId};
 
-pub use self::merge::{MergedEntry, MergedReader, WantedStream};
+pub use self::merge::{MergedEntry, MergedReader};
 pub use self::reader::StreamReader;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;

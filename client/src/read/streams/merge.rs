@@ -3,7 +3,8 @@
 //! A short part of the log is scanned once for all streams. In a long part, and where entries are
 //! large, each stream is read by itself, and the results are merged.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
@@ -14,26 +15,78 @@ use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 
-/// A stream, the position from which it is read, and its last positions according to the sequencer.
-#[derive(Clone, Debug)]
-pub struct WantedStream {
-    /// The stream.
-    pub stream: StreamId,
-    /// The first position.
-    pub from: Position,
-    /// Its last positions, if the caller asked the sequencer.
-    pub last: Option<Backpointers>,
+/// The streams that one read asks for. A process may follow thousands, so a short read must not visit
+/// them all.
+struct WantedStreams {
+    starts: Arc<BTreeMap<StreamId, Position>>,
+    last: BTreeMap<StreamId, Backpointers>,
+    /// The part of the log that is left to read.
+    rest: Span,
 }
 
-impl WantedStream {
-    /// Checks whether the stream may have entries at or above `from`.
-    fn has_new(&self) -> bool {
-        match &self.last {
-            Some(Backpointers::Known(named)) => {
-                named.first().is_some_and(|last| *last >= self.from)
-            }
+impl WantedStreams {
+    /// Position from which a stream is read; `None` if it is known to have no entry in the rest.
+    fn first_position(&self, stream: StreamId, start: Position) -> Option<Position> {
+        let from = start.max(self.rest.start);
+        let has_new = match self.last.get(&stream) {
+            Some(Backpointers::Known(named)) => named.first().is_some_and(|last| *last >= from),
             Some(Backpointers::Unknown) | None => true,
+        };
+        (has_new && from < self.rest.end).then_some(from)
+    }
+
+    /// Streams that may have entries in the rest, with their first positions.
+    fn pending(&self) -> impl Iterator<Item = (StreamId, Position)> {
+        let starts = self.starts.iter().take_while(|_| !self.rest.is_empty());
+        starts.filter_map(|(stream, start)| Some((*stream, self.first_position(*stream, *start)?)))
+    }
+
+    /// Removes the positions below all pending streams from the rest.
+    fn skip_to_first(&mut self) {
+        let mut first = self.rest.end;
+        for (_, from) in self.pending() {
+            first = first.min(from);
+            if first == self.rest.start {
+                break;
+            }
         }
+        self.rest.start = first;
+    }
+
+    /// True if a scan of the rest takes no more rounds than there are pending streams, and at least two
+    /// of them share it.
+    fn is_worth_a_scan(&self) -> bool {
+        let rounds = self.rest.len().div_ceil(SCAN_POSITIONS).max(2);
+        let rounds = usize::try_from(rounds).unwrap_or(usize::MAX);
+        self.pending().take(rounds).count() == rounds
+    }
+
+    /// Selects the entries of these streams from the start of the rest. None of them is trimmed.
+    fn pick(&self, mut entries: Vec<Entry>) -> Vec<MergedEntry> {
+        entries.retain(|entry| match &entry.kind {
+            EntryKind::Data { streams, .. } => streams.iter().any(|link| {
+                let start = self.starts.get(&link.stream);
+                let from = start.and_then(|start| self.first_position(link.stream, *start));
+                from.is_some_and(|from| from <= entry.position)
+            }),
+            EntryKind::Unknown | EntryKind::Unwritten => true,
+            EntryKind::Junk { .. } | EntryKind::Trimmed => false,
+        });
+        let found = |entry| MergedEntry { of: None, entry };
+        entries.into_iter().map(found).collect()
+    }
+
+    fn lanes(&self, log: &Log) -> Vec<StreamLane> {
+        let lane = |(stream, from)| {
+            let (span, last) = (Span::new(from, self.rest.end), self.last.get(&stream));
+            StreamLane {
+                stream,
+                reader: StreamReader::new(log, stream, span, last.cloned()),
+                ready: VecDeque::new(),
+                is_done: false,
+            }
+        };
+        self.pending().map(lane).collect()
     }
 }
 
@@ -55,9 +108,8 @@ pub struct MergedReader {
 enum MergePlan {
     /// Read every position once. None was trimmed so far.
     Scan {
-        rest: Span,
+        wanted: WantedStreams,
         has_large_entries: bool,
-        wanted: Vec<WantedStream>,
     },
     /// Read each stream by itself.
     Lanes(Vec<StreamLane>),
@@ -71,21 +123,24 @@ struct StreamLane {
 }
 
 impl MergedReader {
-    /// Reads the `wanted` streams below `end`. Sends nothing yet.
-    pub fn new(log: &Log, wanted: Vec<WantedStream>, end: Position) -> Self {
-        let mut pending = wanted;
-        pending.retain(WantedStream::has_new);
-        let from = pending.iter().map(|wanted| wanted.from).min();
-        let span = Span::new(from.unwrap_or(end), end);
-        let is_short = span.len() <= SCAN_POSITIONS.saturating_mul(pending.len() as u64);
-        let plan = if pending.len() > 1 && is_short {
+    /// Reads the entries in `span` of the streams in `starts`, each from its position on. `last` holds
+    /// the last positions of the streams that the caller asked the sequencer for. Sends nothing yet.
+    pub fn new(
+        log: &Log,
+        starts: Arc<BTreeMap<StreamId, Position>>,
+        last: BTreeMap<StreamId, Backpointers>,
+        span: Span,
+    ) -> Self {
+        let rest = span;
+        let mut wanted = WantedStreams { starts, last, rest };
+        wanted.skip_to_first();
+        let plan = if wanted.is_worth_a_scan() {
             MergePlan::Scan {
-                rest: span,
+                wanted,
                 has_large_entries: false,
-                wanted: pending,
             }
         } else {
-            MergePlan::Lanes(lanes(log, pending, end))
+            MergePlan::Lanes(wanted.lanes(log))
         };
         Self {
             log: log.clone(),
@@ -104,13 +159,12 @@ impl MergedReader {
     fn read_next(&mut self) -> BoxFuture<'_, Result<Option<Vec<MergedEntry>>, Unavailable>> {
         Box::pin(async move {
             if let MergePlan::Scan {
-                rest,
-                has_large_entries,
                 wanted,
+                has_large_entries,
             } = &mut self.plan
             {
-                while !rest.is_empty() && !*has_large_entries {
-                    let some = self.log.read_some(*rest).await?;
+                while !wanted.rest.is_empty() && !*has_large_entries {
+                    let some = self.log.read_some(wanted.rest).await?;
                     if some
                         .iter()
                         .any(|entry| matches!(entry.kind, EntryKind::Trimmed))
@@ -119,21 +173,16 @@ impl MergedReader {
                     }
                     // Without an entry, a later term has begun, and the rest was never written.
                     let end = some.last().map(|entry| entry.position.next());
-                    rest.start = end.unwrap_or(rest.end);
                     *has_large_entries = are_large(&some);
-                    let picked = pick(wanted, some);
+                    let picked = wanted.pick(some);
+                    wanted.rest.start = end.unwrap_or(wanted.rest.end);
                     if !picked.is_empty() {
                         return Ok(Some(picked));
                     }
                 }
                 // A gap in one stream must be reported before all later entries of any stream, so each
                 // is read by itself from here on.
-                let (from, end) = (rest.start, rest.end);
-                let mut wanted = std::mem::take(wanted);
-                for wanted in &mut wanted {
-                    wanted.from = wanted.from.max(from);
-                }
-                self.plan = MergePlan::Lanes(lanes(&self.log, wanted, end));
+                self.plan = MergePlan::Lanes(wanted.lanes(&self.log));
             }
             let MergePlan::Lanes(lanes) = &mut self.plan else {
                 return Ok(None);
@@ -144,36 +193,6 @@ impl MergedReader {
             Ok((!merged.is_empty()).then_some(merged))
         })
     }
-}
-
-fn lanes(log: &Log, mut wanted: Vec<WantedStream>, end: Position) -> Vec<StreamLane> {
-    wanted.retain(|wanted| wanted.from < end && wanted.has_new());
-    let lane = |wanted: WantedStream| {
-        let span = Span::new(wanted.from, end);
-        StreamLane {
-            stream: wanted.stream,
-            reader: StreamReader::new(log, wanted.stream, span, wanted.last),
-            ready: VecDeque::new(),
-            is_done: false,
-        }
-    };
-    wanted.into_iter().map(lane).collect()
-}
-
-/// Selects the entries of the wanted streams. None of `entries` is trimmed.
-fn pick(wanted: &[WantedStream], mut entries: Vec<Entry>) -> Vec<MergedEntry> {
-    entries.retain(|entry| match &entry.kind {
-        EntryKind::Data { streams, .. } => streams.iter().any(|link| {
-            let is_target = |wanted: &WantedStream| {
-                wanted.stream == link.stream && wanted.from <= entry.position
-            };
-            wanted.iter().any(is_target)
-        }),
-        EntryKind::Unknown | EntryKind::Unwritten => true,
-        EntryKind::Junk { .. } | EntryKind::Trimmed => false,
-    });
-    let found = |entry| MergedEntry { of: None, entry };
-    entries.into_iter().map(found).collect()
 }
 
 impl StreamLane {
@@ -235,10 +254,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::End;
     use crate::testing::Cluster;
 
     fn stream(number: u8) -> StreamId {
         StreamId([number; 16])
+    }
+
+    /// Reads all entries of the streams that `end` names.
+    fn reader(log: &Log, end: &End) -> MergedReader {
+        let links = || end.streams.iter();
+        let starts = links().map(|link| (link.stream, Position::FIRST));
+        let last = links().map(|link| (link.stream, link.backpointers.clone()));
+        let span = Span::new(Position::FIRST, end.counter);
+        MergedReader::new(log, Arc::new(starts.collect()), last.collect(), span)
     }
 
     async fn all(mut together: MergedReader) -> Vec<u64> {
@@ -266,12 +295,7 @@ mod tests {
             }
             cluster.burn(gap, &[]);
             let end = log.end_of(&[stream(2), stream(3)]).await.unwrap();
-            let wanted = end.streams.iter().map(|link| WantedStream {
-                stream: link.stream,
-                from: Position::FIRST,
-                last: Some(link.backpointers.clone()),
-            });
-            let together = MergedReader::new(&log, wanted.collect(), end.counter);
+            let together = reader(&log, &end);
             assert_eq!(matches!(together.plan, MergePlan::Scan { .. }), gap == 0);
             assert_eq!(all(together).await, expected);
         }
@@ -287,18 +311,13 @@ mod tests {
             log.append_to(vec![0; 8 << 10], &[stream]).await.unwrap();
         }
         let end = log.end_of(&[stream(0), stream(1)]).await.unwrap();
-        let wanted = end.streams.iter().map(|link| WantedStream {
-            stream: link.stream,
-            from: Position::FIRST,
-            last: Some(link.backpointers.clone()),
-        });
         // Each read returns one entry.
         let log = log.with_options(crate::Options {
             read_bytes: 1,
             ..log.options().clone()
         });
         let before = cluster.seen("u", "read");
-        let together = MergedReader::new(&log, wanted.collect(), end.counter);
+        let together = reader(&log, &end);
         assert_eq!(all(together).await.len(), 20);
         let reads = cluster.seen("u", "read") - before;
         assert!(reads < 50, "{reads} reads");
@@ -316,12 +335,7 @@ mod tests {
         }
         log.trim(Position(1)).await.unwrap();
         let end = log.end_of(&[stream(1), stream(2)]).await.unwrap();
-        let wanted = end.streams.iter().map(|link| WantedStream {
-            stream: link.stream,
-            from: Position::FIRST,
-            last: Some(link.backpointers.clone()),
-        });
-        let mut together = MergedReader::new(&log, wanted.collect(), end.counter);
+        let mut together = reader(&log, &end);
         let mut reported = vec![];
         while let Some(some) = together.next().await.unwrap() {
             reported.extend(
