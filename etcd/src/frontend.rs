@@ -11,14 +11,17 @@ use milonga_host::{Host, Moment};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, UpdateError, View};
 use milonga_wire::{Caller, Position, Refusal, Role};
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
 use crate::error::EtcdError;
 use crate::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, ResponseHeader};
-use crate::waiters::{KeyWaiter, KeyWaiters};
+use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
 const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -65,10 +68,12 @@ pub(crate) struct FrontendState {
     pub(crate) member_id: u64,
     cluster_id: u64,
     term: AtomicU64,
-    /// The newest revision here.
-    revision: watch::Sender<i64>,
+    /// Has a token for each [`KeySubscription`].
+    subscriptions: TaskTracker,
     watched: Notify,
-    pub(crate) waiters: Mutex<KeyWaiters>,
+    /// Ends the task that wakes the waiters.
+    _until_dropped: DropGuard,
+    pub(crate) waiters: Arc<Mutex<KeyWaiters>>,
     pub(crate) leases: Mutex<LeaseClocks>,
     pub(crate) snapshots: Semaphore,
 }
@@ -82,14 +87,15 @@ impl Frontend {
     pub async fn open(log: &Log, name: &str, info: FrontendInfo) -> Result<Self, OpenError> {
         let view = Objects::new(log).open::<Keyspace>(name).await?;
         view.sync().await?;
-        let caller = log.caller();
+        let (caller, dropped) = (log.caller(), CancellationToken::new());
         let shared = Arc::new(FrontendState {
             cluster_id: hash(caller.cluster.to_string().as_bytes()),
             member_id: hash(info.client_urls.concat().as_bytes()),
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
-            revision: watch::Sender::new(view.read_stale(Keyspace::revision)),
+            subscriptions: TaskTracker::new(),
             watched: Notify::new(),
-            waiters: Mutex::default(),
+            _until_dropped: dropped.clone().drop_guard(),
+            waiters: Arc::default(),
             leases: Mutex::default(),
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
             view,
@@ -107,12 +113,9 @@ impl Frontend {
                 let _ = host.clock.within(pause, watched).await;
             }
         });
-        let (waker, mut revisions) = (Arc::downgrade(&shared), shared.revision.subscribe());
+        let waking = wake_waiters(shared.view.clone(), Arc::clone(&shared.waiters));
         log.host().tasks.spawn(async move {
-            while let (Ok(()), Some(shared)) = (revisions.changed().await, waker.upgrade()) {
-                let mut waiters = shared.waiters.lock();
-                shared.view.read_stale(|keyspace| waiters.wake(keyspace));
-            }
+            dropped.run_until_cancelled(waking).await;
         });
         let (expiry, host) = (Arc::downgrade(&shared), log.host().clone());
         log.host().tasks.spawn(async move {
@@ -181,20 +184,18 @@ impl Frontend {
         if let Ok(decided) = log.layout().await {
             shared.term.store(decided.layout.term.0, Ordering::Relaxed);
         }
-        let before = *shared.revision.borrow();
+        let before = shared.view.read_stale(Keyspace::revision);
         if let Err(error) = shared.view.sync().await {
             tracing::debug!(%error, "the keyspace cannot be followed");
             return PAUSE;
         }
-        self.publish_revision();
-        // One receiver wakes the waiters; the others belong to subscriptions.
-        if shared.revision.receiver_count() == 1 {
+        if shared.subscriptions.is_empty() {
             // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
             // long as this one.
             let took = shared.view.objects().age().unwrap_or_default();
             let due = |age: Duration| (age / 2).saturating_sub(took).max(WATCHED_PAUSES.0);
             PAUSE.min(shared.info.stale_max.map_or(PAUSE, due))
-        } else if *shared.revision.borrow() > before {
+        } else if shared.view.read_stale(Keyspace::revision) > before {
             WATCHED_PAUSES.0
         } else {
             (pause * 2).clamp(WATCHED_PAUSES.0, WATCHED_PAUSES.1)
@@ -246,20 +247,10 @@ impl Frontend {
     pub(crate) fn subscribe(&self) -> KeySubscription {
         let subscription = KeySubscription {
             front: self.clone(),
-            _receiver: self.shared.revision.subscribe(),
+            _token: self.shared.subscriptions.token(),
         };
         self.shared.watched.notify_one();
         subscription
-    }
-
-    fn publish_revision(&self) {
-        let now = self.shared.view.read_stale(Keyspace::revision);
-        let is_newer = |revision: &mut i64| {
-            let is_newer = now > *revision;
-            *revision = now.max(*revision);
-            is_newer
-        };
-        self.shared.revision.send_if_modified(is_newer);
     }
 
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
@@ -313,7 +304,6 @@ impl Frontend {
             let why = "etcdserver: the keyspace was removed";
             return Err(EtcdError::Unavailable(why.to_owned()));
         }
-        self.publish_revision();
         Ok((done.revision, done.result?))
     }
 
@@ -333,8 +323,7 @@ impl Frontend {
 /// The source of a task's waiters. While one exists, the front end follows the log closely.
 pub(crate) struct KeySubscription {
     front: Frontend,
-    /// Never read: the front end counts the receivers.
-    _receiver: watch::Receiver<i64>,
+    _token: TaskTrackerToken,
 }
 
 impl KeySubscription {

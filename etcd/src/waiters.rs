@@ -8,6 +8,8 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
+use milonga_host::sync::Mutex;
+use milonga_objects::View;
 use tokio::sync::Notify;
 
 use crate::keyspace::{HistoryCursor, Keyspace, SortedKeys};
@@ -62,7 +64,7 @@ impl KeyWaiters {
     }
 
     /// Wakes and removes the waiters whose keys have changed. The others move on to the newest revision.
-    pub(crate) fn wake(&mut self, keyspace: &Keyspace) {
+    fn wake(&mut self, keyspace: &Keyspace) {
         let waiters = self.0.iter().filter_map(Weak::upgrade);
         let Some(unchanged) = waiters.map(|waiter| waiter.unchanged_upto()).min() else {
             return;
@@ -83,6 +85,21 @@ impl KeyWaiters {
             }
             !is_woken
         });
+    }
+}
+
+/// Wakes waiters whenever the local copy of the keyspace has a new revision.
+pub(crate) async fn wake_waiters(view: View<Keyspace>, waiters: Arc<Mutex<KeyWaiters>>) {
+    loop {
+        let seen = {
+            let mut waiters = waiters.lock();
+            view.read_stale(|keyspace| {
+                waiters.wake(keyspace);
+                keyspace.revision()
+            })
+        };
+        view.wait_local(|keyspace| keyspace.revision() != seen)
+            .await;
     }
 }
 

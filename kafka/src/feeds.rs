@@ -178,10 +178,9 @@ async fn feed(
             let written = objects.append(writes).await;
             written.map_err(|error| error.to_string())?;
             let now = first.view.read(Partition::fed).await;
-            let Some(front) = front.upgrade().map(Frontend::own) else {
+            if front.strong_count() == 0 {
                 return Ok(());
-            };
-            front.publish_progress();
+            }
             if now.map_err(|error| error.to_string())? != upto {
                 return Err("another front end feeds it".to_owned());
             }

@@ -11,8 +11,10 @@ use milonga_host::sync::Mutex;
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError, View};
 use milonga_wire::{Caller, Position, Role, StreamId};
-use tokio::sync::{Notify, Semaphore, watch};
-use tokio_util::sync::DropGuard;
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::catalog::{BrokerAddress, Catalog, CatalogUpdate, Topic};
 use crate::changes::{OpenSource, open_map};
@@ -133,7 +135,8 @@ pub(crate) struct FrontendState {
     incarnation: u64,
     /// Another front end has taken over its address.
     is_replaced: AtomicBool,
-    has_left: AtomicBool,
+    /// Cancelled when it begins to shut down.
+    pub(crate) left: CancellationToken,
     /// Time of the last sync with the log.
     synced: Mutex<Moment>,
     /// Front ends that stopped from this position on are listed for clients that may wait for them.
@@ -149,8 +152,8 @@ pub(crate) struct FrontendState {
     pub(crate) feeds: Mutex<BTreeMap<(String, Position), DropGuard>>,
     /// The part of [`RESPONSE_BUDGET_BYTES`] that is free.
     pub(crate) response_budget: Arc<Semaphore>,
-    /// All records below this position were replayed here.
-    played: watch::Sender<Position>,
+    /// Has a token for each fetch that waits for records.
+    pub(crate) waiting_fetches: TaskTracker,
     awaited: Notify,
 }
 
@@ -190,9 +193,9 @@ impl Frontend {
             response_budget: Arc::new(Semaphore::new(RESPONSE_BUDGET_BYTES)),
             incarnation,
             is_replaced: AtomicBool::new(false),
-            has_left: AtomicBool::new(false),
+            left: CancellationToken::new(),
             synced: Mutex::new(log.host().clock.now()),
-            played: watch::Sender::new(catalog.played()),
+            waiting_fetches: TaskTracker::new(),
             awaited: Notify::new(),
             catalog,
             transactions,
@@ -206,20 +209,10 @@ impl Frontend {
             while let Some(front) = follower.upgrade().map(Self::own) {
                 pause = front.follow(pause).await;
                 host.clock.sleep(pause).await;
-                // One receiver wakes the fetches; the others belong to fetches that wait.
-                if front.shared.played.receiver_count() == 1 {
+                if front.shared.waiting_fetches.is_empty() {
                     let awaited = async move { front.shared.awaited.notified().await };
                     let _ = host.clock.within(PAUSE, awaited).await;
                 }
-            }
-        });
-        let (waker, mut played) = (
-            Arc::downgrade(&front.shared),
-            front.shared.played.subscribe(),
-        );
-        log.host().tasks.spawn(async move {
-            while let (Ok(()), Some(shared)) = (played.changed().await, waker.upgrade()) {
-                Self::own(shared).wake_fetches();
             }
         });
         front.repeat(PAUSE, |front| async move { front.check_heartbeats().await });
@@ -257,7 +250,7 @@ impl Frontend {
         let synced = *self.shared.synced.lock();
         now.since(synced) >= OFFLINE_AFTER
             || self.shared.is_replaced.load(Ordering::Relaxed)
-            || self.shared.has_left.load(Ordering::Relaxed)
+            || self.shared.left.is_cancelled()
     }
 
     /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front ends
@@ -277,7 +270,7 @@ impl Frontend {
     /// Sends clients to the other front ends at once, not after a timeout, and finishes the
     /// responses in flight.
     pub async fn hand_over(&self) {
-        self.shared.has_left.store(true, Ordering::Relaxed);
+        self.shared.left.cancel();
         let own = self.read_stale(|catalog| {
             let mut running = catalog.brokers();
             running.find_map(|(id, _, renewed)| (id == self.broker_id()).then_some(renewed))
@@ -360,7 +353,6 @@ impl Frontend {
             return PAUSE;
         }
         *self.shared.synced.lock() = self.log().host().clock.now();
-        self.publish_progress();
         if self.shared.catalog.played() > before {
             AWAITED_PAUSES.0
         } else {
@@ -368,19 +360,10 @@ impl Frontend {
         }
     }
 
-    /// Wakes the consumers that wait for records, if there are any new ones.
-    pub(crate) fn publish_progress(&self) {
-        let now = self.shared.catalog.played();
-        self.shared
-            .played
-            .send_if_modified(|played| std::mem::replace(played, now) < now);
-    }
-
-    /// Subscribes to the progress of this front end's replay.
-    pub(crate) fn progress(&self) -> watch::Receiver<Position> {
-        let progress = self.shared.played.subscribe();
+    /// Follows the log closely until the token is dropped.
+    pub(crate) fn follow_closely(&self) -> TaskTrackerToken {
         self.shared.awaited.notify_one();
-        progress
+        self.shared.waiting_fetches.token()
     }
 
     /// The objects that this front end has open.
@@ -402,7 +385,7 @@ impl Frontend {
 
     /// Writes a heartbeat of this front end.
     pub(crate) async fn renew(&self) {
-        if self.shared.has_left.load(Ordering::Relaxed) {
+        if self.shared.left.is_cancelled() {
             return;
         }
         let join = CatalogUpdate::Join {

@@ -613,8 +613,7 @@ async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
         clock.sleep(SECOND).await;
         send(&front, "u").await.unwrap();
         assert!(clock.within(SECOND, client.read_u32()).await.is_err());
-        let partition = front.partition("t", 0).await.unwrap();
-        assert_eq!(partition.offsets.receiver_count(), 1);
+        assert_eq!(front.shared.waiting_fetches.len(), 1);
 
         match ending {
             "written here" => drop(send(&front, "t").await),
@@ -623,8 +622,11 @@ async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
             _ => front.hand_over().await,
         }
 
-        let answered = clock.within(SECOND, answer(&mut client)).await;
+        // Only a deletion waits for the periodic check.
+        let limit = SECOND / if ending == "deleted" { 1 } else { 10 };
+        let answered = clock.within(limit, answer(&mut client)).await;
         assert!(matches!(answered, Ok(Ok(_))), "{ending}");
+        assert!(front.shared.waiting_fetches.is_empty());
     }
 }
 

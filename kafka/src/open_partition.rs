@@ -9,7 +9,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::View;
 use milonga_wire::Position;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use crate::error::KafkaError;
 use crate::partition::{Partition, PartitionUpdate};
@@ -26,17 +26,12 @@ const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_s
 
 pub(crate) type AppendResult = Result<u64, KafkaError>;
 
-/// High watermark, last stable offset and log start offset.
-pub(crate) type FetchOffsets = [i64; 3];
-
 /// A partition in use at this front end.
 pub(crate) struct PartitionHandle {
     pub(crate) view: View<Partition>,
     pub(crate) topic: String,
     /// Position at which its topic was created.
     pub(crate) created: Position,
-    /// Its offsets, for fetches that wait; `None` while it cannot be read.
-    pub(crate) offsets: watch::Sender<Option<FetchOffsets>>,
     waiting: Mutex<WaitingBatches>,
 }
 
@@ -61,7 +56,6 @@ impl PartitionHandle {
             view,
             topic: topic.to_owned(),
             created,
-            offsets: watch::Sender::new(None),
             waiting: Mutex::default(),
         }
     }

@@ -195,7 +195,6 @@ impl Frontend {
             // catalogue is as new as the partition's.
             let created = self.topic(&partition.topic, |topic| topic.created);
             let is_removed = self.is_removed() || partition.view.is_removed();
-            self.publish_progress();
             for (answer, result) in answers.into_iter().zip(results) {
                 let result = match result {
                     Ok(_) if created != Some(partition.created) => Err(KafkaError::UnknownTopic),

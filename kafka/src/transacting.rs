@@ -218,10 +218,7 @@ impl Frontend {
             Ok(true)
         });
         match ended.await {
-            Ok(ended) => {
-                self.publish_progress();
-                Ok(ended.value)
-            }
+            Ok(ended) => Ok(ended.value),
             Err(TransactError::Conflict(_)) => Ok(false),
             Err(error) => Err(error.into()),
         }

@@ -1,6 +1,10 @@
 //! Tests of the small object types, on a cluster in memory.
 
+use std::cell::Cell;
+use std::pin::pin;
+
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use milonga_wire::{Position, Role};
 
@@ -30,6 +34,38 @@ async fn a_counter_counts_what_all_add() {
     counters[0].set(i64::MAX).await.unwrap();
     assert_eq!(counters[1].add_and_get(1).await.unwrap(), i64::MAX);
     assert_eq!(counters[2].get().await.unwrap(), i64::MAX);
+}
+
+/// O10.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_is_woken_by_changes_of_its_object_alone() {
+    let cluster = Cluster::new(1, 2, 3);
+    let (here, there) = (objects(&cluster), objects(&cluster));
+    let remote = Counter::open(&there, "c").await.unwrap();
+    let other = Counter::open(&here, "other").await.unwrap();
+    remote.add(1).await.unwrap();
+    let own = Counter::open(&here, "c").await.unwrap();
+    let checks = Cell::new(0);
+    let mut waiting = pin!(own.wait_local(|_| {
+        checks.set(checks.get() + 1);
+        false
+    }));
+    let mut is_woken = || {
+        assert!(waiting.as_mut().now_or_never().is_none());
+        checks.replace(0) > 0
+    };
+    assert!(is_woken(), "the first check");
+
+    here.catch_up(None).await.unwrap();
+    assert!(is_woken(), "a load");
+    other.add_and_get(1).await.unwrap();
+    here.sync().await.unwrap();
+    assert!(!is_woken(), "an update of another object");
+    own.add_and_get(1).await.unwrap();
+    assert!(is_woken(), "an own update");
+    remote.add(1).await.unwrap();
+    other.sync().await.unwrap();
+    assert!(is_woken(), "a round");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,9 @@
 //! round joins the next one, since its end must be confirmed after it arrived (O4, H43).
 //!
 //! A newly opened object catches up from its newest snapshot, while the others go on.
+//!
+//! - O10 When a round, a load or an own update ends, the waiters of each object that it changed are
+//!   woken. Other objects cost it nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -65,8 +68,8 @@ struct LoadedObjects {
     /// Locked while records are applied.
     player: tokio::sync::Mutex<Player>,
     rounds: Mutex<ReplayRounds>,
-    /// Starts background work for the objects that a round replayed.
-    after_round: fn(&Objects),
+    /// Starts background work for the objects of the streams that have changed.
+    on_change: fn(&Objects, &BTreeSet<StreamId>),
     /// Locked while new objects catch up.
     loading: tokio::sync::Mutex<()>,
     /// Lock order: before `replay_state`.
@@ -79,7 +82,7 @@ struct LoadedObjects {
 /// Views of each object. An object without views is unloaded.
 #[derive(Default)]
 struct ViewTable {
-    counts: BTreeMap<ObjectId, usize>,
+    open: BTreeMap<ObjectId, OpenObject>,
     /// Objects with views that have not caught up. All others are in the replay state.
     pending: BTreeMap<ObjectId, ObjectKind>,
     /// Pending objects that a caller waits for.
@@ -87,6 +90,13 @@ struct ViewTable {
     permanent: BTreeSet<ObjectId>,
     /// Background task of an object. It ends with the last view.
     tasks: BTreeMap<ObjectId, DropGuard>,
+}
+
+/// An object with views.
+#[derive(Default)]
+struct OpenObject {
+    views: usize,
+    changed: Arc<Notify>,
 }
 
 /// Progress of the rounds.
@@ -115,11 +125,11 @@ impl ReplayRounds {
 }
 
 impl Objects {
-    /// Creates the runtime for objects of these kinds. `after_round` runs after each round.
+    /// Creates the runtime for objects of these kinds. `on_change` runs after each replay.
     pub(super) fn with_kinds(
         log: &Log,
         known: impl IntoIterator<Item = ObjectKind>,
-        after_round: fn(&Self),
+        on_change: fn(&Self, &BTreeSet<StreamId>),
     ) -> Self {
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
         let kinds = Arc::new(Mutex::new(kinds));
@@ -132,7 +142,7 @@ impl Objects {
             round_ended: Notify::new(),
             player: tokio::sync::Mutex::new(player),
             rounds: Mutex::default(),
-            after_round,
+            on_change,
             loading: tokio::sync::Mutex::default(),
             views: Mutex::default(),
             cache: Mutex::default(),
@@ -171,7 +181,7 @@ impl Objects {
     pub(super) fn keep_loaded(&self, object: &ObjectId) {
         let mut views = self.shared.views.lock();
         if views.permanent.insert(object.clone()) {
-            *views.counts.entry(object.clone()).or_default() += 1;
+            views.open.entry(object.clone()).or_default().views += 1;
         }
     }
 
@@ -237,7 +247,7 @@ impl Objects {
         shared.rounds.lock().began += 1;
         let start = self.log().host().clock.now();
         let result = self.play_round().await;
-        (shared.after_round)(self);
+        self.announce_changes();
         self.publish_missing_decisions();
         let mut rounds = shared.rounds.lock();
         if result.is_ok() {
@@ -265,13 +275,31 @@ impl Objects {
         let mut player = shared.player.lock().await;
         let decided = shared.log.layout().await?;
         player.refresh_streams();
-        let is_applied = player.apply_own(own, decided.layout.term).await?;
+        let is_applied = player.apply_own(own, decided.layout.term).await;
         drop(player);
-        if is_applied {
-            (shared.after_round)(self);
+        self.announce_changes();
+        if is_applied? {
             self.publish_missing_decisions();
         }
         Ok(())
+    }
+
+    /// Wakes the waiters of the objects that have changed, and starts their background work (O10).
+    fn announce_changes(&self) {
+        let changed = self.replay_state().take_changed();
+        if changed.is_empty() {
+            return;
+        }
+        let views = self.shared.views.lock();
+        for &stream in &changed {
+            let kind = String::new();
+            let above = views.open.range(ObjectId { stream, kind }..);
+            for (_, object) in above.take_while(|(object, _)| object.stream == stream) {
+                object.changed.notify_waiters();
+            }
+        }
+        drop(views);
+        (self.shared.on_change)(self, &changed);
     }
 
     /// Publishes transaction outcomes that their writers failed to publish. Replicas that cannot
@@ -360,7 +388,9 @@ impl Objects {
             // the other.
             let mut streams = BTreeSet::new();
             batch.retain(|object, _| streams.insert(object.stream));
-            self.load(&batch).await?;
+            let loaded = self.load(&batch).await;
+            self.announce_changes();
+            loaded?;
         }
     }
 
@@ -378,7 +408,7 @@ impl Objects {
         player.merge(loader);
         for object in opened.keys() {
             views.pending.remove(object);
-            if !views.counts.contains_key(object) {
+            if !views.open.contains_key(object) {
                 self.replay_state().remove(object);
             }
         }
@@ -404,7 +434,7 @@ impl Objects {
             let mut views = self.shared.views.lock();
             let (state, kinds) = (self.replay_state(), self.shared.kinds.lock());
             let asked = |object: &&ObjectId| which.is_none_or(|which| which == *object);
-            let all = views.counts.keys().filter(asked);
+            let all = views.open.keys().filter(asked);
             let stopped = all.filter(|it| state.stopped(it).is_some_and(PlayError::may_catch_up));
             let stopped: Vec<_> = stopped
                 .filter_map(|object| Some((object.clone(), *kinds.get(object.kind.as_str())?)))
@@ -499,23 +529,24 @@ impl Objects {
         self.shared.replay_state.lock()
     }
 
-    /// Counts a new view of `object`.
-    pub(super) fn add_view(&self, object: &ObjectId, kind: ObjectKind) {
+    /// Counts a new view of `object`. Returns the signal of its changes.
+    pub(super) fn add_view(&self, object: &ObjectId, kind: ObjectKind) -> Arc<Notify> {
         let mut views = self.shared.views.lock();
-        let count = views.counts.entry(object.clone()).or_default();
-        *count += 1;
-        if *count == 1 {
+        if !views.open.contains_key(object) {
             views.pending.insert(object.clone(), kind);
         }
+        let open = views.open.entry(object.clone()).or_default();
+        open.views += 1;
+        Arc::clone(&open.changed)
     }
 
     /// Counts a dropped view of `object`, and unloads it after the last one.
     pub(super) fn remove_view(&self, object: &ObjectId) {
         let mut views = self.shared.views.lock();
-        if let Some(count) = views.counts.get_mut(object) {
-            *count -= 1;
-            if *count == 0 {
-                views.counts.remove(object);
+        if let Some(open) = views.open.get_mut(object) {
+            open.views -= 1;
+            if open.views == 0 {
+                views.open.remove(object);
                 views.pending.remove(object);
                 views.tasks.remove(object);
                 self.replay_state().remove(object);
@@ -529,7 +560,7 @@ impl Objects {
         F: Future<Output = ()> + Send + 'static,
     {
         let mut views = self.shared.views.lock();
-        if !views.counts.contains_key(object) || views.tasks.contains_key(object) {
+        if !views.open.contains_key(object) || views.tasks.contains_key(object) {
             return;
         }
         let unneeded = CancellationToken::new();

@@ -5,7 +5,7 @@
 //! - O8 A transaction takes place in all objects that it writes, or in none.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_client::{Entry, EntryKind};
 use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink};
@@ -25,6 +25,8 @@ pub(crate) struct ReplayState {
     /// Session whose outcomes are kept for waiting callers; `None` keeps all.
     session: Option<Session>,
     objects: BTreeMap<StreamId, Vec<Box<dyn AnyObject>>>,
+    /// Streams whose objects may have changed since the last [`ReplayState::take_changed`].
+    changed: BTreeSet<StreamId>,
     /// Published outcomes of transactions further on, with the streams that each was published in.
     /// Only one that was published in all streams of its transaction counts, since a client without
     /// access to all of them must not decide it.
@@ -60,6 +62,7 @@ impl ReplayState {
         Self {
             session,
             objects: BTreeMap::new(),
+            changed: BTreeSet::new(),
             decisions: BTreeMap::new(),
             unpublished: BTreeMap::new(),
             images: BTreeMap::new(),
@@ -89,6 +92,7 @@ impl ReplayState {
     /// Takes over the objects of another replay state at the same position.
     pub(crate) fn merge(&mut self, other: Self) {
         for (stream, objects) in other.objects {
+            self.changed.insert(stream);
             for object in objects {
                 let own = self.objects.get(&stream).into_iter().flatten();
                 let mut same = own.filter(|own| own.kind() == object.kind());
@@ -102,6 +106,11 @@ impl ReplayState {
         self.unpublished.extend(other.unpublished);
         self.applied = self.applied.max(other.applied);
         self.played = self.played.max(other.played);
+    }
+
+    /// Streams whose objects were loaded or got a record since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<StreamId> {
+        std::mem::take(&mut self.changed)
     }
 
     /// Streams of all objects, each with the position from which it is needed.
@@ -162,16 +171,6 @@ impl ReplayState {
         all.find_map(|object| (&mut **object as &mut dyn Any).downcast_mut())
     }
 
-    /// All objects of a type, with their streams.
-    pub(crate) fn typed_objects<O: Object>(
-        &self,
-    ) -> impl Iterator<Item = (StreamId, &TypedObject<O>)> {
-        self.objects.iter().flat_map(|(stream, objects)| {
-            let typed_objects = objects.iter().filter_map(|object| typed_ref(&**object));
-            typed_objects.map(|typed| (*stream, typed))
-        })
-    }
-
     pub(crate) fn take<O: Object>(&mut self, stream: StreamId) -> Option<Box<TypedObject<O>>> {
         let all = self.objects.get_mut(&stream)?;
         let mut typed = all.iter().map(|object| typed_ref::<O>(&**object));
@@ -230,6 +229,9 @@ impl ReplayState {
                 object.stop(PlayError::Operation { position, why });
             }),
         }
+        let streams = links.iter().map(|link| link.stream);
+        let loaded = streams.filter(|stream| self.objects.contains_key(stream));
+        self.changed.extend(loaded);
         self.applied = Some(position);
         while self
             .decisions

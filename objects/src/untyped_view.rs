@@ -1,6 +1,9 @@
 //! Views without the object's type.
 
+use std::sync::Arc;
+
 use milonga_wire::StreamId;
+use tokio::sync::Notify;
 
 use crate::any_object::{AnyObject, ObjectKind, UpdateVolume};
 use crate::codec::ObjectId;
@@ -13,13 +16,15 @@ use crate::snapshot::{self, Snapshot};
 pub(crate) struct UntypedView {
     objects: Objects,
     object: ObjectId,
+    /// Wakes its waiters when the local copy may have changed.
+    pub(crate) changed: Arc<Notify>,
 }
 
 impl UntypedView {
     pub(crate) fn new(objects: &Objects, stream: StreamId, kind: ObjectKind) -> Self {
         let object = kind.named(stream);
-        objects.add_view(&object, kind);
         Self {
+            changed: objects.add_view(&object, kind),
             objects: objects.clone(),
             object,
         }

@@ -171,6 +171,20 @@ impl<O: Object> View<O> {
         Ok(read(&state.playable::<O>(self.named())?.state))
     }
 
+    /// Waits until this process's copy meets a condition. Sends no request: the copy changes only
+    /// when an object of the same [`Objects`] is synced or updated. States in between may be skipped.
+    ///
+    /// `is_met` runs under the same lock as in [`View::read`].
+    pub async fn wait_local(&self, mut is_met: impl FnMut(&O) -> bool) {
+        loop {
+            let changed = self.untyped.changed.notified();
+            if self.read_stale(&mut is_met) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Appends an update and returns its position, without waiting for the outcome. Replays
     /// nothing.
     ///

@@ -12,7 +12,7 @@ use crate::catalog::PartitionName;
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
-use crate::open_partition::{FetchOffsets, PartitionHandle};
+use crate::open_partition::PartitionHandle;
 use crate::partition::{BatchEntry, Partition, PartitionUpdate};
 
 /// One response takes this fraction of the free budget, or the minimum. It never waits for the
@@ -21,9 +21,14 @@ const RESPONSE_SHARE_DIVISOR: usize = 8;
 const RESPONSE_BYTES_MIN: usize = 256 << 10;
 /// Longest time that a fetch waits for records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Interval at which a waiting fetch checks that its partitions are still served here.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Special timestamps of `ListOffsets`.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+
+/// High watermark, last stable offset and log start offset.
+type FetchOffsets = [i64; 3];
 
 /// A partition that a consumer reads.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +122,20 @@ fn find(
     }
 }
 
+/// Waits until the offsets of one of these partitions change. Looking up each of them after each
+/// append would let a few hundred idle consumers saturate the processor.
+async fn await_change(found: &ByTopic<FoundPartition>) {
+    let partitions = found.iter().flat_map(|(_, partitions)| partitions);
+    let changes = partitions.filter_map(|(_, found)| {
+        let view = &found.handle.as_ref()?.view;
+        Some(view.wait_local(|partition| offsets_of(partition) != found.bounds))
+    });
+    let mut changes: FuturesUnordered<_> = changes.collect();
+    if changes.next().await.is_none() {
+        std::future::pending().await
+    }
+}
+
 impl Frontend {
     /// Reads batches of partitions. Waits for some if there are none.
     pub(super) async fn fetch(&self, request: &mut ClientRequest<'_>) -> Answer {
@@ -135,15 +154,15 @@ impl Frontend {
         let clock = &self.log().host().clock;
         let until = clock.now().plus(wait.min(WAIT_MAX));
         let memory = &self.shared.response_budget;
+        let _following = self.follow_closely();
         let found = loop {
             let share =
                 (memory.available_permits() / RESPONSE_SHARE_DIVISOR).max(RESPONSE_BYTES_MIN);
             let bytes_max = bytes_max.min(share);
-            let mut progress = self.progress();
             let found = self.find_batches(&topics, bytes_max, read_committed).await;
             let partitions = || found.iter().flat_map(|(_, partitions)| partitions);
             let bytes: usize = partitions().map(|(_, found)| found.bytes()).sum();
-            let is_failed = partitions().any(|(_, found)| found.batches.is_err());
+            let is_failed = self.is_offline() || partitions().any(|(_, it)| it.batches.is_err());
             let left = until.since(clock.now());
             let has_more = partitions().any(|(_, found)| found.has_more);
             if bytes >= bytes_min.min(share) || has_more || is_failed || left.is_zero() {
@@ -151,11 +170,8 @@ impl Frontend {
                 request.memory = memory.clone().try_acquire_many_owned(taken).ok();
                 break found;
             }
-            let changed = async {
-                let _ = progress.changed().await;
-                self.await_change(&found).await;
-            };
-            let _ = clock.within(left, changed).await;
+            let changed = self.shared.left.run_until_cancelled(await_change(&found));
+            let _ = clock.within(left.min(CHECK_INTERVAL), changed).await;
         };
 
         let mut response = request.throttled(0);
@@ -175,41 +191,6 @@ impl Frontend {
             }
         }
         Ok(response)
-    }
-
-    /// Waits until the offsets of one of these partitions change. Looking up each of them after each
-    /// append would let a few hundred idle consumers saturate the processor.
-    async fn await_change(&self, found: &ByTopic<FoundPartition>) {
-        let partitions = found.iter().flat_map(|(_, partitions)| partitions);
-        let changes = partitions.filter_map(|(_, found)| {
-            let partition = found.handle.as_ref()?;
-            let (mut offsets, seen) = (partition.offsets.subscribe(), Some(found.bounds));
-            self.publish_offsets(partition);
-            Some(async move { offsets.wait_for(|now| *now != seen).await.is_ok() })
-        });
-        changes.collect::<FuturesUnordered<_>>().next().await;
-    }
-
-    /// Wakes the fetches that wait for partitions which have changed.
-    pub(crate) fn wake_fetches(&self) {
-        let partitions = self.shared.partitions.lock();
-        let awaited = partitions.values();
-        let awaited = awaited.filter(|partition| partition.offsets.receiver_count() > 0);
-        let awaited: Vec<_> = awaited.cloned().collect();
-        drop(partitions);
-        for partition in awaited {
-            self.publish_offsets(&partition);
-        }
-    }
-
-    fn publish_offsets(&self, partition: &PartitionHandle) {
-        partition.offsets.send_if_modified(|before| {
-            let created = self.topic(&partition.topic, |topic| topic.created);
-            let is_served = created == Some(partition.created) && !partition.view.is_removed();
-            let now = partition.view.read_local(offsets_of).ok();
-            let now = now.filter(|_| is_served && !self.is_offline());
-            std::mem::replace(before, now) != now
-        });
     }
 
     /// Reads the batches that were found, and writes them into the response.

@@ -5,11 +5,12 @@
 //! measures the time between the check that first showed the last renewal and the latest successful
 //! one. Time without access to the log does not count, since owners could not renew either.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::{Clock, Moment, Random};
-use milonga_wire::Role;
+use milonga_wire::{Role, StreamId};
 
 use crate::any_object::{AnyObject, ObjectKind};
 use crate::codec::{ObjectId, update};
@@ -36,14 +37,15 @@ struct LeaseExpiry {
 }
 
 impl Objects {
-    /// Starts an expiry task for each map that has leases and no task yet.
-    pub(crate) fn spawn_lease_expiry(&self) {
+    /// Starts an expiry task for each map of these streams that has leases and no task yet.
+    pub(crate) fn spawn_lease_expiry(&self, changed: &BTreeSet<StreamId>) {
         if !self.log().caller().may(Role::Writer) {
             return;
         }
         let leased: Vec<ObjectId> = {
             let state = self.replay_state();
-            let maps = state.typed_objects::<MapState>();
+            let map = |stream: &StreamId| Some((*stream, state.typed::<MapState>(*stream)?));
+            let maps = changed.iter().filter_map(map);
             let leased = maps.filter(|(_, map)| map.stopped().is_none() && map.state.has_leases());
             leased
                 .map(|(stream, _)| ObjectKind::of::<MapState>().named(stream))
