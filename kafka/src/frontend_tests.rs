@@ -554,6 +554,28 @@ fn produce(number: i32) -> Vec<u8> {
     [&(produce.len() as u32).to_be_bytes(), &produce[..]].concat()
 }
 
+/// Regression: the first records for 5,000 partitions took half a minute.
+#[tokio::test(start_paused = true)]
+async fn the_first_write_to_a_partition_opens_its_neighbours() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let (_other, front) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let created = front.create_topic("t", Some(250), BTreeMap::new());
+    created.await.unwrap();
+    let ((mut client, server), served) = (duplex(1 << 10), front.clone());
+    tokio::spawn(async move { served.serve(server, "h").await });
+
+    client.write_all(&produce(0)).await.unwrap();
+
+    assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 0));
+    let led = (0..100).filter(|number| *number == 0 || front.leads("t", *number));
+    let open = front.shared.partitions.lock();
+    assert!(open.keys().map(|(_, number)| *number).eq(led));
+    assert!((30..70).contains(&open.len()), "{}", open.len());
+    let odd = [("t", i32::MAX), ("t", i32::MIN), ("absent", 0)];
+    drop(open);
+    assert_eq!(front.closed_with_neighbours(odd.into_iter()), odd.into());
+}
+
 /// Reads an answer behind its length.
 async fn answer(client: &mut DuplexStream) -> std::io::Result<Vec<u8>> {
     let mut answer = vec![0; client.read_u32().await? as usize];

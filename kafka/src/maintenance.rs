@@ -147,11 +147,11 @@ impl Frontend {
                 continue;
             }
             // The partition's leader has it open.
-            let name = name_of(&partition.topic, number);
-            if self.owner_of(&name).0 == self.broker_id()
+            let topic = &partition.topic;
+            if self.leads(topic, number)
                 && let Err(error) = partition.view.snapshot().await
             {
-                tracing::info!(%error, name, "a snapshot failed; retrying later");
+                tracing::info!(%error, topic, number, "a snapshot failed; retrying later");
             }
         }
     }

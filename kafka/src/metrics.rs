@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::catalog::name_of;
 use crate::frontend::Frontend;
 use crate::partition::Partition;
 
@@ -62,7 +61,7 @@ impl Frontend {
         let partitions = self.shared.partitions.lock().clone();
         for ((created, partition), handle) in partitions {
             let topic = &handle.topic;
-            if self.owner_of(&name_of(topic, partition)).0 != self.broker_id() {
+            if !self.leads(topic, partition) {
                 continue;
             }
             let (_, end) = handle.view.read_stale(Partition::bounds);

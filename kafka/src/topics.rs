@@ -11,7 +11,9 @@ use milonga_objects::OpenError;
 use milonga_wire::Position;
 use tokio::sync::oneshot;
 
-use crate::catalog::{Catalog, CatalogUpdate, PARTITIONS_MAX, check_topic_name, object_of};
+use crate::catalog::{
+    Catalog, CatalogUpdate, PARTITIONS_MAX, check_topic_name, name_of, object_of,
+};
 use crate::changes;
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
@@ -163,6 +165,30 @@ impl Frontend {
             let opening = stream::iter(opening).buffered(CONCURRENT_PARTITIONS_MAX);
             opening.collect::<()>().await;
         })
+    }
+
+    /// The closed partitions among `names`, and their neighbours that this front end leads. librdkafka
+    /// names one partition in each request, and opening thousands in turn would take half a minute.
+    pub(crate) fn closed_with_neighbours<'a>(
+        &self,
+        names: impl Iterator<Item = (&'a str, i32)>,
+    ) -> BTreeSet<(&'a str, i32)> {
+        const BLOCK: i32 = CONCURRENT_PARTITIONS_MAX as i32;
+        let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
+        let mut all: BTreeSet<_> = closed.collect();
+        let blocks = all.iter().map(|(topic, number)| (*topic, number / BLOCK));
+        for (topic, block) in blocks.collect::<BTreeSet<_>>() {
+            let count = self.topic(topic, |topic| topic.partitions);
+            let numbers = (block * BLOCK..count.unwrap_or_default()).take(BLOCK as usize);
+            let led = numbers.filter(|number| *number >= 0 && self.leads(topic, *number));
+            all.extend(led.map(|number| (topic, number)));
+        }
+        all
+    }
+
+    /// True if clients are sent to this front end for the partition.
+    pub(crate) fn leads(&self, topic: &str, number: i32) -> bool {
+        self.owner_of(&name_of(topic, number)).0 == self.broker_id()
     }
 
     /// Appends a checked batch after this front end's earlier batches for the partition, unless the

@@ -34,7 +34,8 @@ impl Frontend {
         let timeout = Duration::from_millis(timeout_ms);
         let topics = body.topics(Reader::bytes)?;
         let allowed = topics.iter().filter(|(topic, _)| self.may_write(topic));
-        self.open_partitions(names_in(allowed)).await;
+        let closed = self.closed_with_neighbours(names_in(allowed));
+        self.open_partitions(closed.into_iter()).await;
         let is_transactional = transaction.is_some();
         let write = |name, batch| async move {
             if !(-1..=1).contains(&acks) {
