@@ -15,6 +15,9 @@ use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 
+/// A scan of this many positions costs about as much as a read of one stream through the indexes.
+const LANE_POSITIONS: u64 = 128;
+
 /// The streams that one read asks for. A process may follow thousands, so a short read must not visit
 /// them all.
 struct WantedStreams {
@@ -53,12 +56,17 @@ impl WantedStreams {
         self.rest.start = first;
     }
 
-    /// True if a scan of the rest takes no more rounds than there are pending streams, and at least two
-    /// of them share it.
+    /// True if enough streams share the rest that one scan is cheaper than a read of each.
     fn is_worth_a_scan(&self) -> bool {
-        let rounds = self.rest.len().div_ceil(SCAN_POSITIONS).max(2);
-        let rounds = usize::try_from(rounds).unwrap_or(usize::MAX);
-        self.pending().take(rounds).count() == rounds
+        // Without last positions there may be thousands of streams, and each would need a query.
+        let per_stream = if self.last.is_empty() {
+            SCAN_POSITIONS
+        } else {
+            LANE_POSITIONS
+        };
+        let further = self.rest.len().saturating_sub(SCAN_POSITIONS);
+        let needed = usize::try_from(further / per_stream + 2).unwrap_or(usize::MAX);
+        self.pending().take(needed).count() == needed
     }
 
     /// Selects the entries of these streams from the start of the rest. None of them is trimmed.
