@@ -1,11 +1,11 @@
 //! Needs: the lowest position that each object, cursor and pin requires, and trims that respect it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use milonga_client::{Entry, EntryKind, Log, TrimError};
 use milonga_host::BoxFuture;
-use milonga_wire::{Backpointers, Position, StreamId};
+use milonga_wire::{Backpointers, Position, Span, StreamId};
 use serde::Serialize;
 
 use super::{RetentionPolicy, RetentionState};
@@ -138,33 +138,47 @@ impl ObjectHistory {
             .map_or(Position::FIRST, |point| point.as_of)
     }
 
-    /// Start point for a replica that needs the object's state at `at` or later.
-    fn start_at(&self, at: Position) -> StartPoint {
-        let below = self.start_points.partition_point(|point| point.as_of <= at);
-        self.start_points[below.saturating_sub(1)]
+    /// Its start points, each with the positions for which a replica that needs the object's state there
+    /// starts from it. From the newest start point on, the object's own need covers that.
+    fn earlier_starts(&self) -> impl Iterator<Item = (Span, StartPoint)> {
+        let points = &self.start_points;
+        let starts = points.iter().skip(1).map(|point| point.as_of);
+        let ends = starts.clone().chain([self.as_of()]);
+        let starts = [Position::FIRST].into_iter().chain(starts);
+        let spans = starts.zip(ends).map(|(start, end)| Span::new(start, end));
+        spans.zip(points.iter().copied())
     }
 }
 
 /// R4: a replica that starts from an object's newest snapshot may have to decide transactions on
-/// it.
+/// it. There may be many thousands of objects, so this sweeps along the log once.
 fn extend_for_decisions(objects: &mut [ObjectHistory]) {
-    let needs = |history: &ObjectHistory| {
-        let later = objects.iter().filter(|it| it.as_of() > history.as_of());
-        let start_points = later.map(|it| it.start_at(history.as_of()));
-        start_points.fold(
-            (history.from, history.without_roll_back),
-            |(from, without_roll_back), point| {
-                (
-                    from.min(point.with_roll_back),
-                    without_roll_back.min(point.needs),
-                )
-            },
-        )
-    };
-    let all: Vec<(Position, Position)> = objects.iter().map(needs).collect();
-    for (history, (from, without_roll_back)) in objects.iter_mut().zip(all) {
+    let mut starts: Vec<_> = objects
+        .iter()
+        .flat_map(ObjectHistory::earlier_starts)
+        .collect();
+    starts.sort_unstable_by_key(|(span, _)| span.start);
+    let mut starts = starts.into_iter().peekable();
+    let mut sorted: Vec<_> = objects.iter_mut().collect();
+    sorted.sort_unstable_by_key(|history| history.as_of());
+    // Needs, lowest first, each with the position at which it ends.
+    let (mut with_roll_back, mut without) = (BTreeSet::new(), BTreeSet::new());
+    for history in sorted {
+        let at = history.as_of();
+        while let Some((span, point)) = starts.next_if(|(span, _)| span.start <= at) {
+            with_roll_back.insert((point.with_roll_back, span.end));
+            without.insert((point.needs, span.end));
+        }
+        let lowest = |needs: &mut BTreeSet<(Position, Position)>, own: Position| {
+            while needs.first().is_some_and(|(_, end)| *end <= at) {
+                needs.pop_first();
+            }
+            needs.first().map_or(own, |(need, _)| own.min(*need))
+        };
+        let from = lowest(&mut with_roll_back, history.from);
         history.is_for_decisions = from < history.from;
-        (history.from, history.without_roll_back) = (from, without_roll_back);
+        history.from = from;
+        history.without_roll_back = lowest(&mut without, history.without_roll_back);
     }
 }
 
@@ -288,12 +302,10 @@ impl RetentionPolicy {
             // In this order, an object created meanwhile is not taken for lost.
             let named = objects.all().await?;
             let remaining = self.histories().await?;
+            let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
             let mut lost = vec![];
             for (name, listed) in named {
-                let is_own = |history: &ObjectHistory| {
-                    history.name == name && history.object.stream == listed.stream
-                };
-                if !remaining.iter().any(is_own) {
+                if !remaining.contains(&listed.stream) {
                     objects.remove(&name).await?;
                     lost.push(name);
                 }
@@ -451,4 +463,61 @@ async fn first_record(log: &Log, stream: StreamId) -> Result<Option<Entry>, Play
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn history(points: &[(u64, u64, u64)]) -> ObjectHistory {
+        let point = |(as_of, needs, with_roll_back): &(u64, u64, u64)| StartPoint {
+            as_of: Position(*as_of),
+            needs: Position(*needs),
+            with_roll_back: Position(*with_roll_back),
+        };
+        let mut start_points: Vec<_> = points.iter().map(point).collect();
+        start_points.sort_unstable();
+        let last = start_points[points.len() - 1];
+        ObjectHistory {
+            name: String::new(),
+            object: ObjectId {
+                stream: StreamId([0; 16]),
+                kind: String::new(),
+            },
+            newest: None,
+            start_points,
+            from: last.with_roll_back,
+            is_for_decisions: false,
+            without_roll_back: last.needs,
+            roll_back_until: None,
+        }
+    }
+
+    proptest! {
+        /// R4, compared with its definition for each pair of objects.
+        #[test]
+        fn each_object_needs_a_start_of_all_later_ones(
+            all in vec(vec((0_u64..12, 0_u64..30, 0_u64..30), 1..4), 0..6),
+        ) {
+            let before: Vec<_> = all.iter().map(|points| history(points)).collect();
+            let mut after: Vec<_> = all.iter().map(|points| history(points)).collect();
+
+            extend_for_decisions(&mut after);
+
+            for (own, extended) in before.iter().zip(after) {
+                let (mut from, mut without) = (own.from, own.without_roll_back);
+                for later in before.iter().filter(|it| it.as_of() > own.as_of()) {
+                    let points = &later.start_points;
+                    let start = points.iter().rfind(|point| point.as_of <= own.as_of());
+                    let start = start.unwrap_or(&points[0]);
+                    (from, without) = (from.min(start.with_roll_back), without.min(start.needs));
+                }
+                prop_assert_eq!((extended.from, extended.without_roll_back), (from, without));
+                prop_assert_eq!(extended.is_for_decisions, from < own.from);
+            }
+        }
+    }
 }
