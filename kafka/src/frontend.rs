@@ -302,11 +302,9 @@ impl Frontend {
     /// end starts soon. Run it beside the connections.
     pub async fn run_retention(&self) {
         let objects = self.shared.catalog.objects();
-        let task = || RetentionTask::new(objects).memory(SNAPSHOT_BYTES_MAX);
-        let catalog = task().only::<Catalog>().run();
-        let partitions = task().only::<Partition>().run();
-        let transactions = task().only::<Transactions>().run();
-        tokio::join!(catalog, partitions, transactions);
+        let task = RetentionTask::new(objects).memory(SNAPSHOT_BYTES_MAX);
+        let task = task.only::<Catalog>().only::<Partition>();
+        task.only::<Transactions>().run().await;
     }
 
     /// Checks whether the client may write to a topic. A certificate is limited to topics like to

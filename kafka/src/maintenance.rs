@@ -38,6 +38,16 @@ const REMOVED_MAX: usize = 20_000;
 /// Time after which groups without members, and transactional ids, are forgotten: seven days.
 const UNUSED_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
+/// Facts that one cleanup looks up once for all partitions.
+#[derive(Clone, Copy)]
+struct CleanupRound {
+    now_ms: i64,
+    /// The log is trimmed below this position.
+    trimmed: Position,
+    /// Batches below this position are copied forward.
+    copied_below: Position,
+}
+
 /// True if a partition with so many batches should get a snapshot. Pure.
 ///
 /// A front end that takes over replays each partition from its last snapshot. Snapshots add at most
@@ -191,10 +201,15 @@ impl Frontend {
         let kept = kept.await?;
         // Copies somewhat more than is due, or every snapshot would come too late.
         let end = self.shared.catalog.played();
-        let copied = if kept == Position::FIRST {
+        let copied_below = if kept == Position::FIRST {
             kept
         } else {
             kept.plus(end.since(kept.min(end)) / FORWARD)
+        };
+        let round = CleanupRound {
+            now_ms: now_ms.cast_signed(),
+            trimmed: self.log().trimmed().await.map_err(PlayError::from)?,
+            copied_below,
         };
         for (object, entry) in listed {
             // Other front ends may have a longer name with the same beginning.
@@ -211,7 +226,7 @@ impl Frontend {
             }
             match found {
                 Some((name, topic, number)) => {
-                    let done = self.clean_partition(name, topic.created, *number, now_ms, copied);
+                    let done = self.clean_partition(name, topic.created, *number, round);
                     if let Err(error) = done.await {
                         tracing::info!(?error, object, "partition cleanup failed; retrying later");
                     }
@@ -263,35 +278,38 @@ impl Frontend {
         topic: &str,
         created: Position,
         number: i32,
-        now_ms: u64,
-        kept: Position,
+        round: CleanupRound,
     ) -> Result<(), KafkaError> {
         let partition = self.partition(topic, number).await?;
         if partition.created != created {
             return Ok(());
         }
         // After a forced trim, consumers would wait for batches that cannot be read.
-        let trimmed = self.log().trimmed().await.map_err(PlayError::from)?;
-        let deleted = delete_below(&partition.view, trimmed).await;
-        if let Some(start) = deleted.map_err(|_| KafkaError::NotWritten)? {
-            tracing::warn!(topic, number, start, "a forced trim deleted records");
+        let hit = partition
+            .view
+            .read_local(|it| it.offset_above(round.trimmed));
+        if !matches!(hit, Ok(None)) {
+            let deleted = delete_below(&partition.view, round.trimmed).await;
+            if let Some(start) = deleted.map_err(|_| KafkaError::NotWritten)? {
+                tracing::warn!(topic, number, start, "a forced trim deleted records");
+            }
         }
         let settings = self.topic(topic, |topic| topic.settings.clone());
         let settings = settings.unwrap_or_default();
         let limits = settings::limits(&settings);
-        let old = |partition: &Partition| partition.old_below(limits, now_ms.cast_signed());
+        let old = |partition: &Partition| partition.old_below(limits, round.now_ms);
         if let Some(below) = partition.view.read_stale(old) {
             let trim = PartitionUpdate::Trim { below };
             partition.view.update(&trim).await?.1?;
         }
         if let Some(kept_ms) = settings::delete_retention_ms(&settings) {
-            let compacted = self.compact(&partition, now_ms.cast_signed(), kept_ms);
+            let compacted = self.compact(&partition, round.now_ms, kept_ms);
             if let Err(error) = compacted.await {
                 tracing::info!(?error, topic, number, "compaction failed; retrying later");
             }
         }
         loop {
-            let found = |partition: &Partition| partition.stored_below(kept);
+            let found = |partition: &Partition| partition.stored_below(round.copied_below);
             let found = partition.view.read_stale(found);
             if found.is_empty() {
                 return Ok(());

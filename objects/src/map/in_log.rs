@@ -243,22 +243,15 @@ impl Map {
 }
 
 /// Copies the values that the map stores below `to` to the end of the log, in batches. Afterwards
-/// only the map's past refers to the old records. Returns the bytes of all its values in the log.
-pub(crate) async fn copy_forward(
-    objects: &Objects,
-    stream: StreamId,
-    to: Position,
-) -> Result<u64, SnapshotError> {
-    let map: Map = objects.host(stream);
+/// only the map's past refers to the old records.
+pub(crate) async fn copy_forward(map: &Map, to: Position) -> Result<(), SnapshotError> {
+    let objects = map.objects();
     map.sync().await?;
     let mut after: Option<Bytes> = None;
     loop {
         let batch = map.read_stale(|state| values_below(state, to, after.as_ref()));
         let Some((last, _)) = batch.last() else {
-            return Ok(map.read_stale(|state| {
-                let all = state.stored_below(Position(u64::MAX), None);
-                all.map(|(_, stored)| u64::from(stored.bytes)).sum()
-            }));
+            return Ok(());
         };
         after = Some(last.clone());
         let to = match copy(objects.log(), &batch).await {
@@ -270,6 +263,12 @@ pub(crate) async fn copy_forward(
         let values = moved(batch, to);
         map.append(&MapUpdate::Moved(values)).await?;
     }
+}
+
+/// Bytes of all values of a map that are stored in the log.
+pub(crate) fn value_bytes(state: &MapState) -> u64 {
+    let all = state.stored_below(Position(u64::MAX), None);
+    all.map(|(_, stored)| u64::from(stored.bytes)).sum()
 }
 
 fn values_below(state: &MapState, to: Position, after: Option<&Bytes>) -> Vec<ValueRef> {

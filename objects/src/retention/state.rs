@@ -6,8 +6,8 @@ use milonga_client::CLOCKS_APART_MAX;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::Object;
 use crate::image::{ImageError, ImageReader, ImageWriter};
+use crate::{Object, UpdateVolume};
 
 /// Marks kept. Beyond this number, every second one of the older half is removed.
 const MARKS_MAX: usize = 4_096;
@@ -49,6 +49,10 @@ impl Default for SnapshotInterval {
 }
 
 impl SnapshotInterval {
+    pub(super) fn is_reached_by(self, unsaved: UpdateVolume) -> bool {
+        unsaved.updates >= self.updates || unsaved.bytes >= self.bytes
+    }
+
     /// The interval for an object whose newest snapshot has this many bytes. A larger one is written
     /// less often, or most of the log would be snapshots.
     pub(super) fn for_size(self, bytes: u64) -> Self {

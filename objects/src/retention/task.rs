@@ -1,12 +1,12 @@
 //! Background work of retention: notes the time, writes due snapshots, expires pins, and trims.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_client::{Log, agreed_time};
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, Span};
+use milonga_wire::{Backpointers, Position, Span, StreamLink};
 use tokio_util::sync::CancellationToken;
 
 use super::needs::ObjectHistory;
@@ -14,14 +14,19 @@ use super::{
     LeaseWatch, MEMORY, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
     SnapshotInterval, TimedEnd, TrimResult,
 };
+use crate::any_object::AnyObject;
 use crate::codec::ObjectId;
+use crate::lock::LockGuard;
 use crate::map::{MapState, in_log};
 use crate::observed_leases::ObservedLeases;
+use crate::replay_state::ReplayState;
 use crate::untyped_view::UntypedView;
-use crate::{Lock, Object, Objects, PlayError, snapshot};
+use crate::{Lock, Map, Object, Objects, PlayError, snapshot};
 
-/// Interval between two rounds.
+/// Shortest interval between two rounds.
 const PAUSE: Duration = Duration::from_secs(10);
+/// Interval for each object in the log: a round asks the servers about all of them.
+const PAUSE_PER_OBJECT: Duration = Duration::from_millis(10);
 /// Records that a round itself may append. Growth by no more than these is not worth a mark.
 const OWN_RECORDS: u64 = 4;
 /// Lock that a task holds while it writes snapshots, and its lease.
@@ -50,16 +55,19 @@ pub struct RetentionTask {
     policy: RetentionPolicy,
     owner: Bytes,
     memory: u64,
-    /// Kind of the objects that get snapshots; `None` for all.
-    kind: Option<&'static str>,
+    /// Kinds of the objects that get snapshots; empty for all.
+    kinds: Vec<&'static str>,
     /// Name of the only object that gets snapshots; `None` for all.
     name: Option<String>,
     lock: Option<Lock>,
+    pause: Duration,
     pins: ObservedLeases,
     /// End of the log, and estimated bytes by which it has grown since this task started.
     log_size: (Position, u64),
     /// `log_size` when each object was last examined.
     examined: BTreeMap<ObjectId, (Position, u64)>,
+    /// Objects whose last examination failed.
+    failed: BTreeSet<ObjectId>,
     /// Bytes of each map's values in the log, as of the last snapshot that this task wrote.
     value_bytes: BTreeMap<ObjectId, u64>,
     trimmed: Position,
@@ -72,12 +80,14 @@ impl RetentionTask {
             policy: RetentionPolicy::of(objects),
             owner: Bytes::from(objects.log().session().to_string()),
             memory: MEMORY,
-            kind: None,
+            kinds: vec![],
             name: None,
             lock: None,
+            pause: PAUSE,
             pins: ObservedLeases::default(),
             log_size: (Position::FIRST, 0),
             examined: BTreeMap::new(),
+            failed: BTreeSet::new(),
             value_bytes: BTreeMap::new(),
             trimmed: Position::FIRST,
         }
@@ -92,10 +102,10 @@ impl RetentionTask {
     }
 
     /// Writes snapshots of objects of type `O` only, and expires no leases: for a process with a kind
-    /// of its own, beside the caretakers.
+    /// of its own, beside the caretakers. Each further call adds a type.
     #[must_use]
     pub fn only<O: Object>(mut self) -> Self {
-        self.kind = Some(O::KIND);
+        self.kinds.push(O::KIND);
         self.policy.objects().register::<O>();
         self
     }
@@ -114,13 +124,13 @@ impl RetentionTask {
             let leases = LeaseWatch::new(self.policy.objects());
             let until_dropped = CancellationToken::new();
             let _dropped = until_dropped.clone().drop_guard();
-            if self.kind.is_none() {
+            if self.kinds.is_empty() {
                 host.tasks.spawn(async move {
                     until_dropped.run_until_cancelled(leases.run()).await;
                 });
             }
             loop {
-                host.clock.sleep(host.random.jittered(PAUSE)).await;
+                host.clock.sleep(host.random.jittered(self.pause)).await;
                 // A mirror gets the snapshots and trims of its source.
                 if self.log().is_mirror() {
                     continue;
@@ -153,6 +163,7 @@ impl RetentionTask {
             }
             self.expire_pins().await?;
             let histories = self.policy.histories().await?;
+            self.pause = PAUSE.max(PAUSE_PER_OBJECT * histories.len() as u32);
             let values = |it: &ObjectHistory| self.value_bytes.get(&it.object).map_or(0, |it| *it);
             let bytes = histories.iter().map(|it| it.snapshot_bytes() + values(it));
             let bytes_min = bytes.sum::<u64>().saturating_mul(OBJECT_BYTES_FACTOR);
@@ -252,11 +263,23 @@ impl RetentionTask {
         to: Position,
         every: SnapshotInterval,
     ) -> Result<(), RetentionError> {
-        if self.write_snapshots(histories, to, every).await? {
-            let histories = self.policy.histories().await?;
-            self.write_snapshots(histories, to, every).await?;
-        }
-        Ok(())
+        // The lock's records make the log grow. Taking it for each of thousands of objects would make
+        // the next round due.
+        let mut held = None;
+        let written = async {
+            if self
+                .write_snapshots(histories, to, every, &mut held)
+                .await?
+            {
+                let histories = self.policy.histories().await?;
+                self.write_snapshots(histories, to, every, &mut held)
+                    .await?;
+            }
+            Ok(())
+        };
+        let written = written.await;
+        self.release_lock(held).await;
+        written
     }
 
     /// Writes snapshots of objects with enough new updates, and of those that block a trim up to
@@ -266,6 +289,7 @@ impl RetentionTask {
         mut histories: Vec<ObjectHistory>,
         to: Position,
         every: SnapshotInterval,
+        held: &mut Option<LockGuard>,
     ) -> Result<bool, RetentionError> {
         let (last, bytes) = self.log_size;
         let end = self.log().end().await.map_err(PlayError::from)?.counter;
@@ -275,29 +299,19 @@ impl RetentionTask {
         let (end, bytes) = self.log_size;
         let mut is_any_blocking = false;
         histories.retain(|history| self.name.as_ref().is_none_or(|name| *name == history.name));
-        histories.retain(|history| self.kind.is_none_or(|kind| kind == history.object.kind));
+        histories.retain(|it| self.kinds.is_empty() || self.kinds.contains(&&*it.object.kind));
         // The last one needs no second snapshot (R4), so it should be the largest.
         histories.sort_by_key(|history| (!history.is_internal(), history.snapshot_bytes()));
         for history in histories {
             let size = history.snapshot_bytes();
             let every = every.for_size(size);
             let blocks_trim = history.blocks_trim(to, end);
-            let examined = self.examined.get(&history.object).copied();
-            let (then, before) = if let Some(examined) = examined {
-                examined
-            } else {
-                let since = self.bytes_in(history.as_of(), end).await?;
-                (history.as_of(), bytes.saturating_sub(since))
-            };
-            let has_grown = end.since(then) >= every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
-            let may_be_due = has_grown || bytes - before >= every.bytes;
-            if !blocks_trim && !may_be_due {
-                self.examined.insert(history.object, (then, before));
-                continue;
-            }
             let Some(kind) = self.policy.objects().kind(&history.object.kind) else {
                 continue;
             };
+            if !blocks_trim && !self.may_be_due(&history, every).await? {
+                continue;
+            }
             if size > self.memory {
                 tracing::info!(
                     name = history.name,
@@ -306,42 +320,84 @@ impl RetentionTask {
                 continue;
             }
             let view = UntypedView::new(self.policy.objects(), history.object.stream, kind);
-            match self.write_if_due(&view, &history, to, every).await {
-                Ok(()) => is_any_blocking |= blocks_trim,
-                // An object that cannot be replayed doesn't keep others from getting their
-                // snapshots.
-                Err(error) => {
-                    tracing::warn!(%error, name = history.name, "could not write a snapshot");
-                    // The failure may be the lock's: it may have been lost, and have another
-                    // history now.
-                    self.lock = None;
+            let written = async {
+                if !held.as_ref().is_some_and(LockGuard::is_held) {
+                    *held = Some(self.acquire_lock().await?);
                 }
+                self.write_if_due(&view, &history, to, every).await
+            };
+            // An object that cannot be replayed doesn't keep others from getting their snapshots.
+            if let Err(error) = written.await {
+                tracing::warn!(%error, name = history.name, "could not write a snapshot");
+                self.failed.insert(history.object.clone());
+                // The failure may be the lock's: it may have been lost, and have another history now.
+                self.release_lock(held.take()).await;
+                self.lock = None;
+            } else {
+                self.failed.remove(&history.object);
+                is_any_blocking |= blocks_trim;
             }
             self.examined.insert(history.object, (end, bytes));
         }
         Ok(is_any_blocking)
     }
 
-    /// Writes a snapshot if it is due. Only the task that has the lock replays the object.
-    async fn write_if_due(
+    /// Checks whether an object may have enough updates for a snapshot, without loading it.
+    async fn may_be_due(
         &mut self,
-        view: &UntypedView,
         history: &ObjectHistory,
-        to: Position,
         every: SnapshotInterval,
-    ) -> Result<(), RetentionError> {
+    ) -> Result<bool, RetentionError> {
+        let (object, (end, bytes)) = (&history.object, self.log_size);
+        let unsaved = |state: &ReplayState| state.any_playable(object).map(AnyObject::unsaved);
+        let loaded = unsaved(&self.policy.objects().replay_state());
+        if loaded.is_ok_and(|unsaved| !every.is_reached_by(unsaved)) {
+            return Ok(false);
+        }
+        let (then, before) = if let Some(examined) = self.examined.get(object) {
+            *examined
+        } else {
+            let since = self.bytes_in(history.as_of(), end).await?;
+            (history.as_of(), bytes.saturating_sub(since))
+        };
+        let has_grown = end.since(then) >= every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
+        if !has_grown && bytes - before < every.bytes {
+            self.examined.insert(object.clone(), (then, before));
+            return Ok(false);
+        }
+        let ends = self.log().end_of(&[object.stream]).await;
+        let is_older = |link: &StreamLink| match &link.backpointers {
+            Backpointers::Known(last) => last.iter().all(|position| *position < then),
+            Backpointers::Unknown => false,
+        };
+        let is_older = ends.map_err(PlayError::from)?.streams.iter().any(is_older);
+        let is_quiet = is_older && !self.failed.contains(object);
+        if is_quiet {
+            self.examined.insert(object.clone(), (end, bytes));
+        }
+        Ok(!is_quiet)
+    }
+
+    async fn acquire_lock(&mut self) -> Result<LockGuard, RetentionError> {
         let lock = match &self.lock {
             Some(lock) => lock.clone(),
             None => Lock::open(self.policy.objects(), LOCK).await?,
         };
         let lock = self.lock.insert(lock);
-        let held = Box::pin(lock.acquire(self.owner.clone(), LEASE)).await?;
-        let written = self.write_with_lock(view, history, to, every).await;
-        held.release().await?;
-        written
+        Ok(Box::pin(lock.acquire(self.owner.clone(), LEASE)).await?)
     }
 
-    async fn write_with_lock(
+    async fn release_lock(&mut self, held: Option<LockGuard>) {
+        if let Some(held) = held
+            && let Err(error) = held.release().await
+        {
+            tracing::info!(%error, "could not release the lock of retention; it expires");
+            self.lock = None;
+        }
+    }
+
+    /// Writes a snapshot if it is due. Only the task that has the lock replays the object.
+    async fn write_if_due(
         &mut self,
         view: &UntypedView,
         history: &ObjectHistory,
@@ -356,21 +412,18 @@ impl RetentionTask {
         }
         let blocks_trim = history.blocks_trim(to, self.log_size.0);
         view.sync().await?;
-        let unsaved = view.unsaved();
-        if !blocks_trim && unsaved.updates < every.updates && unsaved.bytes < every.bytes {
+        if !blocks_trim && !every.is_reached_by(view.unsaved()) {
             return Ok(());
         }
         if history.object.kind == MapState::KIND {
-            // Copies somewhat more than necessary, or the next round would find the next few.
-            let more = self.log_size.0.since(to) / COPY_AHEAD;
-            let below = if blocks_trim {
-                to.plus(more)
-            } else {
-                Position::FIRST
-            };
-            let copied = in_log::copy_forward(view.objects(), history.object.stream, below);
-            self.value_bytes
-                .insert(history.object.clone(), copied.await?);
+            let map: Map = view.objects().host(history.object.stream);
+            if blocks_trim {
+                // Copies somewhat more than necessary, or the next round would find the next few.
+                let more = self.log_size.0.since(to) / COPY_AHEAD;
+                in_log::copy_forward(&map, to.plus(more)).await?;
+            }
+            let bytes = map.read_stale(in_log::value_bytes);
+            self.value_bytes.insert(history.object.clone(), bytes);
         }
         let written = view.snapshot().await?;
         tracing::info!(name = history.name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");

@@ -1,5 +1,6 @@
 //! Tests of retention, on a cluster in memory.
 
+use milonga_client::Log;
 use milonga_wire::{Request, Role, Span, UnitRequest};
 
 use super::*;
@@ -10,7 +11,7 @@ use crate::map::MapState;
 use crate::queue::QueueState;
 use crate::testing::{Cluster, Fault, Gate};
 use crate::transact::tests::{append_untold, value};
-use crate::{Cursors, Lock, Map, Queue, codec, snapshot};
+use crate::{Counter, Cursors, Lock, Map, Queue, codec, snapshot};
 
 /// H55, found by this test: records a minute old were trimmed, and then none until real time had
 /// caught up.
@@ -429,6 +430,50 @@ async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
         rounds().await;
     }
     assert!(log.trimmed().await.unwrap() > idle);
+}
+
+/// Counters with one update each. A task may examine an object whenever the log has grown by 40.
+async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
+    let objects = Objects::new(&cluster.client(Role::Control));
+    let every = SnapshotInterval {
+        updates: 640,
+        bytes: u64::MAX,
+    };
+    let policy = RetentionPolicy::of(&objects);
+    let update = RetentionUpdate::Snapshots(every);
+    policy.update(&update).await.unwrap();
+    let mut counters = vec![];
+    for number in 0..count {
+        let counter = Counter::open(&objects, &number.to_string()).await.unwrap();
+        counter.add_and_get(1).await.unwrap();
+        counters.push(counter);
+    }
+    (objects.log().clone(), counters)
+}
+
+/// Regression: from about 3,000 objects on, the records of the lock made the next round due. An idle
+/// log grew without end.
+#[tokio::test(start_paused = true)]
+async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (log, counters) = many_counters(&cluster, 50).await;
+    let mut caretaker = RetentionTask::new(&Objects::new(&cluster.client(Role::Control)));
+    let mut owner = RetentionTask::new(counters[0].objects());
+    let appended_by = async |task: &mut RetentionTask| {
+        for _ in 0..40 {
+            log.append("unrelated").await.unwrap();
+        }
+        let before = log.end().await.unwrap().counter;
+        task.work().await.unwrap();
+        log.end().await.unwrap().counter.since(before)
+    };
+    assert_eq!(appended_by(&mut owner).await, 0, "all are loaded");
+    assert_eq!(appended_by(&mut caretaker).await, 3, "a new lock is used");
+    assert_eq!(appended_by(&mut caretaker).await, 0, "nothing is new");
+    for counter in &counters {
+        counter.add(1).await.unwrap();
+    }
+    assert_eq!(appended_by(&mut caretaker).await, 2);
 }
 
 /// Of several retention tasks, one writes a due snapshot, and none writes it early.

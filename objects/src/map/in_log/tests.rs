@@ -311,7 +311,7 @@ async fn a_value_that_is_brought_forward_while_it_is_looked_for_is_found() {
             if is_put_again {
                 map.put("k", long("2")).await.unwrap();
             } else {
-                copy_forward(&objects, stream, to).await.unwrap();
+                copy_forward(&objects.host(stream), to).await.unwrap();
             }
             objects.log().trim(to).await.unwrap();
             gate.open();
@@ -340,7 +340,7 @@ async fn values_that_were_brought_forward_are_found_for_a_map_of_the_past() {
     map.put("changed", long("3")).await.unwrap();
     let late = log.end().await.unwrap().counter.0 - 1;
     let stream = map.stream();
-    copy_forward(&objects, stream, to).await.unwrap();
+    copy_forward(&objects.host(stream), to).await.unwrap();
     map.snapshot().await.unwrap();
     log.trim(Position(to.0 - 2)).await.unwrap();
 
@@ -486,7 +486,9 @@ async fn values_of_long_keys_are_brought_forward_too() {
     }
     map.sync().await.unwrap();
     let end = objects.log().end().await.unwrap().counter;
-    copy_forward(&objects, map.stream(), end).await.unwrap();
+    copy_forward(&objects.host(map.stream()), end)
+        .await
+        .unwrap();
     let lowest = map.read(Object::refers_to).await.unwrap();
     assert!(lowest.unwrap() >= end);
     cluster.client(Role::Control).trim(end).await.unwrap();
