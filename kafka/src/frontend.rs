@@ -136,7 +136,7 @@ pub(crate) struct FrontendState {
     /// Another front end has taken over its address.
     is_replaced: AtomicBool,
     /// Cancelled when it begins to shut down.
-    pub(crate) left: CancellationToken,
+    pub(crate) shutdown: CancellationToken,
     /// Time of the last sync with the log.
     synced: Mutex<Moment>,
     /// Front ends that stopped from this position on are listed for clients that may wait for them.
@@ -193,7 +193,7 @@ impl Frontend {
             response_budget: Arc::new(Semaphore::new(RESPONSE_BUDGET_BYTES)),
             incarnation,
             is_replaced: AtomicBool::new(false),
-            left: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
             synced: Mutex::new(log.host().clock.now()),
             waiting_fetches: TaskTracker::new(),
             awaited: Notify::new(),
@@ -250,7 +250,7 @@ impl Frontend {
         let synced = *self.shared.synced.lock();
         now.since(synced) >= OFFLINE_AFTER
             || self.shared.is_replaced.load(Ordering::Relaxed)
-            || self.shared.left.is_cancelled()
+            || self.shared.shutdown.is_cancelled()
     }
 
     /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front ends
@@ -270,7 +270,7 @@ impl Frontend {
     /// Sends clients to the other front ends at once, not after a timeout, and finishes the
     /// responses in flight.
     pub async fn hand_over(&self) {
-        self.shared.left.cancel();
+        self.shared.shutdown.cancel();
         let own = self.read_stale(|catalog| {
             let mut running = catalog.brokers();
             running.find_map(|(id, _, renewed)| (id == self.broker_id()).then_some(renewed))
@@ -360,8 +360,9 @@ impl Frontend {
 
     /// Follows the log closely until the token is dropped.
     pub(crate) fn follow_closely(&self) -> TaskTrackerToken {
+        let token = self.shared.waiting_fetches.token();
         self.shared.awaited.notify_one();
-        self.shared.waiting_fetches.token()
+        token
     }
 
     /// The objects that this front end has open.
@@ -383,7 +384,7 @@ impl Frontend {
 
     /// Writes a heartbeat of this front end.
     pub(crate) async fn renew(&self) {
-        if self.shared.left.is_cancelled() {
+        if self.shared.shutdown.is_cancelled() {
             return;
         }
         let join = CatalogUpdate::Join {

@@ -556,11 +556,19 @@ fn produce(number: i32) -> Vec<u8> {
 
 /// Regression: the first records for 5,000 partitions took half a minute.
 #[tokio::test(start_paused = true)]
-async fn the_first_write_to_a_partition_opens_its_neighbours() {
+async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (_other, front) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
     let created = front.create_topic("t", Some(250), BTreeMap::new());
     created.await.unwrap();
+    let first = [("t", 0)];
+    assert_eq!(
+        front.list_partitions_to_open(first.into_iter()),
+        first.into()
+    );
+    front
+        .open_partitions((100..170).map(|number| ("t", number)))
+        .await;
     let ((mut client, server), served) = (duplex(1 << 10), front.clone());
     tokio::spawn(async move { served.serve(server, "h").await });
 
@@ -569,11 +577,15 @@ async fn the_first_write_to_a_partition_opens_its_neighbours() {
     assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 0));
     let led = (0..100).filter(|number| *number == 0 || front.leads("t", *number));
     let open = front.shared.partitions.lock();
-    assert!(open.keys().map(|(_, number)| *number).eq(led));
-    assert!((30..70).contains(&open.len()), "{}", open.len());
+    assert!(
+        open.keys()
+            .map(|(_, number)| *number)
+            .eq(led.chain(100..170))
+    );
+    assert!((100..140).contains(&open.len()), "{}", open.len());
     let odd = [("t", i32::MAX), ("t", i32::MIN), ("absent", 0)];
     drop(open);
-    assert_eq!(front.closed_with_neighbours(odd.into_iter()), odd.into());
+    assert_eq!(front.list_partitions_to_open(odd.into_iter()), odd.into());
 }
 
 /// Reads an answer behind its length.

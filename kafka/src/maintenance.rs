@@ -285,10 +285,10 @@ impl Frontend {
             return Ok(());
         }
         // After a forced trim, consumers would wait for batches that cannot be read.
-        let hit = partition
+        let lost_below = partition
             .view
             .read_local(|it| it.offset_above(round.trimmed));
-        if !matches!(hit, Ok(None)) {
+        if !matches!(lost_below, Ok(None)) {
             let deleted = delete_below(&partition.view, round.trimmed).await;
             if let Some(start) = deleted.map_err(|_| KafkaError::NotWritten)? {
                 tracing::warn!(topic, number, start, "a forced trim deleted records");

@@ -9,6 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_objects::OpenError;
 use milonga_wire::Position;
+use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use tokio::sync::oneshot;
 
 use crate::catalog::{
@@ -167,15 +168,20 @@ impl Frontend {
         })
     }
 
-    /// The closed partitions among `names`, and their neighbours that this front end leads. librdkafka
-    /// names one partition in each request, and opening thousands in turn would take half a minute.
-    pub(crate) fn closed_with_neighbours<'a>(
+    /// The closed partitions among `names`; once many are open, also their neighbours that this front
+    /// end leads. librdkafka names one partition in each request, and opening thousands in turn would
+    /// take half a minute.
+    pub(crate) fn list_partitions_to_open<'a>(
         &self,
         names: impl Iterator<Item = (&'a str, i32)>,
     ) -> BTreeSet<(&'a str, i32)> {
         const BLOCK: i32 = CONCURRENT_PARTITIONS_MAX as i32;
         let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
         let mut all: BTreeSet<_> = closed.collect();
+        // A replay of few streams reads only their records.
+        if all.is_empty() || self.shared.partitions.lock().len() < STREAMS_PER_ENTRY_MAX {
+            return all;
+        }
         let blocks = all.iter().map(|(topic, number)| (*topic, number / BLOCK));
         for (topic, block) in blocks.collect::<BTreeSet<_>>() {
             let count = self.topic(topic, |topic| topic.partitions);

@@ -6,7 +6,7 @@
 //! A newly opened object catches up from its newest snapshot, while the others go on.
 //!
 //! - O10 When a round, a load or an own update ends, the waiters of each object that it changed are
-//!   woken. Other objects cost it nothing.
+//!   woken; if it is cancelled, when the next one ends. Unchanged objects are not visited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -125,7 +125,8 @@ impl ReplayRounds {
 }
 
 impl Objects {
-    /// Creates the runtime for objects of these kinds. `on_change` runs after each replay.
+    /// Creates the runtime for objects of these kinds. `on_change` runs after each replay that
+    /// changed an object.
     pub(super) fn with_kinds(
         log: &Log,
         known: impl IntoIterator<Item = ObjectKind>,

@@ -163,7 +163,8 @@ impl Player {
         self.playback.set_streams(state.streams());
     }
 
-    /// Stops reading streams of unloaded objects. Only the player adds streams, so their number tells.
+    /// Stops reading streams of unloaded objects. Only the player adds streams, so comparing the
+    /// counts is enough.
     pub(crate) fn refresh_streams(&mut self) {
         let state = self.replay_state.lock();
         if self.playback.stream_count() != state.streams().len() {

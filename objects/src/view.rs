@@ -171,8 +171,10 @@ impl<O: Object> View<O> {
         Ok(read(&state.playable::<O>(self.named())?.state))
     }
 
-    /// Waits until this process's copy meets a condition. Sends no request: the copy changes only
-    /// when an object of the same [`Objects`] is synced or updated. States in between may be skipped.
+    /// Waits until this process's copy meets a condition. States in between may be skipped.
+    ///
+    /// Sends no request, so call [`View::sync`] or [`Objects::sync`] beside it, repeatedly. It keeps
+    /// waiting while the copy is not loaded or has stopped.
     ///
     /// `is_met` runs under the same lock as in [`View::read`].
     pub async fn wait_local(&self, mut is_met: impl FnMut(&O) -> bool) {

@@ -170,7 +170,10 @@ impl Frontend {
                 request.memory = memory.clone().try_acquire_many_owned(taken).ok();
                 break found;
             }
-            let changed = self.shared.left.run_until_cancelled(await_change(&found));
+            let changed = self
+                .shared
+                .shutdown
+                .run_until_cancelled(await_change(&found));
             let _ = clock.within(left.min(CHECK_INTERVAL), changed).await;
         };
 

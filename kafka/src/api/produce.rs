@@ -34,7 +34,7 @@ impl Frontend {
         let timeout = Duration::from_millis(timeout_ms);
         let topics = body.topics(Reader::bytes)?;
         let allowed = topics.iter().filter(|(topic, _)| self.may_write(topic));
-        let closed = self.closed_with_neighbours(names_in(allowed));
+        let closed = self.list_partitions_to_open(names_in(allowed));
         self.open_partitions(closed.into_iter()).await;
         let is_transactional = transaction.is_some();
         let write = |name, batch| async move {

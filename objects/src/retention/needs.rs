@@ -138,8 +138,7 @@ impl ObjectHistory {
             .map_or(Position::FIRST, |point| point.as_of)
     }
 
-    /// Its start points, each with the positions for which a replica that needs the object's state there
-    /// starts from it. From the newest start point on, the object's own need covers that.
+    /// Start points, each with the span in which a replica starts from it. The spans end at the newest one.
     fn earlier_starts(&self) -> impl Iterator<Item = (Span, StartPoint)> {
         let points = &self.start_points;
         let starts = points.iter().skip(1).map(|point| point.as_of);
@@ -162,12 +161,12 @@ fn extend_for_decisions(objects: &mut [ObjectHistory]) {
     let mut sorted: Vec<_> = objects.iter_mut().collect();
     sorted.sort_unstable_by_key(|history| history.as_of());
     // Needs, lowest first, each with the position at which it ends.
-    let (mut with_roll_back, mut without) = (BTreeSet::new(), BTreeSet::new());
+    let (mut with_roll_back, mut without_roll_back) = (BTreeSet::new(), BTreeSet::new());
     for history in sorted {
         let at = history.as_of();
         while let Some((span, point)) = starts.next_if(|(span, _)| span.start <= at) {
             with_roll_back.insert((point.with_roll_back, span.end));
-            without.insert((point.needs, span.end));
+            without_roll_back.insert((point.needs, span.end));
         }
         let lowest = |needs: &mut BTreeSet<(Position, Position)>, own: Position| {
             while needs.first().is_some_and(|(_, end)| *end <= at) {
@@ -178,7 +177,7 @@ fn extend_for_decisions(objects: &mut [ObjectHistory]) {
         let from = lowest(&mut with_roll_back, history.from);
         history.is_for_decisions = from < history.from;
         history.from = from;
-        history.without_roll_back = lowest(&mut without, history.without_roll_back);
+        history.without_roll_back = lowest(&mut without_roll_back, history.without_roll_back);
     }
 }
 

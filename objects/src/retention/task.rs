@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_client::{Log, agreed_time};
-use milonga_host::BoxFuture;
+use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{Backpointers, Position, Span, StreamLink};
 use tokio_util::sync::CancellationToken;
 
@@ -66,11 +66,21 @@ pub struct RetentionTask {
     log_size: (Position, u64),
     /// `log_size` when each object was last examined.
     examined: BTreeMap<ObjectId, (Position, u64)>,
+    /// The interval that they were examined for.
+    every: SnapshotInterval,
     /// Objects whose last examination failed.
     failed: BTreeSet<ObjectId>,
     /// Bytes of each map's values in the log, as of the last snapshot that this task wrote.
     value_bytes: BTreeMap<ObjectId, u64>,
     trimmed: Position,
+}
+
+/// The lock, held for the snapshots of several objects. Its records make the log grow, so taking it for
+/// each of thousands of objects would make the next round due.
+struct LockTurn {
+    guard: LockGuard,
+    /// Time after which other tasks get their turn.
+    until: Moment,
 }
 
 impl RetentionTask {
@@ -87,6 +97,7 @@ impl RetentionTask {
             pins: ObservedLeases::default(),
             log_size: (Position::FIRST, 0),
             examined: BTreeMap::new(),
+            every: SnapshotInterval::default(),
             failed: BTreeSet::new(),
             value_bytes: BTreeMap::new(),
             trimmed: Position::FIRST,
@@ -263,14 +274,17 @@ impl RetentionTask {
         to: Position,
         every: SnapshotInterval,
     ) -> Result<(), RetentionError> {
-        // The lock's records make the log grow. Taking it for each of thousands of objects would make
-        // the next round due.
+        if std::mem::replace(&mut self.every, every) != every {
+            self.examined.clear();
+        }
         let mut held = None;
         let written = async {
             if self
                 .write_snapshots(histories, to, every, &mut held)
                 .await?
             {
+                // Taking the lock again moves the next snapshots above those of other processes.
+                self.release_lock(held.take()).await;
                 let histories = self.policy.histories().await?;
                 self.write_snapshots(histories, to, every, &mut held)
                     .await?;
@@ -289,7 +303,7 @@ impl RetentionTask {
         mut histories: Vec<ObjectHistory>,
         to: Position,
         every: SnapshotInterval,
-        held: &mut Option<LockGuard>,
+        held: &mut Option<LockTurn>,
     ) -> Result<bool, RetentionError> {
         let (last, bytes) = self.log_size;
         let end = self.log().end().await.map_err(PlayError::from)?.counter;
@@ -320,8 +334,11 @@ impl RetentionTask {
                 continue;
             }
             let view = UntypedView::new(self.policy.objects(), history.object.stream, kind);
+            let now = self.log().host().clock.now();
+            let is_over = |turn: &mut LockTurn| now >= turn.until || !turn.guard.is_held();
+            self.release_lock(held.take_if(is_over)).await;
             let written = async {
-                if !held.as_ref().is_some_and(LockGuard::is_held) {
+                if held.is_none() {
                     *held = Some(self.acquire_lock().await?);
                 }
                 self.write_if_due(&view, &history, to, every).await
@@ -370,26 +387,28 @@ impl RetentionTask {
             Backpointers::Known(last) => last.iter().all(|position| *position < then),
             Backpointers::Unknown => false,
         };
-        let is_older = ends.map_err(PlayError::from)?.streams.iter().any(is_older);
-        let is_quiet = is_older && !self.failed.contains(object);
+        let has_no_new_records = ends.map_err(PlayError::from)?.streams.iter().any(is_older);
+        let is_quiet = has_no_new_records && !self.failed.contains(object);
         if is_quiet {
             self.examined.insert(object.clone(), (end, bytes));
         }
         Ok(!is_quiet)
     }
 
-    async fn acquire_lock(&mut self) -> Result<LockGuard, RetentionError> {
+    async fn acquire_lock(&mut self) -> Result<LockTurn, RetentionError> {
         let lock = match &self.lock {
             Some(lock) => lock.clone(),
             None => Lock::open(self.policy.objects(), LOCK).await?,
         };
         let lock = self.lock.insert(lock);
-        Ok(Box::pin(lock.acquire(self.owner.clone(), LEASE)).await?)
+        let guard = Box::pin(lock.acquire(self.owner.clone(), LEASE)).await?;
+        let until = self.log().host().clock.now().plus(PAUSE);
+        Ok(LockTurn { guard, until })
     }
 
-    async fn release_lock(&mut self, held: Option<LockGuard>) {
+    async fn release_lock(&mut self, held: Option<LockTurn>) {
         if let Some(held) = held
-            && let Err(error) = held.release().await
+            && let Err(error) = held.guard.release().await
         {
             tracing::info!(%error, "could not release the lock of retention; it expires");
             self.lock = None;

@@ -474,6 +474,16 @@ async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
         counter.add(1).await.unwrap();
     }
     assert_eq!(appended_by(&mut caretaker).await, 2);
+
+    let every = RetentionUpdate::Snapshots(SnapshotInterval {
+        updates: 2,
+        bytes: u64::MAX,
+    });
+    let policy = RetentionPolicy::of(counters[0].objects());
+    policy.update(&every).await.unwrap();
+    caretaker.work().await.unwrap();
+    let manifests = snapshot::manifests(&log, counters[0].named()).await;
+    assert_eq!(manifests.unwrap().len(), 1, "due by a shorter interval");
 }
 
 /// Of several retention tasks, one writes a due snapshot, and none writes it early.

@@ -39,7 +39,7 @@ impl WantedStreams {
     }
 
     /// Streams that may have entries in the rest, with their first positions.
-    fn pending(&self) -> impl Iterator<Item = (StreamId, Position)> {
+    fn pending_streams(&self) -> impl Iterator<Item = (StreamId, Position)> {
         let starts = self.starts.iter().take_while(|_| !self.rest.is_empty());
         starts.filter_map(|(stream, start)| Some((*stream, self.first_position(*stream, *start)?)))
     }
@@ -47,7 +47,7 @@ impl WantedStreams {
     /// Removes the positions below all pending streams from the rest.
     fn skip_to_first(&mut self) {
         let mut first = self.rest.end;
-        for (_, from) in self.pending() {
+        for (_, from) in self.pending_streams() {
             first = first.min(from);
             if first == self.rest.start {
                 break;
@@ -57,7 +57,7 @@ impl WantedStreams {
     }
 
     /// True if enough streams share the rest that one scan is cheaper than a read of each.
-    fn is_worth_a_scan(&self) -> bool {
+    fn is_scan_cheaper(&self) -> bool {
         // Without last positions there may be thousands of streams, and each would need a query.
         let per_stream = if self.last.is_empty() {
             SCAN_POSITIONS
@@ -66,11 +66,11 @@ impl WantedStreams {
         };
         let further = self.rest.len().saturating_sub(SCAN_POSITIONS);
         let needed = usize::try_from(further / per_stream + 2).unwrap_or(usize::MAX);
-        self.pending().take(needed).count() == needed
+        self.pending_streams().take(needed).count() == needed
     }
 
-    /// Selects the entries of these streams from the start of the rest. None of them is trimmed.
-    fn pick(&self, mut entries: Vec<Entry>) -> Vec<MergedEntry> {
+    /// Selects the entries of these streams. `entries` begin at `rest.start`, and none is trimmed.
+    fn select_entries(&self, mut entries: Vec<Entry>) -> Vec<MergedEntry> {
         entries.retain(|entry| match &entry.kind {
             EntryKind::Data { streams, .. } => streams.iter().any(|link| {
                 let start = self.starts.get(&link.stream);
@@ -84,7 +84,7 @@ impl WantedStreams {
         entries.into_iter().map(found).collect()
     }
 
-    fn lanes(&self, log: &Log) -> Vec<StreamLane> {
+    fn open_lanes(&self, log: &Log) -> Vec<StreamLane> {
         let lane = |(stream, from)| {
             let (span, last) = (Span::new(from, self.rest.end), self.last.get(&stream));
             StreamLane {
@@ -94,7 +94,7 @@ impl WantedStreams {
                 is_done: false,
             }
         };
-        self.pending().map(lane).collect()
+        self.pending_streams().map(lane).collect()
     }
 }
 
@@ -142,13 +142,13 @@ impl MergedReader {
         let rest = span;
         let mut wanted = WantedStreams { starts, last, rest };
         wanted.skip_to_first();
-        let plan = if wanted.is_worth_a_scan() {
+        let plan = if wanted.is_scan_cheaper() {
             MergePlan::Scan {
                 wanted,
                 has_large_entries: false,
             }
         } else {
-            MergePlan::Lanes(wanted.lanes(log))
+            MergePlan::Lanes(wanted.open_lanes(log))
         };
         Self {
             log: log.clone(),
@@ -182,7 +182,7 @@ impl MergedReader {
                     // Without an entry, a later term has begun, and the rest was never written.
                     let end = some.last().map(|entry| entry.position.next());
                     *has_large_entries = are_large(&some);
-                    let picked = wanted.pick(some);
+                    let picked = wanted.select_entries(some);
                     wanted.rest.start = end.unwrap_or(wanted.rest.end);
                     if !picked.is_empty() {
                         return Ok(Some(picked));
@@ -190,7 +190,7 @@ impl MergedReader {
                 }
                 // A gap in one stream must be reported before all later entries of any stream, so each
                 // is read by itself from here on.
-                self.plan = MergePlan::Lanes(wanted.lanes(&self.log));
+                self.plan = MergePlan::Lanes(wanted.open_lanes(&self.log));
             }
             let MergePlan::Lanes(lanes) = &mut self.plan else {
                 return Ok(None);
