@@ -43,7 +43,7 @@ pub(crate) struct Keyspace {
     revision: i64,
     /// Lowest revision that can be read; -1 at first.
     pub(crate) compacted: i64,
-    /// History below this revision is gone: the compaction before, or less if `retained` needs more. What
+    /// History below this revision is gone: the `Compact` record before, or less if `retained` needs more. What
     /// lies between is for watchers that have not got it yet.
     pub(crate) dropped: i64,
     /// Objects that get all changes, and the first revision that each may not have.
@@ -243,6 +243,18 @@ impl Keyspace {
         self.drop_history(upto.max(self.dropped));
         self.compacted = revision;
         Ok(())
+    }
+
+    /// The next revision to compact on the way to `revision`, so that each record removes about
+    /// `step_changes`. `None` if the rest is one step, or if that compaction would be refused.
+    pub(crate) fn compaction_step(&self, revision: i64, step_changes: usize) -> Option<i64> {
+        let start = self
+            .changes
+            .partition_point(|(at, _)| *at <= self.compacted);
+        let end = self.changes.partition_point(|(at, _)| *at < revision);
+        // The last step is a whole one: its changes stay for watchers that have not got them.
+        let is_long = revision <= self.revision && end >= start + 2 * step_changes;
+        is_long.then(|| self.changes[start + step_changes].0)
     }
 
     /// Removes the changes below `revision`, and the versions that they replaced.

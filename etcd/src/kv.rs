@@ -3,12 +3,15 @@
 use crate::check;
 use crate::error::EtcdError;
 use crate::frontend::{Answer, Frontend};
-use crate::keyspace::{KeyspaceUpdate, UpdateAnswer};
+use crate::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer};
 use crate::proto::{
     CompactionRequest, Compare, ComparedField, DeleteRangeRequest, DeleteRangeResponse, Done,
     Operation, OperationResult, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
 };
+
+/// Changes that one record of a compaction removes. Every front end stops for about a microsecond for each.
+const COMPACTION_STEP_CHANGES: usize = 16 << 10;
 
 impl Frontend {
     pub(crate) async fn range(self, request: RangeRequest) -> Answer<RangeResponse> {
@@ -92,8 +95,18 @@ impl Frontend {
         }
     }
 
+    /// Compacts in steps, between which other requests are served. After an error, some steps may have
+    /// taken place.
     pub(crate) async fn compact(self, request: CompactionRequest) -> Answer<Done> {
         let revision = request.revision;
+        let next_step = |keys: &Keyspace| keys.compaction_step(revision, COMPACTION_STEP_CHANGES);
+        while let Some(revision) = self.read(next_step).await? {
+            match self.update(&KeyspaceUpdate::Compact { revision }).await {
+                // Another client may compact at the same time.
+                Ok(_) | Err(EtcdError::Compacted) => {}
+                Err(error) => return Err(error),
+            }
+        }
         let (revision, _) = self.update(&KeyspaceUpdate::Compact { revision }).await?;
         self.release_history().await;
         Ok(self.done(revision))
@@ -139,7 +152,56 @@ pub(crate) fn revision_of(header: Option<ResponseHeader>) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use miniature::Cluster;
+
     use super::*;
+    use crate::leases::tests::frontend;
+
+    /// Regression: a compaction of a million changes held up all requests for seconds.
+    #[tokio::test(start_paused = true)]
+    async fn a_long_compaction_takes_place_in_steps() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let put = |key: u8| RequestOp {
+            request: Some(Operation::Put(PutRequest {
+                key: vec![key].into(),
+                ..PutRequest::default()
+            })),
+        };
+        let request = TxnRequest {
+            success: (0..128).map(put).collect(),
+            ..TxnRequest::default()
+        };
+        let step = i64::try_from(COMPACTION_STEP_CHANGES / 128).unwrap();
+        let mut last = 0;
+        for _ in 0..4 * step {
+            last = revision_of(front.commit(request.clone()).await.unwrap().header);
+        }
+        let compact = |front: &Frontend, revision| {
+            front.clone().compact(CompactionRequest {
+                revision,
+                physical: false,
+            })
+        };
+        let history = async || {
+            front
+                .read(|keys| (keys.compacted, keys.dropped))
+                .await
+                .unwrap()
+        };
+
+        assert_eq!(
+            compact(&front, last + 1).await,
+            Err(EtcdError::FutureRevision)
+        );
+        assert_eq!(history().await, (-1, -1));
+
+        let both = tokio::join!(compact(&other, last - 1), compact(&front, last));
+        assert!(both.1.is_ok(), "{both:?}");
+        let (compacted, dropped) = history().await;
+        assert_eq!(compacted, last);
+        assert!(dropped > last - 2 * step, "{dropped} of {last}");
+    }
 
     /// Found by a test of two versions: they decided a transaction with two numbers differently.
     #[test]
