@@ -196,11 +196,12 @@ mod tests {
         );
         assert_eq!(history().await, (-1, -1));
 
-        let both = tokio::join!(compact(&other, last - 1), compact(&front, last));
+        let both = tokio::join!(compact(&other, 3 * step / 2), compact(&front, last));
         assert!(both.1.is_ok(), "{both:?}");
         let (compacted, dropped) = history().await;
         assert_eq!(compacted, last);
-        assert!(dropped > last - 2 * step, "{dropped} of {last}");
+        let kept = last - dropped;
+        assert!((step - 1..=2 * step).contains(&kept), "{kept}");
     }
 
     /// Found by a test of two versions: they decided a transaction with two numbers differently.
