@@ -10,6 +10,7 @@
 //!
 //! Source: the documentation of etcd's API, and its servers' answers.
 
+mod copy;
 mod history;
 mod import;
 mod lease;
@@ -29,8 +30,9 @@ use serde::{Deserialize, Serialize};
 use crate::error::EtcdError;
 use crate::proto::{KeyValue, Member, TxnRequest, TxnResponse};
 
+pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::history::{HistoryCursor, SortedKeys};
-pub(crate) use self::import::{ImportStep, KeyspaceCopy, StoredKeyspace};
+pub(crate) use self::import::ImportStep;
 pub(crate) use self::lease::Lease;
 pub(crate) use self::range::KeyRange;
 

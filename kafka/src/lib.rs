@@ -27,6 +27,7 @@ mod maintenance;
 mod metrics;
 mod open_partition;
 mod partition;
+mod producers;
 mod settings;
 mod topic;
 mod topics;

@@ -5,9 +5,8 @@
 //!
 //! - KAFKA-2 Offsets are dense: a batch starts where the previous one ends. Only a compaction
 //!   leaves gaps.
-//! - KAFKA-3 A batch of an idempotent producer is stored once, after the producer's previous batch.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
@@ -16,11 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::batch::{self, BatchHeader};
 use crate::error::KafkaError;
+use crate::producers::ProducerTable;
 
-/// Batches of a producer whose duplicates are detected, as in Kafka.
-const DUPLICATES_KNOWN: usize = 5;
-/// Producers that a partition remembers.
-const PRODUCERS_MAX: usize = 10_000;
 /// Bytes of the newest batches that stay in memory, for readers at the end.
 const RECENT_BYTES: usize = 256 << 10;
 /// Batches, and their bytes, that are copied forward at a time.
@@ -132,16 +128,6 @@ impl BatchEntry {
     }
 }
 
-/// Progress of an idempotent producer.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct ProducerState {
-    epoch: i16,
-    /// First and last sequence number, and offset, of the latest batches.
-    batches: VecDeque<(i32, i32, u64)>,
-    /// Position of the last batch.
-    wrote: Position,
-}
-
 /// Retention of a topic. Without limits, it keeps everything.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct RetentionLimits {
@@ -187,15 +173,11 @@ pub(crate) struct Partition {
     /// The offset of the next record.
     next: u64,
     batches: VecDeque<BatchEntry>,
-    producers: BTreeMap<i64, ProducerState>,
+    producers: ProducerTable,
     /// Producers with a transaction, and the offset of its first record.
     open: BTreeMap<i64, Option<u64>>,
     /// In the order of their markers.
     aborted: VecDeque<AbortedTransaction>,
-    /// Producers, least recently active first.
-    by_last_write: BTreeSet<(Position, i64)>,
-    /// True once a producer was forgotten.
-    has_forgotten: bool,
     /// The last change of its source, if it has one.
     fed: ChangeId,
     /// The offset below which a compaction has seen everything.
@@ -416,7 +398,7 @@ impl Partition {
             return Err(KafkaError::InvalidTransactionState);
         }
         if header.producer >= 0
-            && let Some(offset) = self.note_producer(at, &header)?
+            && let Some(offset) = self.producers.check_batch(at, &header, self.next)?
         {
             return Ok(offset);
         }
@@ -455,7 +437,7 @@ impl Partition {
         (producer, epoch): (i64, i16),
         committed: bool,
     ) -> u64 {
-        self.touch_producer(place.0, producer, epoch);
+        self.producers.touch(place.0, producer, epoch);
         let Some(Some(first)) = self.open.remove(&producer) else {
             return self.next;
         };
@@ -471,68 +453,6 @@ impl Partition {
             });
         }
         offset
-    }
-
-    /// Checks the sequence numbers of a batch. Returns the original's offset if it is a duplicate.
-    fn note_producer(
-        &mut self,
-        at: Position,
-        header: &BatchHeader,
-    ) -> Result<Option<u64>, KafkaError> {
-        let (first, last) = (header.sequence, header.last_sequence());
-        let known = self.producers.get(&header.producer);
-        match known {
-            Some(known) if header.epoch < known.epoch => {
-                return Err(KafkaError::InvalidProducerEpoch);
-            }
-            Some(known) if header.epoch == known.epoch => {
-                let mut sent = known.batches.iter();
-                if let Some((.., offset)) = sent.find(|sent| (sent.0, sent.1) == (first, last)) {
-                    return Ok(Some(*offset));
-                }
-                let expected = known
-                    .batches
-                    .back()
-                    .map_or(0, |(_, last, _)| last.checked_add(1).unwrap_or_default());
-                // A forgotten producer may continue with any sequence number.
-                let is_unknown = self.has_forgotten && known.batches.is_empty();
-                if first != expected && !is_unknown {
-                    return Err(KafkaError::OutOfOrderSequence);
-                }
-            }
-            // A forgotten producer continues its sequence.
-            None if self.has_forgotten => {}
-            None if first != 0 => return Err(KafkaError::ForgottenProducer),
-            Some(_) if first != 0 => return Err(KafkaError::OutOfOrderSequence),
-            Some(_) | None => {}
-        }
-        let offset = self.next;
-        let producer = self.touch_producer(at, header.producer, header.epoch);
-        if producer.batches.len() == DUPLICATES_KNOWN {
-            producer.batches.pop_front();
-        }
-        producer.batches.push_back((first, last, offset));
-        Ok(None)
-    }
-
-    /// The state of a producer that has just written. Its sequence numbers restart with each epoch.
-    fn touch_producer(&mut self, at: Position, id: i64, epoch: i16) -> &mut ProducerState {
-        if let Some(known) = self.producers.get(&id) {
-            self.by_last_write.remove(&(known.wrote, id));
-        } else if self.producers.len() == PRODUCERS_MAX
-            && let Some((_, oldest)) = self.by_last_write.pop_first()
-        {
-            self.producers.remove(&oldest);
-            self.has_forgotten = true;
-        }
-        self.by_last_write.insert((at, id));
-        let producer = self.producers.entry(id).or_default();
-        producer.wrote = at;
-        if epoch > producer.epoch {
-            producer.epoch = epoch;
-            producer.batches.clear();
-        }
-        producer
     }
 
     fn trim(&mut self, below: u64) -> u64 {
@@ -582,7 +502,7 @@ impl Object for Partition {
             PartitionUpdate::Append(batch) => return self.append((at, part), batch),
             PartitionUpdate::Trim { below } => return Ok(self.trim(below)),
             PartitionUpdate::Begin { producer, epoch } => {
-                self.touch_producer(at, producer, epoch);
+                self.producers.touch(at, producer, epoch);
                 self.open.entry(producer).or_default();
             }
             PartitionUpdate::End {
@@ -624,12 +544,12 @@ impl Object for Partition {
         to.write(&(
             self.start,
             self.next,
-            self.has_forgotten,
+            self.producers.has_forgotten,
             self.last,
             self.fed,
             (self.compacted, self.unique),
         ));
-        to.write(&(&self.producers, &self.open, &self.aborted));
+        to.write(&(self.producers.states(), &self.open, &self.aborted));
         let batches: Vec<BatchEntry> = self.batches.iter().copied().collect();
         batches
             .chunks(BATCHES_PER_ITEM)
@@ -642,14 +562,12 @@ impl Object for Partition {
             restored.fed = fed;
             (restored.compacted, restored.unique) = compacted;
             (restored.start, restored.next) = (start, next);
-            (restored.has_forgotten, restored.last) = (has_forgotten, last);
+            (restored.producers.has_forgotten, restored.last) = (has_forgotten, last);
         }
         if let Some((producers, open, aborted)) = from.read()? {
-            (restored.producers, restored.open) = (producers, open);
-            restored.aborted = aborted;
+            restored.producers.restore_states(producers);
+            (restored.open, restored.aborted) = (open, aborted);
         }
-        let producers = restored.producers.iter();
-        restored.by_last_write = producers.map(|(id, known)| (known.wrote, *id)).collect();
         while let Some(some) = from.read::<Vec<BatchEntry>>()? {
             restored.batches.extend(some);
         }
@@ -667,6 +585,7 @@ mod tests {
     use crate::batch::tests::{batch, transactional};
     use crate::batch::{TopicRecord, of_records};
     use crate::compaction::{CompactedBatch, Compaction};
+    use crate::producers::PRODUCERS_MAX;
 
     const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 
@@ -742,18 +661,15 @@ mod tests {
         }
         append(&mut partition, 1 << 20, sent(0, 1)).unwrap();
         append(&mut partition, 1 << 21, sent(all, 0)).unwrap();
-        assert!(partition.producers.contains_key(&0));
-        assert!(!partition.producers.contains_key(&1));
+        assert!(partition.producers.states().contains_key(&0));
+        assert!(!partition.producers.states().contains_key(&1));
         assert!(append(&mut partition, 1 << 22, sent(1, 1)).is_ok());
         let begin = PartitionUpdate::Begin {
             producer: 1 << 40,
             epoch: 0,
         };
         partition.apply(Position(1 << 23), begin).unwrap();
-        assert_eq!(
-            (partition.producers.len(), partition.by_last_write.len()),
-            (PRODUCERS_MAX, PRODUCERS_MAX)
-        );
+        assert_eq!(partition.producers.sizes(), (PRODUCERS_MAX, PRODUCERS_MAX));
     }
 
     #[test]
