@@ -10,13 +10,14 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
 use super::reader::StreamReader;
-use super::scan::{SCAN_POSITIONS, are_large};
+use super::scan::{SCAN_POSITIONS, are_large, mean_bytes};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 
-/// A scan of this many positions costs about as much as a read of one stream through the indexes.
+/// A scan of this many positions, or bytes, costs about as much as a read of one stream through the indexes.
 const LANE_POSITIONS: u64 = 128;
+const LANE_BYTES: u64 = 128 << 10;
 
 /// The streams that one read asks for. A process may follow thousands, so a short read must not visit
 /// them all.
@@ -65,7 +66,17 @@ impl WantedStreams {
             LANE_POSITIONS
         };
         let further = self.rest.len().saturating_sub(SCAN_POSITIONS);
-        let needed = usize::try_from(further / per_stream + 2).unwrap_or(usize::MAX);
+        self.has_pending(further / per_stream + 2)
+    }
+
+    /// Like [`WantedStreams::is_scan_cheaper`], if the rest has entries like these.
+    fn is_scan_cheaper_after(&self, entries: &[Entry]) -> bool {
+        let bytes = self.rest.len().saturating_mul(mean_bytes(entries));
+        !are_large(entries) || self.has_pending(bytes / LANE_BYTES + 1)
+    }
+
+    fn has_pending(&self, streams_min: u64) -> bool {
+        let needed = usize::try_from(streams_min).unwrap_or(usize::MAX);
         self.pending_streams().take(needed).count() == needed
     }
 
@@ -117,7 +128,7 @@ enum MergePlan {
     /// Read every position once. None was trimmed so far.
     Scan {
         wanted: WantedStreams,
-        has_large_entries: bool,
+        prefers_lanes: bool,
     },
     /// Read each stream by itself.
     Lanes(Vec<StreamLane>),
@@ -145,7 +156,7 @@ impl MergedReader {
         let plan = if wanted.is_scan_cheaper() {
             MergePlan::Scan {
                 wanted,
-                has_large_entries: false,
+                prefers_lanes: false,
             }
         } else {
             MergePlan::Lanes(wanted.open_lanes(log))
@@ -168,10 +179,10 @@ impl MergedReader {
         Box::pin(async move {
             if let MergePlan::Scan {
                 wanted,
-                has_large_entries,
+                prefers_lanes,
             } = &mut self.plan
             {
-                while !wanted.rest.is_empty() && !*has_large_entries {
+                while !wanted.rest.is_empty() && !*prefers_lanes {
                     let some = self.log.read_some(wanted.rest).await?;
                     if some
                         .iter()
@@ -181,7 +192,7 @@ impl MergedReader {
                     }
                     // Without an entry, a later term has begun, and the rest was never written.
                     let end = some.last().map(|entry| entry.position.next());
-                    *has_large_entries = are_large(&some);
+                    *prefers_lanes = !wanted.is_scan_cheaper_after(&some);
                     let picked = wanted.select_entries(some);
                     wanted.rest.start = end.unwrap_or(wanted.rest.end);
                     if !picked.is_empty() {
@@ -190,7 +201,12 @@ impl MergedReader {
                 }
                 // A gap in one stream must be reported before all later entries of any stream, so each
                 // is read by itself from here on.
-                self.plan = MergePlan::Lanes(wanted.open_lanes(&self.log));
+                let mut lanes = wanted.open_lanes(&self.log);
+                // Otherwise each would scan the same positions again.
+                lanes
+                    .iter_mut()
+                    .for_each(|lane| lane.reader.scan_positions = 0);
+                self.plan = MergePlan::Lanes(lanes);
             }
             let MergePlan::Lanes(lanes) = &mut self.plan else {
                 return Ok(None);
@@ -329,6 +345,33 @@ mod tests {
         assert_eq!(all(together).await.len(), 20);
         let reads = cluster.seen("u", "read") - before;
         assert!(reads < 50, "{reads} reads");
+    }
+
+    /// Regression: a process with 5,000 objects read large records of others 2,000 times.
+    #[tokio::test(start_paused = true)]
+    async fn many_streams_read_large_entries_of_others_at_most_once() {
+        let cluster = Cluster::new(1, 1, 1);
+        let log = cluster.client(Role::Writer);
+        for number in [0; 30].into_iter().chain([7]) {
+            log.append_to(vec![0; 100 << 10], &[stream(number)])
+                .await
+                .unwrap();
+        }
+        let span = Span::new(Position::FIRST, log.end().await.unwrap().counter);
+        // Each read returns one entry.
+        let log = log.with_options(crate::Options {
+            read_bytes: 1,
+            ..log.options().clone()
+        });
+        for (streams, reads_max) in [(200, 31), (8, 10)] {
+            let starts = (1..=streams).map(|number| (stream(number), Position::FIRST));
+            let before = cluster.seen("u", "read");
+            let together =
+                MergedReader::new(&log, Arc::new(starts.collect()), BTreeMap::new(), span);
+            assert_eq!(all(together).await, [30]);
+            let reads = cluster.seen("u", "read") - before;
+            assert!(reads <= reads_max, "{streams} streams, {reads} reads");
+        }
     }
 
     /// C9: a trim is not reported for a stream that lost nothing.

@@ -13,12 +13,16 @@ pub(super) const SCAN_POSITIONS: u64 = 4_096;
 
 /// Mean entry size above which the indexes are used, so that entries of other streams are not
 /// transferred.
-const LARGE_BYTES: usize = 4 << 10;
+const LARGE_BYTES: u64 = 4 << 10;
 
 /// True if the entries of a round are large.
 pub(super) fn are_large(entries: &[Entry]) -> bool {
+    mean_bytes(entries) > LARGE_BYTES
+}
+
+pub(super) fn mean_bytes(entries: &[Entry]) -> u64 {
     let sizes = entries.iter().filter_map(Entry::payload).map(Bytes::len);
-    sizes.sum::<usize>() > LARGE_BYTES * entries.len()
+    (sizes.sum::<usize>() / entries.len().max(1)) as u64
 }
 
 /// A scan for one stream. Dropping a pending call loses nothing.
