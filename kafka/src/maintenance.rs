@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use milonga_client::agreed_time;
 use milonga_host::Moment;
 use milonga_objects::retention::RetentionState;
@@ -17,6 +18,7 @@ use crate::frontend::{Frontend, HEARTBEAT};
 use crate::open_partition::PartitionHandle;
 use crate::partition::{Partition, PartitionUpdate};
 use crate::settings;
+use crate::topics::CONCURRENT_PARTITIONS_MAX;
 use crate::transactions::{TransactionUpdate, Transactions};
 
 /// Time without a heartbeat after which a front end counts as stopped.
@@ -110,16 +112,19 @@ impl Frontend {
     ) -> Result<Vec<(String, u64)>, OpenError> {
         objects.register::<Catalog>();
         objects.register::<Transactions>();
+        let mut all = objects.all().await?;
+        all.retain(|(_, listed)| listed.kind == Partition::KIND);
         let mut shortened = vec![];
-        for (name, listed) in objects.all().await? {
-            if listed.kind != Partition::KIND {
-                continue;
-            }
-            match delete_below(&objects.host(listed.stream), position).await {
-                Ok(start) => shortened.extend(start.map(|start| (name, start))),
-                // An earlier forced trim has lost it.
-                Err(OpenError::Play(PlayError::Trimmed(_))) => {}
-                Err(error) => return Err(error),
+        for some in all.chunks(CONCURRENT_PARTITIONS_MAX) {
+            let views: Vec<_> = some.iter().map(|(_, it)| objects.host(it.stream)).collect();
+            let deleted = join_all(views.iter().map(|view| delete_below(view, position))).await;
+            for ((name, _), deleted) in some.iter().zip(deleted) {
+                match deleted {
+                    Ok(start) => shortened.extend(start.map(|start| (name.clone(), start))),
+                    // An earlier forced trim has lost it.
+                    Err(OpenError::Play(PlayError::Trimmed(_))) => {}
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(shortened)

@@ -23,7 +23,7 @@ use crate::partition::{BatchEntry, Partition};
 use crate::settings::{CHANGES, check_setting};
 
 /// Partitions that are opened, or removed, at the same time.
-const CONCURRENT_PARTITIONS_MAX: usize = 100;
+pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
 
 impl Frontend {
     /// Creates a topic. `None` gives it the default number of partitions.

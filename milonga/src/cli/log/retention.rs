@@ -17,6 +17,9 @@ use crate::failure::{Failure, Outcome};
 use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
 
+/// Lowest needs that the text lists.
+const NEEDS_SHOWN: usize = 20;
+
 /// Limits of age and size, and intervals of snapshots.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RetentionArguments {
@@ -90,7 +93,11 @@ impl RetentionArguments {
         // Lower positions may be trimmed unless something needs them.
         let kept = printed! { age_ms, bytes, snapshots, retained_from: from, needs: &needs };
         context.output.one(&kept, || {
-            let needs = needs.iter().map(|RequiredRange { what, from, .. }| {
+            let others = needs.len().saturating_sub(NEEDS_SHOWN);
+            let others =
+                (others > 0).then(|| format!("\n            and {others} more; see `--json`"));
+            let needs = needs.iter().take(NEEDS_SHOWN);
+            let needs = needs.map(|RequiredRange { what, from, .. }| {
                 format!("\nneeded      from {from} on by {what}")
             });
             format!(
@@ -98,7 +105,7 @@ impl RetentionArguments {
                 deleted_records(age_ms, bytes),
                 snapshots.updates,
                 BinaryBytes(snapshots.bytes),
-                needs.collect::<String>()
+                needs.chain(others).collect::<String>()
             )
         })
     }
