@@ -86,22 +86,28 @@ impl LeaseWatch {
             }
         }
         self.from = Some(end);
-        let mut free = vec![];
+        let mut free = BTreeSet::new();
+        // One sync serves all locks. A lock that has stopped needs its own.
+        let is_synced = self.locks.len() > 1 && self.objects.sync().await.is_ok();
         for (stream, (lock, observed)) in &mut self.locks {
-            match lock.holder().await {
+            let holder = match lock.read_local(|state| state.holder().cloned()) {
+                Ok(holder) if is_synced => Ok(holder),
+                Ok(_) | Err(_) => lock.holder().await,
+            };
+            match holder {
                 Ok(Some(holder)) => {
                     if let Err(error) = lock.expire_unrenewed(&holder, observed).await {
                         tracing::debug!(%error, "could not expire a lock");
                     }
                 }
-                Ok(None) => free.push(*stream),
+                Ok(None) => free.extend([*stream]),
                 Err(error) => tracing::debug!(%error, "could not check a lock"),
             }
         }
         for (stream, (queue, observed)) in &mut self.queues {
             match queue.expire_unrenewed(observed).await {
                 Ok(true) => {}
-                Ok(false) => free.push(*stream),
+                Ok(false) => free.extend([*stream]),
                 Err(error) => tracing::debug!(%error, "could not check a queue"),
             }
         }
@@ -113,14 +119,14 @@ impl LeaseWatch {
         let mut all = 0;
         for (stream, map) in &self.maps {
             match map.leases().await {
-                Ok(leases) if leases.is_empty() => free.push(*stream),
+                Ok(leases) if leases.is_empty() => free.extend([*stream]),
                 Ok(_) if checks_sizes => {
                     all += bytes_of(map).await.unwrap_or_default();
                     if all > MEMORY {
                         tracing::info!(
                             "maps with leases are too large for this process; their leases expire only while a client has them open"
                         );
-                        free.push(*stream);
+                        free.insert(*stream);
                         self.too_large.insert(*stream);
                     }
                 }

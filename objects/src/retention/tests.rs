@@ -11,7 +11,9 @@ use crate::map::MapState;
 use crate::queue::QueueState;
 use crate::testing::{Cluster, Fault, Gate};
 use crate::transact::tests::{append_untold, value};
-use crate::{Counter, Cursors, Lock, Map, Queue, codec, snapshot};
+use crate::{
+    Counter, Cursors, ImageError, ImageReader, ImageWriter, Lock, Map, Queue, codec, snapshot,
+};
 
 /// H55, found by this test: records a minute old were trimmed, and then none until real time had
 /// caught up.
@@ -451,7 +453,7 @@ async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
     (objects.log().clone(), counters)
 }
 
-/// Regression: from about 3,000 objects on, the records of the lock made the next round due. An idle
+/// R7. Regression: from about 3,000 objects on, the records of the lock made the next round due. An idle
 /// log grew without end.
 #[tokio::test(start_paused = true)]
 async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
@@ -484,6 +486,97 @@ async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
     caretaker.work().await.unwrap();
     let manifests = snapshot::manifests(&log, counters[0].named()).await;
     assert_eq!(manifests.unwrap().len(), 1, "due by a shorter interval");
+}
+
+/// An object that refers to its first update forever.
+#[derive(Default)]
+struct FirstUpdate(Option<Position>);
+
+impl Object for FirstUpdate {
+    const KIND: &'static str = "first-update";
+    type Update = ();
+    type Outcome = ();
+
+    fn apply(&mut self, position: Position, (): ()) {
+        self.0.get_or_insert(position);
+    }
+
+    fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&self.0);
+    }
+
+    fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        Ok(Self(from.read()?.flatten()))
+    }
+
+    fn refers_to(&self) -> Option<Position> {
+        self.0
+    }
+}
+
+/// R7. Regression: a Kafka partition without a front end got a snapshot in each round, and so did all
+/// other objects.
+#[tokio::test(start_paused = true)]
+async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (log, counters) = many_counters(&cluster, 40).await;
+    let objects = counters[0].objects();
+    for name in ["a", "b"] {
+        let stuck = objects.open::<FirstUpdate>(name).await.unwrap();
+        stuck.update(&()).await.unwrap();
+    }
+    let held = log.end().await.unwrap().counter;
+    let retention = RetentionUpdate::Retain(Retention {
+        age_ms: None,
+        bytes: Some(100_000),
+    });
+    RetentionPolicy::of(objects)
+        .update(&retention)
+        .await
+        .unwrap();
+    let mut task = RetentionTask::new(objects);
+    for _ in 0..2 {
+        for _ in 0..20 {
+            log.append(vec![0; 10_000]).await.unwrap();
+        }
+        task.work().await.unwrap();
+        log.host().clock.sleep(Duration::from_secs(11)).await;
+    }
+    let mut rounds = async || {
+        for _ in 0..5 {
+            task.work().await.unwrap();
+            log.host().clock.sleep(Duration::from_secs(11)).await;
+        }
+        log.end().await.unwrap().counter
+    };
+
+    let idle = rounds().await;
+
+    assert_eq!(rounds().await, idle);
+    let trimmed = log.trimmed().await.unwrap();
+    assert!(Position(80) < trimmed && trimmed < held, "{trimmed}");
+}
+
+/// Regression: a sample ended at the first large record, so those counted for a sixteenth.
+#[tokio::test(start_paused = true)]
+async fn the_size_of_mixed_records_is_estimated_without_bias() {
+    let log = Cluster::new(1, 1, 1).client(Role::Writer);
+    let mut bytes = 0;
+    for number in 0..330 {
+        let size = if number % 10 == 9 { 50_000 } else { 10 };
+        log.append(vec![0; size]).await.unwrap();
+        bytes += size as u64;
+    }
+    let estimate = async |end| {
+        let span = Span::new(Position::FIRST, Position(end));
+        snapshots::estimate_bytes(&log, span).await.unwrap()
+    };
+    assert_eq!((estimate(0).await, estimate(10).await), (0, 50_090));
+    let mut sum = 0;
+    for _ in 0..100 {
+        sum += estimate(330).await;
+    }
+    assert!((70..130).contains(&(sum / bytes)), "{sum} of {bytes}");
 }
 
 /// Of several retention tasks, one writes a due snapshot, and none writes it early.
