@@ -562,7 +562,7 @@ async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
 async fn the_size_of_mixed_records_is_estimated_without_bias() {
     let log = Cluster::new(1, 1, 1).client(Role::Writer);
     let mut bytes = 0;
-    for number in 0..330 {
+    for number in 0..320 {
         let size = if number % 10 == 9 { 50_000 } else { 10 };
         log.append(vec![0; size]).await.unwrap();
         bytes += size as u64;
@@ -574,7 +574,7 @@ async fn the_size_of_mixed_records_is_estimated_without_bias() {
     assert_eq!((estimate(0).await, estimate(10).await), (0, 50_090));
     let mut sum = 0;
     for _ in 0..100 {
-        sum += estimate(330).await;
+        sum += estimate(320).await;
     }
     assert!((70..130).contains(&(sum / bytes)), "{sum} of {bytes}");
 }
