@@ -24,6 +24,8 @@ use crate::settings::{CHANGES, check_setting};
 
 /// Partitions that are opened, or removed, at the same time.
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
+/// Number of neighbouring partitions that a write opens together.
+const BLOCK_PARTITIONS: i32 = 100;
 
 impl Frontend {
     /// Creates a topic. `None` gives it the default number of partitions.
@@ -175,17 +177,19 @@ impl Frontend {
         &self,
         names: impl Iterator<Item = (&'a str, i32)>,
     ) -> BTreeSet<(&'a str, i32)> {
-        const BLOCK: i32 = CONCURRENT_PARTITIONS_MAX as i32;
         let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
         let mut all: BTreeSet<_> = closed.collect();
         // A replay of few streams reads only their records.
         if all.is_empty() || self.shared.partitions.lock().len() < STREAMS_PER_ENTRY_MAX {
             return all;
         }
-        let blocks = all.iter().map(|(topic, number)| (*topic, number / BLOCK));
+        let blocks = all
+            .iter()
+            .map(|(topic, number)| (*topic, number / BLOCK_PARTITIONS));
         for (topic, block) in blocks.collect::<BTreeSet<_>>() {
             let count = self.topic(topic, |topic| topic.partitions);
-            let numbers = (block * BLOCK..count.unwrap_or_default()).take(BLOCK as usize);
+            let numbers = (block * BLOCK_PARTITIONS..count.unwrap_or_default())
+                .take(BLOCK_PARTITIONS as usize);
             let led = numbers.filter(|number| *number >= 0 && self.leads(topic, *number));
             all.extend(led.map(|number| (topic, number)));
         }

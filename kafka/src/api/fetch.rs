@@ -132,7 +132,7 @@ async fn await_change(found: &ByTopic<FoundPartition>) {
     });
     let mut changes: FuturesUnordered<_> = changes.collect();
     if changes.next().await.is_none() {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 
