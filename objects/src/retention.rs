@@ -21,7 +21,8 @@
 //! - R6 A position that was issued for an object's stream and never written is needed like a record:
 //!   once it is trimmed, a reader cannot tell that it held nothing.
 //! - R7 In a log without new records of clients, retention ends up writing no more records, even if
-//!   a trim stays blocked. Only a limit of age makes its snapshots due again.
+//!   a trim stays blocked. Exceptions: a limit of age makes its snapshots due again, and each round
+//!   takes the lock for a blocking object that fails, or that the sequencer has forgotten.
 //!
 //! Age is measured by the time that most servers agree on, which retention tasks write to the log
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be
@@ -30,6 +31,7 @@
 mod leases;
 mod needs;
 mod pin;
+mod size;
 mod snapshots;
 mod state;
 mod task;

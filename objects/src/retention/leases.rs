@@ -87,27 +87,32 @@ impl LeaseWatch {
         }
         self.from = Some(end);
         let mut free = BTreeSet::new();
-        // One sync serves all locks. A lock that has stopped needs its own.
-        let is_synced = self.locks.len() > 1 && self.objects.sync().await.is_ok();
+        // The first sync serves all locks that are loaded and have not stopped.
+        let mut is_synced = false;
         for (stream, (lock, observed)) in &mut self.locks {
             let holder = match lock.read_local(|state| state.holder().cloned()) {
                 Ok(holder) if is_synced => Ok(holder),
                 Ok(_) | Err(_) => lock.holder().await,
             };
+            is_synced |= holder.is_ok();
             match holder {
                 Ok(Some(holder)) => {
                     if let Err(error) = lock.expire_unrenewed(&holder, observed).await {
                         tracing::debug!(%error, "could not expire a lock");
                     }
                 }
-                Ok(None) => free.extend([*stream]),
+                Ok(None) => {
+                    free.insert(*stream);
+                }
                 Err(error) => tracing::debug!(%error, "could not check a lock"),
             }
         }
         for (stream, (queue, observed)) in &mut self.queues {
             match queue.expire_unrenewed(observed).await {
                 Ok(true) => {}
-                Ok(false) => free.extend([*stream]),
+                Ok(false) => {
+                    free.insert(*stream);
+                }
                 Err(error) => tracing::debug!(%error, "could not check a queue"),
             }
         }
@@ -119,7 +124,9 @@ impl LeaseWatch {
         let mut all = 0;
         for (stream, map) in &self.maps {
             match map.leases().await {
-                Ok(leases) if leases.is_empty() => free.extend([*stream]),
+                Ok(leases) if leases.is_empty() => {
+                    free.insert(*stream);
+                }
                 Ok(_) if checks_sizes => {
                     all += bytes_of(map).await.unwrap_or_default();
                     if all > MEMORY {

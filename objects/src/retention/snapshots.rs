@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use milonga_client::Log;
+use milonga_client::{End, Log};
 use milonga_host::Moment;
-use milonga_wire::{Backpointers, Position, Span, StreamLink};
+use milonga_wire::limits::BACKPOINTERS;
+use milonga_wire::{Backpointers, Position, Span, Term};
 
 use super::needs::ObjectHistory;
+use super::size::estimate_bytes;
 use super::{MEMORY, RetentionError, RetentionPolicy, SnapshotInterval};
 use crate::any_object::{AnyObject, ObjectKind};
 use crate::codec::ObjectId;
@@ -23,8 +24,6 @@ const LOCK: &str = "milonga/keeper";
 const LEASE: Duration = Duration::from_secs(15);
 /// Time after which a task lets others have the lock.
 const TURN: Duration = Duration::from_secs(10);
-/// Records that are read to estimate the size of a part of the log.
-const SAMPLES: u64 = 32;
 /// An object is examined again once the log has grown by this fraction of the updates that make a
 /// snapshot due: one record may hold several updates.
 const CHECKS_PER_SNAPSHOT: u64 = 16;
@@ -46,9 +45,10 @@ pub(super) struct SnapshotWriter {
     pub(super) name: Option<String>,
     lock: Option<Lock>,
     log_size: LogSize,
+    /// Valid for the snapshot interval `every` and for `term`: a later term may issue positions again.
     examined: BTreeMap<ObjectId, LastExamination>,
-    /// The interval that they were examined for.
     every: SnapshotInterval,
+    term: Term,
     /// Bytes of each map's values in the log, as of the last snapshot that was written here.
     value_bytes: BTreeMap<ObjectId, u64>,
 }
@@ -71,8 +71,10 @@ struct LastExamination {
 #[derive(Clone, Copy)]
 enum SnapshotOutcome {
     NotDue,
-    /// For a map, with the bytes of its values in the log.
-    Written(Option<u64>),
+    Written {
+        /// For a map, the bytes of its values in the log.
+        value_bytes: Option<u64>,
+    },
     /// The state refers to this position, so another snapshot would release nothing.
     HeldAt(Position),
 }
@@ -92,22 +94,6 @@ struct LockTurn {
     until: Moment,
 }
 
-/// Estimates the bytes of the records in `span`, from one at random in each of some equal parts.
-pub(super) async fn estimate_bytes(log: &Log, span: Span) -> Result<u64, PlayError> {
-    let parts = span.len().min(SAMPLES);
-    let start_of =
-        |part: u64| (u128::from(span.len()) * u128::from(part) / u128::from(parts)) as u64;
-    let lengths = || (0..parts).map(|part| (start_of(part), start_of(part + 1) - start_of(part)));
-    let random = &log.host().random;
-    let sampled = lengths().map(|(start, length)| span.start.plus(start + random.next() % length));
-    let entries = log.read_each(&sampled.collect::<Vec<_>>()).await?;
-    let sizes = entries.iter().map(|it| it.payload().map_or(0, Bytes::len));
-    let sizes = sizes.zip(lengths());
-    Ok(sizes
-        .map(|(bytes, (_, length))| bytes as u64 * length)
-        .sum())
-}
-
 impl SnapshotWriter {
     pub(super) fn new(objects: &Objects) -> Self {
         Self {
@@ -119,6 +105,7 @@ impl SnapshotWriter {
             log_size: LogSize::default(),
             examined: BTreeMap::new(),
             every: SnapshotInterval::default(),
+            term: Term::GENESIS,
             value_bytes: BTreeMap::new(),
         }
     }
@@ -158,28 +145,22 @@ impl SnapshotWriter {
         mut histories: Vec<ObjectHistory>,
         to: Position,
     ) -> Result<Vec<SnapshotCandidate>, PlayError> {
-        let end = self.log().end().await?.counter.max(self.log_size.end);
-        let added = estimate_bytes(self.log(), Span::new(self.log_size.end, end)).await?;
-        let bytes = self.log_size.bytes + added;
-        self.log_size = LogSize { end, bytes };
+        self.measure_log().await?;
         histories.retain(|history| self.name.as_ref().is_none_or(|name| *name == history.name));
         histories.retain(|it| self.kinds.is_empty() || self.kinds.contains(&&*it.object.kind));
         // The last one needs no second snapshot (R4), so it should be the largest.
         histories.sort_by_key(|history| (!history.is_internal(), history.snapshot_bytes()));
+        let to = self
+            .find_lowest_held(&histories)
+            .await?
+            .map_or(to, |held| to.min(held));
         let mut candidates = vec![];
         for history in histories {
             let Some(kind) = self.policy.objects().kind(&history.object.kind) else {
                 continue;
             };
-            let (blocks_trim, unsaved) = (history.blocks_trim(to, end), self.unsaved(&history));
-            let every = self.every.for_size(history.snapshot_bytes());
-            let is_known_not_due = unsaved.is_some_and(|unsaved| !every.is_reached_by(unsaved));
-            let is_candidate = if blocks_trim {
-                !self.is_still_held(&history).await?
-            } else {
-                !is_known_not_due && self.may_be_due(&history, every).await?
-            };
-            if !is_candidate {
+            let blocks_trim = history.blocks_trim(to, self.log_size.end);
+            if !blocks_trim && !self.may_be_due(&history).await? {
                 continue;
             }
             if history.snapshot_bytes() > self.memory {
@@ -189,11 +170,8 @@ impl SnapshotWriter {
                 );
                 continue;
             }
-            // Without a snapshot, its size is unknown.
-            let is_bounded = history.newest.is_some() || unsaved.is_some();
-            let is_small = is_bounded && self.bytes_of(&history) <= SMALL_BYTES;
             candidates.push(SnapshotCandidate {
-                is_small: is_small && !history.is_internal(),
+                is_small: self.is_small(&history).await?,
                 history,
                 kind,
                 blocks_trim,
@@ -209,61 +187,101 @@ impl SnapshotWriter {
         loaded.ok().map(AnyObject::unsaved)
     }
 
-    /// True if another snapshot of an object would have released nothing, and it has not changed since.
-    async fn is_still_held(&self, history: &ObjectHistory) -> Result<bool, PlayError> {
-        match self.examined.get(&history.object) {
-            Some(LastExamination {
-                log_size,
-                outcome: Some(SnapshotOutcome::HeldAt(position)),
-            }) if *position <= history.from => self.is_unchanged(history, log_size.end).await,
-            Some(_) | None => Ok(false),
+    async fn measure_log(&mut self) -> Result<(), PlayError> {
+        let End { term, counter, .. } = self.log().end().await?;
+        if std::mem::replace(&mut self.term, term) != term {
+            self.examined.clear();
         }
+        let added = Span::new(self.log_size.end.min(counter), counter);
+        self.log_size.bytes += estimate_bytes(self.log(), added).await?;
+        self.log_size.end = counter;
+        Ok(())
+    }
+
+    /// The lowest position that an unchanged object is known to refer to. No snapshot lets a trim pass it.
+    async fn find_lowest_held(
+        &self,
+        histories: &[ObjectHistory],
+    ) -> Result<Option<Position>, PlayError> {
+        let held = histories.iter().filter_map(|history| {
+            let last = self.examined.get(&history.object)?;
+            let Some(SnapshotOutcome::HeldAt(position)) = last.outcome else {
+                return None;
+            };
+            Some((position, history, last.log_size.end))
+        });
+        let mut held: Vec<_> = held.collect();
+        held.sort_by_key(|(position, ..)| *position);
+        for (position, history, since) in held {
+            if self.count_records(history, since).await? == Some(0) {
+                return Ok(Some(position));
+            }
+        }
+        Ok(None)
     }
 
     /// Checks whether an object may have enough updates for a snapshot, without loading it.
-    async fn may_be_due(
-        &mut self,
-        history: &ObjectHistory,
-        every: SnapshotInterval,
-    ) -> Result<bool, PlayError> {
-        let now = self.log_size;
-        let has_grown = |since| now.end.since(since) >= every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
-        let mut last = if let Some(last) = self.examined.get(&history.object) {
-            *last
-        } else {
-            let end = history.as_of().min(now.end);
-            let mut bytes = now.bytes;
-            if !has_grown(end) {
-                let added = estimate_bytes(self.log(), Span::new(end, now.end)).await?;
-                bytes = bytes.saturating_sub(added);
-            }
-            LastExamination {
-                log_size: LogSize { end, bytes },
-                outcome: Some(SnapshotOutcome::NotDue),
-            }
-        };
-        if has_grown(last.log_size.end) || now.bytes - last.log_size.bytes >= every.bytes {
-            if last.outcome.is_none() || !self.is_unchanged(history, last.log_size.end).await? {
-                return Ok(true);
-            }
-            last.log_size = now;
+    async fn may_be_due(&mut self, history: &ObjectHistory) -> Result<bool, PlayError> {
+        let (every, now) = (self.every.for_size(history.snapshot_bytes()), self.log_size);
+        if self
+            .unsaved(history)
+            .is_some_and(|it| !every.is_reached_by(it))
+        {
+            return Ok(false);
         }
-        self.examined.insert(history.object.clone(), last);
+        let last = self.examined.get(&history.object).copied();
+        let last = last.unwrap_or(LastExamination {
+            log_size: LogSize {
+                end: history.as_of(),
+                bytes: 0,
+            },
+            outcome: Some(SnapshotOutcome::NotDue),
+        });
+        let then = last.log_size;
+        let has_grown = now.end.since(then.end) >= every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
+        if !has_grown && now.bytes - then.bytes < every.bytes {
+            return Ok(false);
+        }
+        if last.outcome.is_none() || self.count_records(history, then.end).await? != Some(0) {
+            return Ok(true);
+        }
+        let unchanged = LastExamination {
+            log_size: now,
+            ..last
+        };
+        self.examined.insert(history.object.clone(), unchanged);
         Ok(false)
     }
 
-    /// True if the sequencer knows that an object has no record at or above `since`.
-    async fn is_unchanged(
+    /// True if an object may be loaded beside others: it takes little memory, and has not failed.
+    async fn is_small(&self, history: &ObjectHistory) -> Result<bool, PlayError> {
+        let last = self.examined.get(&history.object);
+        if history.is_internal() || last.is_some_and(|last| last.outcome.is_none()) {
+            return Ok(false);
+        }
+        let bytes = self.bytes_of(history);
+        if let Some(unsaved) = self.unsaved(history) {
+            return Ok(bytes + unsaved.bytes <= SMALL_BYTES);
+        }
+        let has_few_records = self
+            .count_records(history, history.as_of())
+            .await?
+            .is_some();
+        Ok(has_few_records && bytes <= SMALL_BYTES)
+    }
+
+    /// Counts an object's records from `since` on; `None` if the sequencer cannot name them all.
+    async fn count_records(
         &self,
         history: &ObjectHistory,
         since: Position,
-    ) -> Result<bool, PlayError> {
-        let is_older = |link: &StreamLink| match &link.backpointers {
-            Backpointers::Known(last) => last.iter().all(|position| *position < since),
-            Backpointers::Unknown => false,
-        };
+    ) -> Result<Option<usize>, PlayError> {
         let end = self.log().end_of(&[history.object.stream]).await?;
-        Ok(end.streams.iter().any(is_older))
+        let Some(Backpointers::Known(last)) = end.streams.first().map(|it| &it.backpointers) else {
+            return Ok(None);
+        };
+        let count = last.iter().filter(|position| **position >= since).count();
+        Ok((count < BACKPOINTERS).then_some(count))
     }
 
     /// Writes the snapshots that are due. Returns true if an object that blocked the trim may have a
@@ -283,7 +301,10 @@ impl SnapshotWriter {
                     Ok(SnapshotOutcome::HeldAt(_)) => {}
                     Ok(outcome) => {
                         is_any_blocking |= candidate.blocks_trim;
-                        if let SnapshotOutcome::Written(Some(bytes)) = outcome {
+                        if let SnapshotOutcome::Written {
+                            value_bytes: Some(bytes),
+                        } = outcome
+                        {
                             self.value_bytes.insert(object.clone(), *bytes);
                         }
                     }
@@ -371,6 +392,6 @@ impl SnapshotWriter {
         }
         let written = view.snapshot().await?;
         tracing::info!(name = history.name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");
-        Ok(SnapshotOutcome::Written(value_bytes))
+        Ok(SnapshotOutcome::Written { value_bytes })
     }
 }

@@ -7,7 +7,8 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span};
 use tokio_util::sync::CancellationToken;
 
-use super::snapshots::{SnapshotWriter, estimate_bytes};
+use super::size::estimate_bytes;
+use super::snapshots::SnapshotWriter;
 use super::{
     LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate, TimedEnd,
     TrimResult,
@@ -167,8 +168,8 @@ impl RetentionTask {
             return Ok(());
         }
         let from = newest.map_or(Position::FIRST, |newest| newest.end);
-        let added = estimate_bytes(log, Span::new(from.min(end), end)).await?;
-        let bytes = newest.map_or(0, |newest| newest.bytes) + added;
+        let added = estimate_bytes(log, Span::new(from.min(end), end)).await;
+        let bytes = newest.map_or(0, |newest| newest.bytes) + added.map_err(PlayError::from)?;
         let mark = TimedEnd {
             wall_ms,
             end,

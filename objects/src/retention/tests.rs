@@ -521,11 +521,14 @@ async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
     let cluster = Cluster::new(1, 1, 1);
     let (log, counters) = many_counters(&cluster, 40).await;
     let objects = counters[0].objects();
-    for name in ["a", "b"] {
-        let stuck = objects.open::<FirstUpdate>(name).await.unwrap();
+    let held = log.end().await.unwrap().counter.next();
+    // Retention takes them in another order than that of their references.
+    for number in 0..200 {
+        let name = format!("held {}", number * 37 % 200);
+        let stuck = objects.open::<FirstUpdate>(&name).await.unwrap();
         stuck.update(&()).await.unwrap();
+        stuck.snapshot().await.unwrap();
     }
-    let held = log.end().await.unwrap().counter;
     let retention = RetentionUpdate::Retain(Retention {
         age_ms: None,
         bytes: Some(100_000),
@@ -554,7 +557,7 @@ async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
 
     assert_eq!(rounds().await, idle);
     let trimmed = log.trimmed().await.unwrap();
-    assert!(Position(80) < trimmed && trimmed < held, "{trimmed}");
+    assert!(Position(80) < trimmed && trimmed <= held, "{trimmed}");
 }
 
 /// Regression: a sample ended at the first large record, so those counted for a sixteenth.
@@ -569,14 +572,16 @@ async fn the_size_of_mixed_records_is_estimated_without_bias() {
     }
     let estimate = async |end| {
         let span = Span::new(Position::FIRST, Position(end));
-        snapshots::estimate_bytes(&log, span).await.unwrap()
+        size::estimate_bytes(&log, span).await.unwrap()
     };
     assert_eq!((estimate(0).await, estimate(10).await), (0, 50_090));
     let mut sum = 0;
     for _ in 0..100 {
-        sum += estimate(320).await;
+        let estimated = estimate(320).await;
+        assert!((bytes / 4..bytes * 2).contains(&estimated), "{estimated}");
+        sum += estimated;
     }
-    assert!((70..130).contains(&(sum / bytes)), "{sum} of {bytes}");
+    assert!((90..110).contains(&(sum / bytes)), "{sum} of {bytes}");
 }
 
 /// Of several retention tasks, one writes a due snapshot, and none writes it early.

@@ -203,9 +203,9 @@ impl MergedReader {
                 // is read by itself from here on.
                 let mut lanes = wanted.open_lanes(&self.log);
                 // Otherwise each would scan the same positions again.
-                lanes
-                    .iter_mut()
-                    .for_each(|lane| lane.reader.scan_positions = 0);
+                for lane in &mut lanes {
+                    lane.reader.scan_positions = 0;
+                }
                 self.plan = MergePlan::Lanes(lanes);
             }
             let MergePlan::Lanes(lanes) = &mut self.plan else {

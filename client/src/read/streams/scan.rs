@@ -20,6 +20,7 @@ pub(super) fn are_large(entries: &[Entry]) -> bool {
     mean_bytes(entries) > LARGE_BYTES
 }
 
+/// Mean size of the payloads; an entry without one counts as 0.
 pub(super) fn mean_bytes(entries: &[Entry]) -> u64 {
     let sizes = entries.iter().filter_map(Entry::payload).map(Bytes::len);
     (sizes.sum::<usize>() / entries.len().max(1)) as u64
