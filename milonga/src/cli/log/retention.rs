@@ -94,8 +94,8 @@ impl RetentionArguments {
         let kept = printed! { age_ms, bytes, snapshots, retained_from: from, needs: &needs };
         context.output.one(&kept, || {
             let others = needs.len().saturating_sub(NEEDS_SHOWN);
-            let others =
-                (others > 0).then(|| format!("\n            and {others} more; see `--json`"));
+            let others = (others > 0)
+                .then(|| format!("\n            and {others} more; `-o json` lists all"));
             let needs = needs.iter().take(NEEDS_SHOWN);
             let needs = needs.map(|RequiredRange { what, from, .. }| {
                 format!("\nneeded      from {from} on by {what}")
