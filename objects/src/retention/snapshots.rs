@@ -1,6 +1,6 @@
 //! Snapshots that retention writes: of objects with many new updates, and of those that block a trim.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -131,6 +131,9 @@ impl SnapshotWriter {
         if std::mem::replace(&mut self.every, every) != every {
             self.examined.clear();
         }
+        let existing: BTreeSet<_> = histories.iter().map(|it| &it.object).collect();
+        self.examined.retain(|it, _| existing.contains(it));
+        self.value_bytes.retain(|it, _| existing.contains(it));
         let candidates = self.find_candidates(histories, to).await?;
         if self.write_all(&candidates, to).await {
             let histories = self.policy.histories().await?;
@@ -393,5 +396,99 @@ impl SnapshotWriter {
         let written = view.snapshot().await?;
         tracing::info!(name = history.name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");
         Ok(SnapshotOutcome::Written { value_bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use milonga_wire::Role;
+
+    use super::*;
+    use crate::Counter;
+    use crate::retention::tests::many_counters;
+    use crate::testing::Cluster;
+
+    /// Makes every object a candidate at first, and none due.
+    const EVERY: SnapshotInterval = SnapshotInterval {
+        updates: 16,
+        bytes: u64::MAX,
+    };
+
+    async fn run_round(writer: &mut SnapshotWriter) {
+        let histories = writer.policy.histories().await.unwrap();
+        let written = writer.write_due(histories, Position::FIRST, EVERY).await;
+        written.unwrap();
+    }
+
+    fn caretaker(cluster: &Cluster) -> SnapshotWriter {
+        SnapshotWriter::new(&Objects::new(&cluster.client(Role::Control)))
+    }
+
+    /// A caretaker runs for months, while topics and locks come and go.
+    #[tokio::test(start_paused = true)]
+    async fn a_removed_object_is_forgotten() {
+        let cluster = Cluster::new(1, 1, 1);
+        let (_, counters) = many_counters(&cluster, 2).await;
+        let mut writer = caretaker(&cluster);
+        run_round(&mut writer).await;
+        assert!(writer.examined.contains_key(counters[0].named()));
+
+        counters[0].objects().remove("0").await.unwrap();
+        run_round(&mut writer).await;
+
+        let is_known = |counter: &Counter| writer.examined.contains_key(counter.named());
+        assert!(!is_known(&counters[0]) && is_known(&counters[1]));
+    }
+
+    /// A new term may issue positions again, so new records may lie below the end that was noted.
+    #[tokio::test(start_paused = true)]
+    async fn examinations_end_with_their_term() {
+        let cluster = Cluster::new(1, 1, 1);
+        let (log, counters) = many_counters(&cluster, 1).await;
+        let mut writer = caretaker(&cluster);
+        writer.measure_log().await.unwrap();
+        cluster.burn(100, &[]);
+        let end = log.end().await.unwrap().counter;
+        let last = LastExamination {
+            log_size: LogSize { end, bytes: 0 },
+            outcome: Some(SnapshotOutcome::NotDue),
+        };
+        writer.examined.insert(counters[0].named().clone(), last);
+        writer.every = EVERY;
+
+        cluster.restart_sequencer("q-0");
+        cluster.next_term().await;
+        for _ in 0..EVERY.updates {
+            assert!(counters[0].add(1).await.unwrap() < end);
+        }
+        run_round(&mut writer).await;
+
+        let manifests = snapshot::manifests(&log, counters[0].named()).await;
+        assert_eq!(manifests.unwrap().len(), 1);
+    }
+
+    /// The memory of a task is bounded by that of one large object, or of a few small ones.
+    #[tokio::test(start_paused = true)]
+    async fn only_a_limited_number_of_small_objects_is_loaded_at_a_time() {
+        let cluster = Cluster::new(1, 1, 1);
+        many_counters(&cluster, 3 * CONCURRENCY).await;
+        let mut writer = caretaker(&cluster);
+        let objects = writer.policy.objects().clone();
+        let (loaded_max, runtime) = (Arc::new(AtomicUsize::new(0)), objects.clone());
+        let seen = Arc::clone(&loaded_max);
+        cluster.rule(move |_, _| {
+            seen.fetch_max(runtime.replay_state().streams().len(), Ordering::Relaxed);
+            None
+        });
+
+        let (histories, end) = (writer.policy.histories().await, objects.log().end().await);
+        let written = writer.write_due(histories.unwrap(), end.unwrap().counter, EVERY);
+        written.await.unwrap();
+
+        // The directory, the policy and the lock stay loaded.
+        assert_eq!(loaded_max.load(Ordering::Relaxed), CONCURRENCY + 3);
     }
 }

@@ -435,7 +435,7 @@ async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
 }
 
 /// Counters with one update each. A task may examine an object whenever the log has grown by 40.
-async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
+pub(super) async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
     let objects = Objects::new(&cluster.client(Role::Control));
     let every = SnapshotInterval {
         updates: 640,
