@@ -338,7 +338,9 @@ impl Queue {
             }
             host.clock.sleep(host.random.jittered(pause)).await;
             pause = (pause * 2).min(BACKOFF.1);
-            if let Err(error) = self.expire_unrenewed(&mut observed).await {
+            if self.sync().await.is_ok()
+                && let Err(error) = self.expire_unrenewed(&mut observed).await
+            {
                 tracing::debug!(%error, "could not check claims");
             }
         }
@@ -349,12 +351,11 @@ impl Queue {
         Ok(element.is_some())
     }
 
-    /// Expires claims that were not renewed for their whole lease, by the local clock. Returns true
-    /// if there are any claims.
+    /// Expires claims that were not renewed for their whole lease, by the local clock. Call it after a sync.
     pub(super) async fn expire_unrenewed(
         &self,
         observed: &mut ObservedLeases,
-    ) -> Result<bool, LockError> {
+    ) -> Result<(), LockError> {
         let claims = |state: &QueueState| -> Vec<_> {
             let claims = state.claims();
             let lease = |claim: &QueueClaim| Duration::from_millis(claim.lease_ms);
@@ -362,13 +363,12 @@ impl Queue {
                 .map(|(at, claim)| ((at, claim.renewed), lease(claim)))
                 .collect()
         };
-        let claims = self.read(claims).await?;
-        let is_any = !claims.is_empty();
+        let claims = self.read_local(claims)?;
         observed.observe(self.log().host().clock.now(), claims);
         for (claim, renewed) in observed.unrenewed() {
             self.update(&QueueUpdate::Expire { claim, renewed }).await?;
         }
-        Ok(is_any)
+        Ok(())
     }
 }
 

@@ -87,15 +87,9 @@ impl LeaseWatch {
         }
         self.from = Some(end);
         let mut free = BTreeSet::new();
-        // The first sync serves all locks that are loaded and have not stopped.
-        let mut is_synced = false;
+        let mut round = SharedSync::default();
         for (stream, (lock, observed)) in &mut self.locks {
-            let holder = match lock.read_local(|state| state.holder().cloned()) {
-                Ok(holder) if is_synced => Ok(holder),
-                Ok(_) | Err(_) => lock.holder().await,
-            };
-            is_synced |= holder.is_ok();
-            match holder {
+            match round.read(lock, |state| state.holder().cloned()).await {
                 Ok(Some(holder)) => {
                     if let Err(error) = lock.expire_unrenewed(&holder, observed).await {
                         tracing::debug!(%error, "could not expire a lock");
@@ -108,10 +102,14 @@ impl LeaseWatch {
             }
         }
         for (stream, (queue, observed)) in &mut self.queues {
-            match queue.expire_unrenewed(observed).await {
-                Ok(true) => {}
-                Ok(false) => {
+            match round.read(queue, |state| state.claims().count()).await {
+                Ok(0) => {
                     free.insert(*stream);
+                }
+                Ok(_) => {
+                    if let Err(error) = queue.expire_unrenewed(observed).await {
+                        tracing::debug!(%error, "could not expire a claim");
+                    }
                 }
                 Err(error) => tracing::debug!(%error, "could not check a queue"),
             }
@@ -123,11 +121,11 @@ impl LeaseWatch {
         }
         let mut all = 0;
         for (stream, map) in &self.maps {
-            match map.leases().await {
-                Ok(leases) if leases.is_empty() => {
+            match round.read(map, MapState::has_leases).await {
+                Ok(false) => {
                     free.insert(*stream);
                 }
-                Ok(_) if checks_sizes => {
+                Ok(true) if checks_sizes => {
                     all += bytes_of(map).await.unwrap_or_default();
                     if all > MEMORY {
                         tracing::info!(
@@ -137,7 +135,7 @@ impl LeaseWatch {
                         self.too_large.insert(*stream);
                     }
                 }
-                Ok(_) => {}
+                Ok(true) => {}
                 Err(error) => tracing::debug!(%error, "could not check a map"),
             }
         }
@@ -203,6 +201,26 @@ impl LeaseWatch {
     }
 }
 
+/// Reads of one round. The first sync serves all objects that are loaded and have not stopped.
+#[derive(Default)]
+struct SharedSync {
+    is_done: bool,
+}
+
+impl SharedSync {
+    async fn read<O: Object, T>(
+        &mut self,
+        view: &View<O>,
+        read: impl FnOnce(&O) -> T,
+    ) -> Result<T, PlayError> {
+        if !self.is_done || view.read_local(|_| ()).is_err() {
+            view.sync().await?;
+            self.is_done = true;
+        }
+        view.read_local(read)
+    }
+}
+
 /// True if the object is small enough to be loaded here.
 async fn fits<O: Object>(name: &str, view: &View<O>) -> Result<bool, PlayError> {
     let fits = bytes_of(view).await? <= MEMORY;
@@ -220,4 +238,39 @@ async fn bytes_of<O: Object>(view: &View<O>) -> Result<u64, PlayError> {
     let written = snapshot::manifests(view.log(), view.named()).await?;
     let newest = written.last_key_value();
     Ok(newest.map_or(0, |(_, newest)| newest.bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::Role;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    /// With a sync for each object, a round over thousands would take longer than their leases.
+    #[tokio::test(start_paused = true)]
+    async fn one_sync_serves_all_objects_with_leases() {
+        let cluster = Cluster::new(1, 1, 1);
+        let objects = Objects::new(&cluster.client(Role::Writer));
+        let lease = Duration::from_secs(60);
+        for number in 0..5 {
+            let name = |kind| format!("{kind} {number}");
+            let lock = Lock::open(&objects, &name("lock")).await.unwrap();
+            lock.try_acquire("a", lease).await.unwrap().unwrap();
+            let map = Map::open(&objects, &name("map")).await.unwrap();
+            map.grant(lease).await.unwrap();
+            let queue = Queue::open(&objects, &name("queue")).await.unwrap();
+            queue.push("job").await.unwrap();
+            queue.claim("a", lease).await.unwrap().unwrap();
+        }
+        let mut watch = LeaseWatch::new(&Objects::new(&cluster.client(Role::Control)));
+        watch.observe_leases().await.unwrap();
+        cluster.forget();
+
+        watch.observe_leases().await.unwrap();
+
+        let watched = (watch.locks.len(), watch.maps.len(), watch.queues.len());
+        assert_eq!(watched, (5, 5, 5));
+        assert_eq!(cluster.seen("q", "end"), 2, "new leases, and the sync");
+    }
 }
