@@ -18,7 +18,7 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{Position, Refusal, StreamId};
 
-use crate::append::outcome::{AppendError, Appended, RecordOrder};
+use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedOutcome};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 
@@ -61,12 +61,24 @@ impl Log {
         records: &[Bytes],
         streams: &[StreamId],
     ) -> Result<Appended, AppendError> {
+        let (appended, _) = self.append_shared(records, streams).await?;
+        Ok(appended)
+    }
+
+    /// [`Log::append_batch`]. The first of several appends that shared a batch also gets all of it, if
+    /// all of it is in the log.
+    ///
+    /// # Errors
+    /// [`AppendError`].
+    #[doc(hidden)] // For the crates beside this one.
+    pub async fn append_shared(&self, records: &[Bytes], streams: &[StreamId]) -> SharedOutcome {
         check_records(records, streams)?;
         if batcher::is_batchable(records) && self.calls.trace.is_none() && !self.calls.uses_reserve
         {
             return batcher::append_batched(self, records, streams).await;
         }
-        self.append_alone(records, streams, RecordOrder::None).await
+        let appended = self.append_alone(records, streams, RecordOrder::None);
+        Ok((appended.await?, None))
     }
 
     /// [`Log::append_batch`], but a record is in the log only if all earlier ones are. Shares no

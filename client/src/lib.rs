@@ -54,7 +54,7 @@ mod testing;
 mod trim;
 pub mod verify;
 
-pub use append::outcome::{AppendError, Appended, StreamsBefore};
+pub use append::outcome::{AppendError, Appended, SharedBatch, StreamsBefore};
 pub use append::producer::Producer;
 pub use append::saved::{RecordOutcome, SavedAppend};
 pub use cluster::calls::ServerFailure;

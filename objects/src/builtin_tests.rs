@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use milonga_wire::{Position, Role};
 
 use crate::queue::QueueState;
-use crate::testing::Cluster;
+use crate::testing::{Cluster, Fault, Gate, once};
 use crate::{
     Counter, Object, ObjectPart, Objects, PartVersion, PlayError, Queue, Register, Set,
     Transaction, counter, queue, register, set,
@@ -34,6 +34,51 @@ async fn a_counter_counts_what_all_add() {
     counters[0].set(i64::MAX).await.unwrap();
     assert_eq!(counters[1].add_and_get(1).await.unwrap(), i64::MAX);
     assert_eq!(counters[2].get().await.unwrap(), i64::MAX);
+}
+
+/// O3, O6. One pass over a batch costs much less than one for each of its callers.
+#[tokio::test(start_paused = true)]
+async fn updates_that_share_a_batch_are_applied_together() {
+    let cluster = Cluster::new(1, 2, 3);
+    let counter = Counter::open(&objects(&cluster), "c").await.unwrap();
+    counter.add_and_get(0).await.unwrap();
+    Counter::open(&objects(&cluster), "c")
+        .await
+        .unwrap()
+        .add(100)
+        .await
+        .unwrap();
+    let add = async |by| {
+        let outcome = counter.add_and_get(by).await.unwrap();
+        (outcome, counter.read_stale(|state| state.value()))
+    };
+
+    let seen = join_all([add(1), add(2), add(3)]).await;
+
+    assert_eq!(seen, [(101, 106), (103, 106), (106, 106)]);
+}
+
+/// O6: the first caller would have applied the batch.
+#[tokio::test(start_paused = true)]
+async fn updates_get_their_outcomes_though_the_first_of_their_batch_is_cancelled() {
+    let cluster = Cluster::new(1, 2, 3);
+    let counter = Counter::open(&objects(&cluster), "c").await.unwrap();
+    counter.add_and_get(0).await.unwrap();
+    let gate = Gate::new();
+    cluster.rule(once("q", "take tokens", Fault::Hold(gate.clone())));
+    let first = async {
+        tokio::select! {
+            biased;
+            _ = counter.add_and_get(1) => panic!("its token is held"),
+            () = gate.arrived() => gate.open(),
+        }
+    };
+    let others = join_all([counter.add_and_get(2), counter.add_and_get(3)]);
+
+    let ((), outcomes) = tokio::join!(first, others);
+
+    let outcomes: Vec<_> = outcomes.into_iter().map(Result::unwrap).collect();
+    assert_eq!(outcomes, [3, 6]);
 }
 
 /// O10.

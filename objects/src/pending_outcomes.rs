@@ -33,9 +33,11 @@ impl<T> PendingOutcomes<T> {
 
     pub(crate) fn remove_waiter(&mut self, number: u64) {
         self.waiters.remove(&number);
-        match self.lowest() {
-            Some(lowest) => self.outcomes = self.outcomes.split_off(&lowest),
-            None => self.outcomes.clear(),
+        let lowest = self.lowest();
+        while let Some(first) = self.outcomes.first_entry()
+            && lowest.is_none_or(|lowest| *first.key() < lowest)
+        {
+            first.remove();
         }
     }
 

@@ -346,18 +346,22 @@ impl<O: Object> View<O> {
         let waiter = OutcomeWaiter::new(self);
         let (log, records) = (self.log(), std::slice::from_ref(&record));
         let update = self.objects().begin_update();
-        let appended = log.append_batch(records, streams);
-        let appended = appended.await.map_err(UpdateError::from)?;
+        let appended = log.append_shared(records, streams);
+        let (appended, shared) = appended.await.map_err(UpdateError::from)?;
         let position = appended.positions[0];
-        // Another caller's round may have replayed it already.
+        // The first caller of a shared batch has applied all of it, or a round has.
         if let Some(applied) = waiter.take(position) {
             return Ok((position, applied));
         }
-        let own = OwnRecords::new(&appended, streams, records);
-        let applied = self.objects().apply_own(&own).await;
+        let own = match &shared {
+            Some(batch) => OwnRecords::new(&batch.appended, streams, &batch.records),
+            None => OwnRecords::new(&appended, streams, records),
+        };
+        // Boxed, since most callers have returned by now, and need no memory for these steps.
+        let applied = Box::pin(self.objects().apply_own(&own)).await;
         applied.map_err(|why| DecideError::Undecided { position, why })?;
         drop(update);
-        self.await_outcome(&waiter, position).await
+        Box::pin(self.await_outcome(&waiter, position)).await
     }
 
     /// Replays up to an own update, unless that is done.

@@ -18,7 +18,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::StreamId;
 use tokio::sync::oneshot;
 
-use crate::append::outcome::{AppendError, Appended, BatchOutcome, RecordOrder};
+use crate::append::outcome::{AppendError, BatchOutcome, RecordOrder, SharedBatch, SharedOutcome};
 use crate::append::queue::{BYTES_MAX, BatchKey, PendingAppend, RECORDS_MAX};
 use crate::append::saved::SavedAppend;
 use crate::cluster::retry::Unavailable;
@@ -34,7 +34,7 @@ pub(crate) async fn append_batched(
     log: &Log,
     records: &[Bytes],
     streams: &[StreamId],
-) -> Result<Appended, AppendError> {
+) -> SharedOutcome {
     let key = (streams.into(), log.options.deadline);
     let (reply, outcome) = oneshot::channel();
     let append = PendingAppend {
@@ -111,16 +111,20 @@ async fn run_batches(log: Log, key: BatchKey) {
                 RecordOrder::None,
             )
             .await;
-        send_outcomes(&outcome, appends);
+        send_outcomes(&outcome, appends, records);
     }
 }
 
-/// Sends each append its own part of the outcome (G2).
-fn send_outcomes(outcome: &BatchOutcome, appends: Vec<PendingAppend>) {
+/// Sends each append its own part of the outcome (G2). The first of several also gets the whole batch.
+fn send_outcomes(outcome: &BatchOutcome, appends: Vec<PendingAppend>, records: Vec<Bytes>) {
+    let whole = (appends.len() > 1).then(|| outcome.part(0, records.len()));
+    let whole = whole.and_then(Result::ok);
+    let mut shared = whole.map(|appended| Box::new(SharedBatch { appended, records }));
     let mut from = 0;
     for append in appends {
         let to = from + append.records.len();
-        let _ = append.reply.send(outcome.part(from, to));
+        let own = outcome.part(from, to);
+        let _ = append.reply.send(own.map(|own| (own, shared.take())));
         from = to;
     }
 }

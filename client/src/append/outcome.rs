@@ -1,5 +1,6 @@
 //! Outcomes of appends, record by record.
 
+use bytes::Bytes;
 use milonga_wire::{Position, Stamp, StreamLink, Term};
 
 use crate::append::saved::{RecordRange, SavedAppend};
@@ -15,6 +16,19 @@ pub struct Appended {
     /// The streams before the first record, if the sequencer named them for it.
     pub before: Option<StreamsBefore>,
 }
+
+/// A batch that several appends shared, with all of their records.
+#[doc(hidden)] // For the crates beside this one.
+#[derive(Debug)]
+pub struct SharedBatch {
+    /// The result of the batch, as that of one append.
+    pub appended: Appended,
+    /// The records, in the order of their positions in `appended`.
+    pub records: Vec<Bytes>,
+}
+
+/// The result of an append, and the whole batch if it was the first of several in one.
+pub(crate) type SharedOutcome = Result<(Appended, Option<Box<SharedBatch>>), AppendError>;
 
 /// The last positions of some streams below a record, as its token named them.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -11,7 +11,7 @@ use milonga_wire::StreamId;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::append::outcome::{AppendError, Appended};
+use crate::append::outcome::SharedOutcome;
 
 /// Batches in flight per key while the queue does not fill one: the next is on its way while one is
 /// at a disk. More batches would each carry less and wait for each other at every unit, and appends
@@ -56,7 +56,7 @@ pub(crate) struct PendingAppend {
     pub(crate) records: SmallVec<[Bytes; 1]>,
     pub(crate) bytes: usize,
     pub(crate) queued_at: Moment,
-    pub(crate) reply: oneshot::Sender<Result<Appended, AppendError>>,
+    pub(crate) reply: oneshot::Sender<SharedOutcome>,
 }
 
 impl AppendQueue {
