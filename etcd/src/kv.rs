@@ -28,7 +28,8 @@ impl Frontend {
 
     pub(crate) async fn put(self, request: PutRequest) -> Answer<PutResponse> {
         check::put(&request)?;
-        match self.change(Operation::Put(request)).await? {
+        let applied = self.change_if(vec![], Operation::Put(request));
+        match only_result(applied.await?) {
             Some(OperationResult::Put(mut response)) => {
                 response.header = Some(self.complete(response.header));
                 Ok(response)
@@ -42,7 +43,8 @@ impl Frontend {
         request: DeleteRangeRequest,
     ) -> Answer<DeleteRangeResponse> {
         check::delete(&request)?;
-        match self.change(Operation::DeleteRange(request)).await? {
+        let applied = self.change_if(vec![], Operation::DeleteRange(request));
+        match only_result(applied.await?) {
             Some(OperationResult::DeleteRange(mut response)) => {
                 response.header = Some(self.complete(response.header));
                 Ok(response)
@@ -52,23 +54,18 @@ impl Frontend {
     }
 
     /// Carries out one operation as a transaction, if the conditions hold.
-    pub(crate) async fn change_if(
+    pub(crate) fn change_if(
         &self,
         compare: Vec<Compare>,
         operation: Operation,
-    ) -> Answer<TxnResponse> {
+    ) -> impl Future<Output = Answer<TxnResponse>> {
         let request = Some(operation);
         let request = TxnRequest {
             compare,
             success: vec![RequestOp { request }],
             failure: vec![],
         };
-        self.commit(request).await
-    }
-
-    async fn change(&self, operation: Operation) -> Result<Option<OperationResult>, EtcdError> {
-        let mut response = self.change_if(vec![], operation).await?;
-        Ok(response.responses.pop().and_then(|first| first.response))
+        self.commit(request)
     }
 
     pub(crate) async fn txn(self, mut request: TxnRequest) -> Answer<TxnResponse> {
@@ -116,6 +113,11 @@ impl Frontend {
     fn complete(&self, header: Option<ResponseHeader>) -> ResponseHeader {
         self.header(revision_of(header))
     }
+}
+
+/// The result of a transaction with one operation.
+fn only_result(mut response: TxnResponse) -> Option<OperationResult> {
+    response.responses.pop()?.response
 }
 
 /// Drops the fields of conditions that are not compared: front ends of other versions would take one

@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use futures_util::stream::{StreamExt, iter};
 use metrics::Histogram;
-use milonga_host::{BoxFuture, Clock};
+use milonga_host::{BoxFuture, Clock, Moment};
 use milonga_wire::{Caller, Role};
 use prost::Message;
 use serde::Serialize;
@@ -94,20 +94,20 @@ impl Methods {
     ) where
         F: Future<Output = Answer<P>> + Send + 'static,
     {
-        let durations = RequestDurations::new(&self.front, name);
-        let call =
-            move |front: Frontend, request: Q| durations.clone().measure(call(front, request));
-        let (front, grpc_call) = (self.front.clone(), call.clone());
+        let durations = Arc::new(RequestDurations::new(&self.front, name));
+        let (front, grpc_durations) = (self.front.clone(), Arc::clone(&durations));
         self.add_grpc(name, move |request| {
             let front = front.called_by(request.extensions().get());
-            let call = grpc_call.clone();
+            // Hundreds of requests wait at a time, so each keeps as little as possible.
+            let (durations, body) = (Arc::clone(&grpc_durations), request.into_body());
             Box::pin(async move {
-                let answer = match unary::read_message(request.into_body(), MESSAGE_BYTES_MAX).await
-                {
-                    Ok(request) => call(front, request).await.map_err(Status::from),
-                    Err(refused) => Err(refused),
+                let request = match unary::read_message(body, MESSAGE_BYTES_MAX).await {
+                    Ok(request) => request,
+                    Err(refused) => return Ok(refused.into_http()),
                 };
-                Ok(unary::response(answer))
+                let begun = durations.clock.now();
+                let answer = durations.record(begun, call(front, request).await);
+                Ok(unary::response(answer.map_err(Status::from)))
             })
         });
         let front = self.front.clone();
@@ -117,7 +117,8 @@ impl Methods {
                 Ok(mut requests) => requests.pop().unwrap_or_default(),
                 Err(why) => return failure(&why),
             };
-            match call(front, request).await {
+            let begun = durations.clock.now();
+            match durations.record(begun, call(front, request).await) {
                 Ok(answer) => axum::Json(answer).into_response(),
                 Err(error) => failure(&error.into()),
             }
@@ -280,7 +281,6 @@ fn refused_client(request: &Request) -> Option<Response> {
 }
 
 /// Durations of the requests of one method.
-#[derive(Clone)]
 struct RequestDurations {
     clock: Clock,
     method: &'static str,
@@ -303,10 +303,8 @@ impl RequestDurations {
         metrics::histogram!("milonga_etcd_request_duration_seconds", &labels)
     }
 
-    /// Counts a request, and measures how long it takes.
-    async fn measure<P>(self, call: impl Future<Output = Answer<P>>) -> Answer<P> {
-        let begun = self.clock.now();
-        let answer = call.await;
+    /// Counts a request with its duration, and passes its answer on.
+    fn record<P>(&self, begun: Moment, answer: Answer<P>) -> Answer<P> {
         let seconds = self.clock.now().since(begun).as_secs_f64();
         match &answer {
             Ok(_) => self.answered.record(seconds),

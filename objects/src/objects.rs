@@ -247,7 +247,8 @@ impl Objects {
         tokio::task::yield_now().await;
         shared.rounds.lock().began += 1;
         let start = self.log().host().clock.now();
-        let result = self.play_round().await;
+        // Boxed, since the other readers of this round need no memory for it.
+        let result = Box::pin(self.play_round()).await;
         self.announce_changes();
         self.publish_missing_decisions();
         let mut rounds = shared.rounds.lock();

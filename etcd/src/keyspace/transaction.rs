@@ -169,8 +169,9 @@ fn respond(
     answer: &mut dyn FnMut(&Operation) -> Option<OperationResult>,
 ) -> TxnResponse {
     let succeeded = *branches.next().unwrap_or(&false);
-    let mut responses = vec![];
-    for operation in branch(request, succeeded) {
+    let operations = branch(request, succeeded);
+    let mut responses = Vec::with_capacity(operations.len());
+    for operation in operations {
         let response = match &operation.request {
             Some(Operation::Txn(nested)) => {
                 Some(OperationResult::Txn(respond(nested, branches, answer)))
