@@ -117,8 +117,11 @@ pub(crate) fn check_records(records: &[Bytes], streams: &[StreamId]) -> Result<(
 
 fn check(records: &[Bytes], streams: &[StreamId]) -> Result<(), Refusal> {
     let too_large = |what, count, limit: usize| Err(Refusal::too_large(what, count, limit as u32));
-    if records.is_empty() || records.len() > BATCH_RECORDS_MAX as usize {
-        let what = "records in an append (at least 1)";
+    if records.is_empty() {
+        return Err(Refusal::malformed("an append needs at least 1 record"));
+    }
+    if records.len() > BATCH_RECORDS_MAX as usize {
+        let what = "records in an append";
         return too_large(what, records.len(), BATCH_RECORDS_MAX as usize);
     }
     if let Some(record) = records.iter().find(|record| record.len() > ENTRY_BYTES_MAX) {

@@ -458,6 +458,8 @@ async fn an_append_over_a_bound_is_refused_before_anything_is_asked() {
     let empty = log.append_batch(&[], &[]).await.map(drop);
     let twice = log.append_to("a", &[stream, stream]).await;
 
+    let advice = empty.as_ref().unwrap_err().to_string();
+    assert!(advice.ends_with("needs at least 1 record"), "{advice}");
     for refused in [large.map(drop), empty, twice.map(drop)] {
         assert!(
             matches!(refused, Err(AppendError::NotAppended { .. })),
