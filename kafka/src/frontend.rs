@@ -245,7 +245,7 @@ impl Frontend {
     }
 
     /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
-    pub(crate) fn is_offline(&self) -> bool {
+    pub fn is_offline(&self) -> bool {
         let now = self.log().host().clock.now();
         let synced = *self.shared.synced.lock();
         now.since(synced) >= OFFLINE_AFTER

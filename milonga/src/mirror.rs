@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use milonga_client::control::{self, MirrorComparison, MirrorCopier, MirrorError};
 use milonga_client::{Log, Position};
+use milonga_host::sync::Mutex;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Objects};
@@ -36,6 +37,8 @@ pub(crate) struct MirrorProcess {
     copied: AtomicU64,
     /// First position that the source must keep.
     needed: AtomicU64,
+    /// Result of the last check that both clusters answer.
+    readiness: Mutex<Result<(), String>>,
 }
 
 impl MirrorProcess {
@@ -46,6 +49,7 @@ impl MirrorProcess {
             bytes_per_second,
             copied: AtomicU64::new(0),
             needed: AtomicU64::new(0),
+            readiness: Mutex::new(Ok(())),
         }
     }
 
@@ -58,8 +62,26 @@ impl MirrorProcess {
             failure = self.compare() => failure,
             failure = self.upkeep() => failure,
             never = self.measure() => never,
+            never = self.check_readiness() => never,
         };
         Err(failure)
+    }
+
+    /// The reason why nothing can be copied, if there is one.
+    pub(crate) fn readiness(&self) -> Result<(), String> {
+        self.readiness.lock().clone()
+    }
+
+    async fn check_readiness<T>(&self) -> T {
+        loop {
+            let ends = tokio::join!(self.source.end(), self.mirror.end());
+            *self.readiness.lock() = match ends {
+                (Err(why), _) => Err(format!("the source is unreachable: {why}")),
+                (_, Err(why)) => Err(format!("the mirror is unreachable: {why}")),
+                (Ok(_), Ok(_)) => Ok(()),
+            };
+            self.mirror.host().clock.sleep(LAG_INTERVAL).await;
+        }
     }
 
     fn note(&self, copier: &MirrorCopier) {

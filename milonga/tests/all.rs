@@ -26,6 +26,7 @@ mod moved;
 mod network;
 mod observers;
 mod quotas;
+mod readiness;
 mod regions;
 mod retention;
 mod support;

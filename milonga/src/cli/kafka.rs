@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use milonga_kafka::Frontend;
 use milonga_objects::Objects;
 
 use super::context::CommandContext;
@@ -22,11 +23,16 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
     let (log, config) = (context.cluster.connect()?, context.cluster.config()?);
     let host = log.host();
     // Before the front end joins the others: clients would wait for one that does not start.
-    let started = Arc::new(OnceLock::new());
+    let started = Arc::new(OnceLock::<Frontend>::new());
+    let mut admin = None;
     if let Some(address) = options.admin {
         let started = started.clone();
-        let ready = move || started.get().copied().ok_or_else(|| "starting".to_owned());
-        admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?;
+        let ready = move || match started.get().map(Frontend::is_offline) {
+            None => Err("starting".to_owned()),
+            Some(true) => Err("the log is unreachable, or this front end is stopping".to_owned()),
+            Some(false) => Ok(()),
+        };
+        admin = Some(admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?);
     }
     let name = options.name.clone();
     let is_new = Objects::new(&log).look_up(&name).await?.is_none();
@@ -36,10 +42,12 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
             "created the namespace `{name}`, without topics"
         ));
     }
-    let _ = started.set(());
+    let _ = started.set(server.frontend.clone());
     let address = server.address.clone();
     let text = || format!("Kafka's clients are served at {address}");
-    context.output.one(&printed! { address: &address }, text)?;
+    context
+        .output
+        .one(&printed! { address: &address, admin }, text)?;
     let frontend = server.frontend.clone();
     tokio::select! {
         biased;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use milonga_client::control::{self, MirrorCopier};
 use milonga_client::{Log, Position, Span};
@@ -61,21 +62,17 @@ impl MirrorArguments {
         let registry = MetricsRegistry::install()?;
         let (source, mirror) = (context.cluster.connect()?, connect_to(context, self.to)?);
         let copier = MirrorCopier::begin(&source, &mirror, self.demote).await?;
+        let host = mirror.host().clone();
+        let process = Arc::new(MirrorProcess::new(source, mirror, self.bytes_per_second));
+        let mut admin = None;
         if let Some(address) = self.admin {
-            let host = mirror.host();
-            admin::serve(
-                address,
-                registry,
-                || Ok(()),
-                host.clock.clone(),
-                &host.tasks,
-            )
-            .await?;
+            let process = Arc::clone(&process);
+            let ready = move || process.readiness();
+            admin = Some(admin::serve(address, registry, ready, host.clock, &host.tasks).await?);
         }
         let position = copier.position();
         let text = || format!("copies the log from position {position} on, until stopped");
-        context.output.one(&printed! { position }, text)?;
-        let process = MirrorProcess::new(source, mirror, self.bytes_per_second);
+        context.output.one(&printed! { position, admin }, text)?;
         process.run(copier).await
     }
 }

@@ -1,0 +1,76 @@
+//! `/readyz` of the processes that are clients of a cluster.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::support::{Dev, SMALL, milonga, run};
+
+/// Turns an endless wait into a failure.
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// A process with an admin endpoint, which ends with the test.
+struct ProbedProcess {
+    child: Child,
+    admin: String,
+}
+
+impl ProbedProcess {
+    fn start(dev: &Dev, arguments: &[&str]) -> Self {
+        let mut child = milonga()
+            .args(["--cluster", &dev.file("milonga.toml"), "-o", "json"])
+            .args(arguments)
+            .args(["--admin", "127.0.0.1:0"])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let printed: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+        let admin = printed["admin"].as_str().unwrap().to_owned();
+        Self { child, admin }
+    }
+
+    /// Waits until `milonga ready` succeeds, or fails with `reason`.
+    fn reports(&self, reason: Option<&str>) {
+        let begun = Instant::now();
+        loop {
+            let ran = run(&["ready", &self.admin]);
+            if reason.map_or(ran.code == 0, |reason| ran.err.contains(reason)) {
+                return;
+            }
+            assert!(begun.elapsed() < LIMIT, "{reason:?}: {}", ran.err);
+        }
+    }
+}
+
+impl Drop for ProbedProcess {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Regression: both stayed ready, so a load balancer went on sending clients, and no alert was raised.
+#[test]
+fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
+    let (mut source, mut far) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    let to = far.file("milonga.toml");
+    let mirror = ["--deadline", "2s", "cluster", "mirror", "--to", &to];
+    let mirror = ProbedProcess::start(&source, &mirror);
+    let kafka = ProbedProcess::start(&source, &["kafka", "--listen", "127.0.0.1:0"]);
+    mirror.reports(None);
+    kafka.reports(None);
+
+    source.kill_all(true);
+    mirror.reports(Some("the source is unreachable"));
+    kafka.reports(Some("the log is unreachable"));
+
+    source.start_again();
+    mirror.reports(None);
+    kafka.reports(None);
+
+    far.kill_all(true);
+    mirror.reports(Some("the mirror is unreachable"));
+}
