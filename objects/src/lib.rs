@@ -88,6 +88,7 @@ mod transaction;
 mod undecided_tests;
 mod untyped_view;
 mod view;
+mod view_table;
 
 pub use any_object::{UpdateOutcome, UpdateVolume};
 pub use codec::{

@@ -17,7 +17,6 @@ use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment};
 use milonga_wire::{Position, StreamId};
 use tokio::sync::Notify;
-use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -29,15 +28,13 @@ use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
 use crate::player::{KnownKinds, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
 use crate::replay_state::ReplayState;
+use crate::view_table::ViewTable;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
 /// trimmed so soon; this process could not replay trimmed records that it has missed.
 const SYNC_AGE_MAX: Duration = Duration::from_secs(1);
 /// Number of transactions that begin with a sync after an unsynced one had a conflict.
 const SYNCED_AFTER_CONFLICT: u32 = 20;
-
-/// Limit of objects loaded together, since one query for the end names all their streams.
-const LOADED_TOGETHER: usize = 60;
 
 /// The replicated objects of a process. Clones share them.
 ///
@@ -77,26 +74,6 @@ struct LoadedObjects {
     /// Cached values that are stored in the log. Never locked together with others.
     cache: Mutex<Cache>,
     metrics: TransactionMetrics,
-}
-
-/// Views of each object. An object without views is unloaded.
-#[derive(Default)]
-struct ViewTable {
-    open: BTreeMap<ObjectId, OpenObject>,
-    /// Objects with views that have not caught up. All others are in the replay state.
-    pending: BTreeMap<ObjectId, ObjectKind>,
-    /// Pending objects that a caller waits for.
-    awaited: BTreeSet<ObjectId>,
-    permanent: BTreeSet<ObjectId>,
-    /// Background task of an object. It ends with the last view.
-    tasks: BTreeMap<ObjectId, DropGuard>,
-}
-
-/// An object with views.
-#[derive(Default)]
-struct OpenObject {
-    views: usize,
-    changed: Arc<Notify>,
 }
 
 /// Progress of the rounds.
@@ -180,10 +157,7 @@ impl Objects {
 
     /// Keeps `object`, which must have a view, loaded for the lifetime of the runtime.
     pub(super) fn keep_loaded(&self, object: &ObjectId) {
-        let mut views = self.shared.views.lock();
-        if views.permanent.insert(object.clone()) {
-            views.open.entry(object.clone()).or_default().views += 1;
-        }
+        self.shared.views.lock().keep(object);
     }
 
     /// Replays all loaded objects up to an end that is confirmed after this call. Everything
@@ -293,13 +267,7 @@ impl Objects {
             return;
         }
         let views = self.shared.views.lock();
-        for &stream in &changed {
-            let kind = String::new();
-            let above = views.open.range(ObjectId { stream, kind }..);
-            for (_, object) in above.take_while(|(object, _)| object.stream == stream) {
-                object.changed.notify_waiters();
-            }
-        }
+        changed.iter().for_each(|stream| views.wake(*stream));
         drop(views);
         (self.shared.on_change)(self, &changed);
     }
@@ -355,7 +323,7 @@ impl Objects {
     /// Loads opened objects that have not caught up: the given one, or all. They start from their
     /// newest snapshots, together, while the others go on.
     pub(crate) async fn catch_up(&self, which: Option<&ObjectId>) -> Result<(), PlayError> {
-        if self.pending(which).is_empty() {
+        if !self.shared.views.lock().is_pending(which) {
             return Ok(());
         }
         Box::pin(self.catch_up_now(which)).await
@@ -363,33 +331,12 @@ impl Objects {
 
     async fn catch_up_now(&self, which: Option<&ObjectId>) -> Result<(), PlayError> {
         let shared = &self.shared;
-        shared.views.lock().awaited.extend(which.cloned());
+        shared.views.lock().mark_awaited(which);
         let _guard = shared.loading.lock().await;
         loop {
-            let asked = self.pending(which);
-            if asked.is_empty() {
+            let Some(batch) = shared.views.lock().next_load(which) else {
                 return Ok(());
-            }
-            // Callers may wait for hundreds of objects. Loading them in turn would take seconds.
-            let mut batch: BTreeMap<_, _> = {
-                let mut views = shared.views.lock();
-                let ViewTable {
-                    pending, awaited, ..
-                } = &mut *views;
-                awaited.retain(|object| pending.contains_key(object));
-                let others = pending.iter();
-                let others = others.filter(|(it, _)| which.is_none() || awaited.contains(*it));
-                let others = others.map(|(object, kind)| (object.clone(), *kind));
-                others.take(LOADED_TOGETHER).collect()
             };
-            if which.is_some() {
-                batch.extend(asked);
-            }
-            // Objects of one stream may start at different positions. One would then wait for
-            // decisions on records that the other's snapshot covers. So they are loaded one after
-            // the other.
-            let mut streams = BTreeSet::new();
-            batch.retain(|object, _| streams.insert(object.stream));
             let loaded = self.load(&batch).await;
             self.announce_changes();
             loaded?;
@@ -409,24 +356,11 @@ impl Objects {
         let mut views = shared.views.lock();
         player.merge(loader);
         for object in opened.keys() {
-            views.pending.remove(object);
-            if !views.open.contains_key(object) {
+            if !views.mark_loaded(object) {
                 self.replay_state().remove(object);
             }
         }
         Ok(())
-    }
-
-    /// Objects with views that have not caught up: the given one, or all.
-    fn pending(&self, which: Option<&ObjectId>) -> BTreeMap<ObjectId, ObjectKind> {
-        let views = self.shared.views.lock();
-        match which {
-            Some(object) => {
-                let found = views.pending.get_key_value(object).into_iter();
-                found.map(|(it, kind)| (it.clone(), *kind)).collect()
-            }
-            None => views.pending.clone(),
-        }
     }
 
     /// Reloads stopped objects from snapshots, if that may help: the given one, or all. Returns
@@ -436,13 +370,13 @@ impl Objects {
             let mut views = self.shared.views.lock();
             let (state, kinds) = (self.replay_state(), self.shared.kinds.lock());
             let asked = |object: &&ObjectId| which.is_none_or(|which| which == *object);
-            let all = views.open.keys().filter(asked);
+            let all = views.objects().filter(asked);
             let stopped = all.filter(|it| state.stopped(it).is_some_and(PlayError::may_catch_up));
             let stopped: Vec<_> = stopped
                 .filter_map(|object| Some((object.clone(), *kinds.get(object.kind.as_str())?)))
                 .collect();
             let is_any = !stopped.is_empty();
-            views.pending.extend(stopped);
+            views.mark_pending(stopped);
             is_any
         };
         self.catch_up(which).await?;
@@ -533,26 +467,14 @@ impl Objects {
 
     /// Counts a new view of `object`. Returns the signal of its changes.
     pub(super) fn add_view(&self, object: &ObjectId, kind: ObjectKind) -> Arc<Notify> {
-        let mut views = self.shared.views.lock();
-        if !views.open.contains_key(object) {
-            views.pending.insert(object.clone(), kind);
-        }
-        let open = views.open.entry(object.clone()).or_default();
-        open.views += 1;
-        Arc::clone(&open.changed)
+        self.shared.views.lock().add(object, kind)
     }
 
     /// Counts a dropped view of `object`, and unloads it after the last one.
     pub(super) fn remove_view(&self, object: &ObjectId) {
         let mut views = self.shared.views.lock();
-        if let Some(open) = views.open.get_mut(object) {
-            open.views -= 1;
-            if open.views == 0 {
-                views.open.remove(object);
-                views.pending.remove(object);
-                views.tasks.remove(object);
-                self.replay_state().remove(object);
-            }
+        if views.remove(object) {
+            self.replay_state().remove(object);
         }
     }
 
@@ -561,13 +483,9 @@ impl Objects {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut views = self.shared.views.lock();
-        if !views.open.contains_key(object) || views.tasks.contains_key(object) {
+        let Some(unneeded) = self.shared.views.lock().start_task(object) else {
             return;
-        }
-        let unneeded = CancellationToken::new();
-        let guard = unneeded.clone().drop_guard();
-        views.tasks.insert(object.clone(), guard);
+        };
         let task = task();
         self.log().host().tasks.spawn(async move {
             unneeded.run_until_cancelled(task).await;
@@ -584,7 +502,7 @@ impl Objects {
         let mut views = self.shared.views.lock();
         let found = read(&self.replay_state());
         if found.is_none() {
-            views.tasks.remove(object);
+            views.end_task(object);
         }
         found
     }
