@@ -2,15 +2,19 @@
 //!
 //! Every acquisition, grant and renewal is also a record of one shared stream. A watch reads that
 //! stream and loads the objects named there while they have leases; other objects cost nothing.
+//! A watch that has missed a part of that stream, such as a new one, checks each lock, map and queue once.
 //! Several watches may run: a second expiry changes nothing. Certificates that are limited to some
 //! streams cannot write to the shared one; their leases expire only while a process has the object
 //! open.
+//!
+//! - R8 A watch finds each lease that is recorded in the shared stream, however long before its start,
+//!   and whatever was trimmed since, if the object fits its memory and can be replayed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use milonga_client::EntryKind;
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_client::{End, EntryKind};
+use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
 use crate::directory::DirectoryEntry;
 use crate::lease_renewal::leases_stream;
@@ -26,14 +30,16 @@ use super::MEMORY;
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rounds after which the sizes of the maps are checked again.
 const SIZE_CHECK_ROUNDS: u32 = 64;
-/// Positions that a new watch looks back for leases. Earlier ones were handled by other watches.
+/// Positions that are read again in a new term, which may issue those that were not written.
 const LOOK_BACK: u64 = 1 << 20;
 
 /// Expires unrenewed leases of a whole log.
 pub struct LeaseWatch {
     objects: Objects,
-    /// The shared stream was read up to here; `None` at first.
-    from: Option<Position>,
+    /// The shared stream was read up to this end; `None` at first.
+    read_to: Option<(Term, Position)>,
+    /// Objects that may have leases from a part of the shared stream that was not read.
+    unchecked: VecDeque<(String, DirectoryEntry)>,
     locks: BTreeMap<StreamId, (Lock, ObservedLeases)>,
     /// An open map expires its leases itself.
     maps: BTreeMap<StreamId, Map>,
@@ -48,7 +54,8 @@ impl LeaseWatch {
     pub fn new(objects: &Objects) -> Self {
         Self {
             objects: objects.clone(),
-            from: None,
+            read_to: None,
+            unchecked: VecDeque::new(),
             locks: BTreeMap::new(),
             maps: BTreeMap::new(),
             queues: BTreeMap::new(),
@@ -78,14 +85,20 @@ impl LeaseWatch {
     /// position.
     pub async fn observe_leases(&mut self) -> Result<(), PlayError> {
         let (leased, end) = self.read_new_leases().await?;
-        if !leased.is_empty() {
-            for (name, listed) in self.objects.all().await? {
-                if leased.contains(&listed.stream) {
-                    self.open(&name, &listed).await?;
+        match leased {
+            Some(leased) if leased.is_empty() => {}
+            Some(leased) => {
+                for (name, listed) in self.objects.all().await? {
+                    if leased.contains(&listed.stream) {
+                        self.open(&name, &listed).await?;
+                    }
                 }
             }
+            None => self.unchecked = self.objects.all().await?.into(),
         }
-        self.from = Some(end);
+        self.read_to = Some((end.term, end.counter));
+        self.check_unchecked().await;
+        // Objects without leases, and those that a forced trim has lost.
         let mut free = BTreeSet::new();
         let mut round = SharedSync::default();
         for (stream, (lock, observed)) in &mut self.locks {
@@ -95,7 +108,7 @@ impl LeaseWatch {
                         tracing::debug!(%error, "could not expire a lock");
                     }
                 }
-                Ok(None) => {
+                Ok(None) | Err(PlayError::Trimmed(_)) => {
                     free.insert(*stream);
                 }
                 Err(error) => tracing::debug!(%error, "could not check a lock"),
@@ -103,7 +116,7 @@ impl LeaseWatch {
         }
         for (stream, (queue, observed)) in &mut self.queues {
             match round.read(queue, |state| state.claims().count()).await {
-                Ok(0) => {
+                Ok(0) | Err(PlayError::Trimmed(_)) => {
                     free.insert(*stream);
                 }
                 Ok(_) => {
@@ -122,7 +135,7 @@ impl LeaseWatch {
         let mut all = 0;
         for (stream, map) in &self.maps {
             match round.read(map, MapState::has_leases).await {
-                Ok(false) => {
+                Ok(false) | Err(PlayError::Trimmed(_)) => {
                     free.insert(*stream);
                 }
                 Ok(true) if checks_sizes => {
@@ -145,16 +158,18 @@ impl LeaseWatch {
         Ok(())
     }
 
-    /// Returns the streams of objects with new leases, and the end up to which the shared stream
-    /// was read.
-    async fn read_new_leases(&self) -> Result<(BTreeSet<StreamId>, Position), PlayError> {
+    /// Returns the streams of objects with new leases, or `None` if they are not all known, and the end
+    /// up to which the shared stream was read.
+    async fn read_new_leases(&self) -> Result<(Option<BTreeSet<StreamId>>, End), PlayError> {
         let (log, shared) = (self.objects.log(), leases_stream());
         let end = log.end_of(&[shared]).await?;
-        let from = self
-            .from
-            .unwrap_or(Position(end.counter.0.saturating_sub(LOOK_BACK)));
+        let Some((term, read_to)) = self.read_to else {
+            return Ok((None, end));
+        };
+        let back = if term == end.term { 0 } else { LOOK_BACK };
+        let from = Position(read_to.min(end.counter).0.saturating_sub(back));
         let last = end.streams.first().map(|link| &link.backpointers);
-        let mut leased = BTreeSet::new();
+        let (mut leased, mut is_any_trimmed) = (BTreeSet::new(), false);
         let is_new = match last {
             Some(Backpointers::Known(last)) => last.iter().any(|position| *position >= from),
             Some(Backpointers::Unknown) | None => true,
@@ -163,6 +178,7 @@ impl LeaseWatch {
             let mut reader = log.stream_reader(shared, Span::new(from, end.counter), last);
             while let Some(entries) = reader.next().await? {
                 for entry in entries {
+                    is_any_trimmed |= entry.kind == EntryKind::Trimmed;
                     if let EntryKind::Data { streams, .. } = entry.kind {
                         leased.extend(streams.iter().map(|link| link.stream));
                     }
@@ -170,7 +186,52 @@ impl LeaseWatch {
             }
         }
         leased.remove(&shared);
-        Ok((leased, end.counter))
+        let has_missed = is_any_trimmed && log.trimmed().await? > read_to;
+        Ok(((!has_missed).then_some(leased), end))
+    }
+
+    /// Loads unchecked objects, one at a time and for about as long as a pause. Keeps those with leases
+    /// (R8).
+    async fn check_unchecked(&mut self) {
+        let clock = self.objects.log().host().clock.clone();
+        let until = clock.now().plus(PAUSE);
+        while clock.now() < until
+            && let Some((name, listed)) = self.unchecked.pop_front()
+        {
+            let checked = match listed.kind.as_str() {
+                LockState::KIND => {
+                    let is_held = |lock: &LockState| lock.holder().is_some();
+                    self.open_if(&name, &listed, is_held).await
+                }
+                QueueState::KIND => {
+                    let is_claimed = |queue: &QueueState| queue.claims().next().is_some();
+                    self.open_if(&name, &listed, is_claimed).await
+                }
+                MapState::KIND => self.open_if(&name, &listed, MapState::has_leases).await,
+                _ => Ok(()),
+            };
+            match checked {
+                Ok(()) => {}
+                Err(PlayError::Unavailable(_)) => {
+                    // The next round tries again, after the others.
+                    return self.unchecked.push_back((name, listed));
+                }
+                Err(error) => tracing::debug!(%error, name, "could not look for leases"),
+            }
+        }
+    }
+
+    async fn open_if<O: Object>(
+        &mut self,
+        name: &str,
+        listed: &DirectoryEntry,
+        has_leases: impl FnOnce(&O) -> bool,
+    ) -> Result<(), PlayError> {
+        let view: View<O> = self.objects.host(listed.stream);
+        if bytes_of(&view).await? <= MEMORY && view.read(has_leases).await? {
+            self.open(name, listed).await?;
+        }
+        Ok(())
     }
 
     async fn open(&mut self, name: &str, listed: &DirectoryEntry) -> Result<(), PlayError> {
@@ -245,32 +306,104 @@ mod tests {
     use milonga_wire::Role;
 
     use super::*;
+    use crate::retention::{RetentionPolicy, RetentionTask};
     use crate::testing::Cluster;
+
+    const LEASE: Duration = Duration::from_secs(60);
+
+    /// Opens a lock, a map and a queue, and leaves a lease in each.
+    async fn abandon_leases(cluster: &Cluster, number: u8) {
+        let objects = Objects::new(&cluster.client(Role::Writer));
+        let name = |kind| format!("{kind} {number}");
+        let lock = Lock::open(&objects, &name("lock")).await.unwrap();
+        lock.try_acquire("a", LEASE).await.unwrap().unwrap();
+        let map = Map::open(&objects, &name("map")).await.unwrap();
+        map.grant(LEASE).await.unwrap();
+        let queue = Queue::open(&objects, &name("queue")).await.unwrap();
+        queue.push("job").await.unwrap();
+        queue.claim("a", LEASE).await.unwrap().unwrap();
+    }
+
+    fn new_watch(cluster: &Cluster) -> LeaseWatch {
+        LeaseWatch::new(&Objects::new(&cluster.client(Role::Control)))
+    }
+
+    /// Runs a round. Returns the numbers of watched locks, maps and queues.
+    async fn watched(watch: &mut LeaseWatch) -> [usize; 3] {
+        watch.observe_leases().await.unwrap();
+        [watch.locks.len(), watch.maps.len(), watch.queues.len()]
+    }
+
+    /// R8. Regression: after a trim and a restart of all caretakers, leases never expired.
+    #[tokio::test(start_paused = true)]
+    async fn leases_are_found_though_their_records_were_trimmed() {
+        let cluster = Cluster::new(1, 1, 1);
+        let objects = Objects::new(&cluster.client(Role::Control));
+        Map::open(&objects, "without leases").await.unwrap();
+        let mut late = new_watch(&cluster);
+        assert_eq!(watched(&mut late).await, [0; 3]);
+        abandon_leases(&cluster, 0).await;
+        let end = objects.log().end().await.unwrap().counter;
+        let trim = RetentionTask::new(&objects).trim(end).await.unwrap();
+        assert_eq!(trim.trimmed, end);
+
+        assert_eq!(watched(&mut late).await, [1; 3]);
+        assert_eq!(watched(&mut new_watch(&cluster)).await, [1; 3]);
+    }
+
+    /// R8.
+    #[tokio::test(start_paused = true)]
+    async fn leases_are_found_at_positions_that_a_new_term_issues_again() {
+        let cluster = Cluster::new(1, 1, 1);
+        let mut watch = new_watch(&cluster);
+        watched(&mut watch).await;
+        cluster.burn(100, &[]);
+        watched(&mut watch).await;
+        cluster.restart_sequencer("q-0");
+        cluster.next_term().await;
+        abandon_leases(&cluster, 0).await;
+        cluster.burn(100, &[]);
+
+        assert_eq!(watched(&mut watch).await, [1; 3]);
+    }
+
+    /// Regression: each round tried to load each of them again, which kept an idle cluster busy.
+    #[tokio::test(start_paused = true)]
+    async fn objects_that_a_forced_trim_has_lost_are_not_watched() {
+        let cluster = Cluster::new(1, 1, 1);
+        let mut watch = new_watch(&cluster);
+        abandon_leases(&cluster, 0).await;
+        assert_eq!(watched(&mut watch).await, [1; 3]);
+        abandon_leases(&cluster, 1).await;
+        let objects = Objects::new(&cluster.client(Role::Control));
+        for (name, listed) in objects.all().await.unwrap() {
+            watch.open(&name, &listed).await.unwrap();
+        }
+        let end = objects.log().end().await.unwrap().counter;
+
+        let forced = RetentionPolicy::of(&objects).trim_by_force(end).await;
+
+        assert_eq!(forced.unwrap().lost.len(), 6);
+        assert_eq!(
+            watched(&mut watch).await,
+            [1; 3],
+            "those that it has loaded"
+        );
+    }
 
     /// With a sync for each object, a round over thousands would take longer than their leases.
     #[tokio::test(start_paused = true)]
     async fn one_sync_serves_all_objects_with_leases() {
         let cluster = Cluster::new(1, 1, 1);
-        let objects = Objects::new(&cluster.client(Role::Writer));
-        let lease = Duration::from_secs(60);
         for number in 0..5 {
-            let name = |kind| format!("{kind} {number}");
-            let lock = Lock::open(&objects, &name("lock")).await.unwrap();
-            lock.try_acquire("a", lease).await.unwrap().unwrap();
-            let map = Map::open(&objects, &name("map")).await.unwrap();
-            map.grant(lease).await.unwrap();
-            let queue = Queue::open(&objects, &name("queue")).await.unwrap();
-            queue.push("job").await.unwrap();
-            queue.claim("a", lease).await.unwrap().unwrap();
+            abandon_leases(&cluster, number).await;
         }
-        let mut watch = LeaseWatch::new(&Objects::new(&cluster.client(Role::Control)));
-        watch.observe_leases().await.unwrap();
+        let mut watch = new_watch(&cluster);
+        watched(&mut watch).await;
         cluster.forget();
 
-        watch.observe_leases().await.unwrap();
+        assert_eq!(watched(&mut watch).await, [5; 3]);
 
-        let watched = (watch.locks.len(), watch.maps.len(), watch.queues.len());
-        assert_eq!(watched, (5, 5, 5));
         assert_eq!(cluster.seen("q", "end"), 2, "new leases, and the sync");
     }
 }
