@@ -27,6 +27,8 @@ const RUNTIME: [&str; 3] = [
 ];
 /// Objects examined concurrently.
 const CONCURRENCY: usize = 16;
+/// Names that a forced trim removes concurrently, so that they share a batch.
+const REMOVED_TOGETHER: usize = 512;
 
 /// A part of the log that something needs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -270,7 +272,7 @@ impl RetentionPolicy {
     /// lose their names, so opening one later creates a new object.
     ///
     /// # Errors
-    /// [`RetentionError`].
+    /// [`RetentionError`]. Lost objects may still have their names; call it again.
     pub fn trim_by_force(&self, to: Position) -> BoxFuture<'_, Result<ForcedTrim, RetentionError>> {
         Box::pin(async move {
             let end = self.log().end().await.map_err(PlayError::from)?.counter;
@@ -302,12 +304,12 @@ impl RetentionPolicy {
             let named = objects.all().await?;
             let remaining = self.histories().await?;
             let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
-            let mut lost = vec![];
-            for (name, listed) in named {
-                if !remaining.contains(&listed.stream) {
-                    objects.remove(&name).await?;
-                    lost.push(name);
-                }
+            let lost = named.into_iter();
+            let lost = lost.filter(|(_, listed)| !remaining.contains(&listed.stream));
+            let lost: Vec<_> = lost.map(|(name, _)| name).collect();
+            // Until then, clients may write to objects that cannot be read.
+            for names in lost.chunks(REMOVED_TOGETHER) {
+                try_join_all(names.iter().map(|name| objects.remove(name))).await?;
             }
             Ok(ForcedTrim {
                 trimmed,
