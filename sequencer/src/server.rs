@@ -128,7 +128,7 @@ impl Sequencer {
             CounterStatus::Serving => Ok(()),
             CounterStatus::Blank => Err("standby: no term has listed this process yet".to_owned()),
             CounterStatus::Sealed => Err(format!(
-                "term {} is sealed; a control client must finish the layout change",
+                "term {} is sealed: this process is a standby now, or a layout change is in progress",
                 counter.term()
             )),
         }
