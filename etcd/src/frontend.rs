@@ -28,8 +28,8 @@ const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration
 /// Pause between two syncs without watchers, and between two checks of the leases.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Time without the log after which streams end for clients that require a leader.
-const LOST_AFTER: Duration = Duration::from_secs(5);
+/// Time without the log after which health checks fail, and streams end for clients that require a leader.
+pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Pause between two renewals in the list of members.
 const JOIN_EVERY: Duration = Duration::from_secs(MEMBER_TTL as u64 / 3);
 /// Largest snapshot of the keys. With more, the log is not trimmed any more.

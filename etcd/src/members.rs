@@ -1,7 +1,8 @@
 //! What tools ask about the cluster and its state.
 
 use crate::API_VERSION;
-use crate::frontend::{Answer, Frontend};
+use crate::error::EtcdError;
+use crate::frontend::{Answer, Frontend, LOST_AFTER};
 use crate::keyspace::Keyspace;
 use crate::proto::{
     AlarmRequest, Done, Empty, HashKvRequest, HashKvResponse, HealthCheckResponse, Member,
@@ -75,7 +76,9 @@ impl Frontend {
     /// The health check of gRPC, whatever service it names.
     pub(crate) async fn check_health(self, _: Empty) -> Answer<HealthCheckResponse> {
         const SERVING: i64 = 1;
-        self.read(|keyspace| keyspace.check_revision(0)).await??;
+        let read = self.read(|keyspace| keyspace.check_revision(0));
+        let read = self.host().clock.within(LOST_AFTER, read).await;
+        read.map_err(|_| EtcdError::LogLost)???;
         Ok(HealthCheckResponse { status: SERVING })
     }
 
@@ -83,5 +86,24 @@ impl Frontend {
     /// authenticate.
     pub(crate) async fn do_nothing(self, _: Empty) -> Answer<Done> {
         Ok(self.done(self.read(Keyspace::revision).await?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use miniature::{Cluster, Fault};
+
+    use super::*;
+    use crate::leases::tests::frontend;
+
+    /// A read takes up to two deadlines to fail.
+    #[tokio::test(start_paused = true)]
+    async fn a_health_check_fails_soon_without_the_log() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        assert!(front.clone().check_health(Empty {}).await.is_ok());
+        cluster.rule(|_, _| Some(Fault::LoseRequest));
+
+        assert_eq!(front.check_health(Empty {}).await, Err(EtcdError::LogLost));
     }
 }
