@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::batch::{TopicRecord, of_records};
 use crate::catalog::{Topic, object_of};
+use crate::changes::ChangeStream;
 use crate::error::KafkaError;
 use crate::frontend::{Frontend, FrontendState};
 use crate::partition::{ChangeId, Partition, PartitionUpdate};
@@ -65,6 +66,32 @@ impl Frontend {
                 ended.run_until_cancelled(feeds).await;
             });
         }
+    }
+
+    /// Opens the source of a topic, whose last change is `known`.
+    pub(crate) async fn open_source(
+        &self,
+        name: &str,
+        source: &str,
+        known: Option<u64>,
+    ) -> Result<ChangeStream, String> {
+        let (options, (kind, source)) = (
+            &self.shared.options,
+            source.split_once(':').unwrap_or_default(),
+        );
+        let open = options.sources.iter().find(|(known, _)| *known == kind);
+        let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
+        // Sources keep changes for as long as this object exists.
+        let first = self.partition(name, 0).await;
+        let first = first.map_err(|error| format!("{error:?}"))?;
+        let object = object_of(&options.name, name, 0, first.created);
+        open(
+            first.view.objects().clone(),
+            source.to_owned(),
+            object,
+            known,
+        )
+        .await
     }
 
     /// Removes cursors that keep the log for deleted topics.
@@ -119,13 +146,9 @@ async fn feed(
     source: &str,
 ) -> Result<(), String> {
     let failed = |error: KafkaError| format!("{error:?}");
-    let (kind, source) = source.split_once(':').unwrap_or_default();
     let Some(opening) = front.upgrade().map(Frontend::own) else {
         return Ok(());
     };
-    let mut kinds = opening.shared.options.sources.iter();
-    let open = kinds.find(|(known, _)| *known == kind);
-    let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
     let mut partitions = vec![];
     for number in 0..topic.partitions {
         let partition = opening.partition(name, number).await.map_err(failed)?;
@@ -139,8 +162,7 @@ async fn feed(
     let fed = first.view.read(Partition::fed).await;
     let mut fed = fed.map_err(|error| error.to_string())?;
     let known = Some(fed.at).filter(|_| fed != ChangeId::default());
-    let object = object_of(&opening.shared.options.name, name, 0, topic.created);
-    let mut changes = open(objects.clone(), source.to_owned(), object, known).await?;
+    let mut changes = opening.open_source(name, source, known).await?;
     drop(opening);
     let mut last = ChangeId::default();
     while let Some(next) = changes.try_next().await? {

@@ -438,6 +438,27 @@ async fn a_change_feed_has_the_changes_of_a_map() {
     assert_eq!(bounds(&other, "changes").await, (0, 3));
 }
 
+/// KAFKA-7. Regression: changes were kept only from the start of the feed on, half a second later.
+#[tokio::test(start_paused = true)]
+async fn changes_are_kept_once_their_topic_is_created() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let feed_of = |map: &str| [("milonga.changes".to_owned(), format!("map:{map}"))].into();
+
+    let wrong = front.create_topic("wrong", None, feed_of("kafka")).await;
+    front
+        .create_topic("changes", None, feed_of("stock"))
+        .await
+        .unwrap();
+
+    assert_eq!(wrong, Err(KafkaError::InvalidConfig), "it is no map");
+    assert!(
+        front.shared.feeds.lock().is_empty(),
+        "the feed has not begun"
+    );
+    assert_eq!(Cursors::of(front.objects()).all().await.unwrap().len(), 1);
+}
+
 /// Writes snapshots of all objects, and trims what nothing needs.
 async fn trim(cluster: &Cluster) {
     let objects = Objects::new(&connect_as(cluster, Role::Control));

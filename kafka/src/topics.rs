@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use milonga_host::BoxFuture;
-use milonga_objects::OpenError;
+use milonga_objects::map::MapState;
+use milonga_objects::{Object, OpenError};
 use milonga_wire::Position;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use tokio::sync::oneshot;
@@ -36,13 +37,26 @@ impl Frontend {
         settings: BTreeMap<String, String>,
     ) -> Result<(), KafkaError> {
         let partitions = self.check_topic(name, partitions, &settings)?;
-        let name = name.to_owned();
+        let source = settings.get(CHANGES).cloned();
+        if let Some(map) = source.as_ref().and_then(|it| it.strip_prefix("map:"))
+            && let Some(listed) = self.shared.catalog.objects().look_up(map).await?
+            && listed.kind != MapState::KIND
+        {
+            return Err(KafkaError::InvalidConfig);
+        }
         let create = CatalogUpdate::CreateTopic {
-            name,
+            name: name.to_owned(),
             partitions,
             settings,
         };
-        self.change(&create).await.map(drop)
+        self.change(&create).await?;
+        // Opening makes the source keep its changes (KAFKA-7). The feed starts a moment later.
+        if let Some(source) = source
+            && let Err(why) = self.open_source(name, &source, None).await
+        {
+            tracing::info!(name, why, "changes are kept only once the feed runs");
+        }
+        Ok(())
     }
 
     /// Checks the name and settings of a new topic. Returns its number of partitions.
