@@ -41,23 +41,35 @@ const IGNORED_SETTINGS: [&str; 16] = [
 ];
 
 pub(crate) fn check_setting(name: &str, value: Option<&str>) -> Result<(), KafkaError> {
-    let is_valid = match (name, value) {
-        ("cleanup.policy", Some(value)) => value
-            .split(',')
-            .all(|policy| matches!(policy, "compact" | "delete")),
-        ("delete.retention.ms" | "retention.bytes" | "retention.ms", Some(value)) => {
-            value.parse::<i64>().is_ok()
+    explain_invalid(name, value).map_or(Ok(()), |_| Err(KafkaError::InvalidConfig))
+}
+
+/// The reason why a setting is refused, if it is. No value resets a setting.
+pub(crate) fn explain_invalid(name: &str, value: Option<&str>) -> Option<String> {
+    let value = value?;
+    let (is_valid, expected) = match name {
+        "cleanup.policy" => {
+            let is_known = |policy| matches!(policy, "compact" | "delete");
+            (
+                value.split(',').all(is_known),
+                "`delete`, `compact`, or both",
+            )
         }
-        (CHANGES, Some(source)) => {
-            let source = source.split_once(':');
-            source.is_some_and(|(kind, _)| matches!(kind, "map" | "etcd"))
+        "delete.retention.ms" | "retention.bytes" | "retention.ms" => {
+            (value.parse::<i64>().is_ok(), "a whole number")
         }
-        // Records keep the times of their producers.
-        ("message.timestamp.type", Some(value)) => value == "CreateTime",
-        (_, None) => true,
-        (name, Some(_)) => IGNORED_SETTINGS.contains(&name),
+        CHANGES => {
+            let is_known = matches!(value.split_once(':'), Some(("map" | "etcd", _)));
+            (is_known, "`map:NAME` or `etcd:PREFIX`")
+        }
+        "message.timestamp.type" => (
+            value == "CreateTime",
+            "`CreateTime`: records keep the times of their producers",
+        ),
+        _ if IGNORED_SETTINGS.contains(&name) => return None,
+        _ => return Some(format!("`{name:.100}` is not supported; omit it")),
     };
-    is_valid.then_some(()).ok_or(KafkaError::InvalidConfig)
+    (!is_valid).then(|| format!("`{name}` must be {expected}"))
 }
 
 fn number(settings: &BTreeMap<String, String>, name: &str) -> Option<i64> {

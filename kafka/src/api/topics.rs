@@ -7,7 +7,7 @@ use crate::catalog::{Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, name_of};
 use crate::codec::{Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
-use crate::settings::{CHANGES, SETTINGS, check_setting};
+use crate::settings::{CHANGES, SETTINGS, check_setting, explain_invalid};
 
 /// Kafka's resource type of topics.
 const TOPIC: i8 = 2;
@@ -135,6 +135,10 @@ impl Frontend {
         let mut response = request.throttled(2);
         response.count(topics.len());
         for (name, partitions, settings) in topics {
+            let why =
+                (settings.iter()).find_map(|(name, value)| explain_invalid(name, Some(value)));
+            let why =
+                why.unwrap_or_else(|| format!("`{CHANGES}` names an object that is not a map"));
             let created = if !self.may_manage() {
                 Err(KafkaError::TopicForbidden)
             } else if validate_only {
@@ -145,7 +149,7 @@ impl Frontend {
             response.string(&name);
             response.i16(KafkaError::code_of(&created));
             if version >= 1 {
-                response.nullable_string(None);
+                response.nullable_string(if_invalid(created, &why));
             }
         }
         Ok(response)
@@ -252,6 +256,10 @@ impl Frontend {
         let mut response = request.throttled(0);
         response.count(resources.len());
         for ((kind, name), changes) in resources {
+            let why = (changes.iter())
+                .find_map(|(name, _, value)| explain_invalid(name, value.as_deref()));
+            let why =
+                why.unwrap_or_else(|| format!("`{CHANGES}` cannot be changed; create a new topic"));
             let changed = if kind != TOPIC || changes.iter().any(|(_, operation, _)| *operation > 1)
             {
                 Err(KafkaError::InvalidRequest)
@@ -266,7 +274,7 @@ impl Frontend {
                     .await
             };
             response.i16(KafkaError::code_of(&changed));
-            response.nullable_string(None);
+            response.nullable_string(if_invalid(changed, &why));
             response.i8(kind);
             response.string(&name);
         }
@@ -306,6 +314,11 @@ impl Frontend {
             .await
             .map(drop)
     }
+}
+
+/// The message for an outcome: `why` if a setting was refused.
+fn if_invalid(outcome: Result<(), KafkaError>, why: &str) -> Option<&str> {
+    (outcome == Err(KafkaError::InvalidConfig)).then_some(why)
 }
 
 /// Settings of a topic with their values, and true for defaults.
