@@ -99,6 +99,13 @@ async fn delete_below(
 }
 
 impl Frontend {
+    /// Makes the types of catalogues and transactions known to `objects`, for snapshots without a front
+    /// end. Snapshots of partitions would release nothing.
+    pub fn register(objects: &Objects) {
+        objects.register::<Catalog>();
+        objects.register::<Transactions>();
+    }
+
     /// Prepares a forced trim up to `position`, without a front end: deletes the records of all
     /// partitions up to the last one below it, and makes the types of all objects known to `objects`,
     /// for snapshots. Topics, groups and offsets stay. Returns the partitions that lost records, with
@@ -110,8 +117,7 @@ impl Frontend {
         objects: &Objects,
         position: Position,
     ) -> Result<Vec<(String, u64)>, OpenError> {
-        objects.register::<Catalog>();
-        objects.register::<Transactions>();
+        Self::register(objects);
         let mut all = objects.all().await?;
         all.retain(|(_, listed)| listed.kind == Partition::KIND);
         let mut shortened = vec![];

@@ -132,7 +132,9 @@ pub(super) async fn needs(context: &CommandContext) -> Outcome {
 /// Opens objects with a client that may write to full disks, since its snapshots let the log be
 /// trimmed.
 fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
-    Ok(with_keyspaces(&context.cluster.connect()?.with_reserve()))
+    let objects = with_keyspaces(&context.cluster.connect()?.with_reserve());
+    milonga_kafka::Frontend::register(&objects);
+    Ok(objects)
 }
 
 pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots: bool) -> Outcome {
