@@ -17,6 +17,7 @@ use milonga_kafka::{
 use milonga_objects::Objects;
 use milonga_sequencer::quota::{Quotas, UsageTable};
 use milonga_wire::{Refusal, ServerName};
+use tokio_util::sync::CancellationToken;
 
 use crate::client_listener::{ClientListener, EncryptionOptions, serve_while_trusted};
 use crate::etcd::KEYSPACE;
@@ -102,8 +103,9 @@ impl KafkaServer {
             address: self.address.clone(),
             lag: frontend.group_lag(),
         });
-        let served = serve(self.listener, self.frontend);
-        tokio::select! {
+        let ended = CancellationToken::new();
+        let served = serve(self.listener, self.frontend, ended.clone());
+        let outcome = tokio::select! {
             biased;
             () = frontend.removed() => Err(Failure::failed(
                 "the topics or their transactions were removed, or lost by a forced trim; start the front end again",
@@ -111,7 +113,10 @@ impl KafkaServer {
             never = served => never,
             () = frontend.run_retention() => Ok(()),
             () = listed => Ok(()),
-        }
+        };
+        // The process may go on, and would acknowledge records of removed topics.
+        ended.cancel();
+        outcome
     }
 }
 
@@ -176,19 +181,19 @@ fn parse(address: &str) -> Outcome<BrokerAddress> {
     Ok(BrokerAddress { host, port })
 }
 
-/// Serves every connection in a task.
-async fn serve(mut listener: ClientListener, frontend: Frontend) -> ! {
+/// Serves every connection in a task, until `ended` is cancelled.
+async fn serve(mut listener: ClientListener, frontend: Frontend, ended: CancellationToken) -> ! {
     loop {
         let client = listener.accept().await;
         let frontend = match client.caller {
             Some(caller) => frontend.called_by(caller),
             None => frontend.clone(),
         };
-        tokio::spawn(async move {
+        tokio::spawn(ended.clone().run_until_cancelled_owned(async move {
             let host = client.address.ip().to_string();
             let serving = frontend.serve(client.stream, &host);
             serve_while_trusted(client.distrusted, client.address, serving).await;
-        });
+        }));
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Dev, SMALL, milonga};
+use crate::support::{Dev, SMALL, milonga, run};
 
 /// A batch with the record `hello`, as a producer sends it.
 const BATCH: &[u8] = b"\0\0\0\0\0\0\0\0\0\0\0\x3d\0\0\0\0\x02\xb7\x8c\x7a\x88\0\0\0\0\0\0\0\0\x01\x9b\x2d\xcd\x7c\0\0\0\x01\x9b\x2d\xcd\x7c\0\
@@ -153,6 +153,34 @@ fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
     front.produce_at(2);
 }
 
+/// Clients print the message, and know nothing else about the refusal.
+#[test]
+fn a_refused_topic_setting_is_named() {
+    let dev = Dev::start(&SMALL);
+    let mut front = Frontend::start(&dev);
+    let (shape, setting) = (
+        b"\0\0\0\x01\0\x01\0\0\0\0",
+        b"\0\0\0\x01\0\x06colour\0\x03red",
+    );
+
+    let created = front.ask(
+        (19, 1),
+        &[TOPIC, shape, setting, &TIMEOUT_MS, &[0]].concat(),
+    );
+    let altered = front.ask(
+        (33, 0),
+        &[&b"\0\0\0\x01\x02\0\x01t"[..], setting, &[0]].concat(),
+    );
+
+    for answer in [created, altered] {
+        assert!(
+            contains(&answer, b"`colour` is not supported"),
+            "{answer:?}"
+        );
+    }
+}
+
+/// Its servers outlast a front end: a forced trim ends front ends before it has finished.
 #[test]
 fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     let home = tempfile::tempdir().unwrap();
@@ -181,4 +209,15 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     let mut answer = String::new();
     etcd.read_to_string(&mut answer).unwrap();
     assert!(answer.contains("etcdserver"), "{answer}");
+
+    let file = home.path().join("d/milonga.toml");
+    let run = |words: &[&str]| run(&[&["--cluster", file.to_str().unwrap()], words].concat());
+    let end = run(&["log", "end"]).done().out;
+    let trimmed = run(&["log", "trim", end.trim(), "--snapshots"]).done();
+    assert_eq!(trimmed.out, format!("trimmed to {end}"), "{}", trimmed.err);
+
+    run(&["object", "remove", "kafka"]).done();
+    assert!(address("the topics or their").contains("the servers keep running"));
+    assert_eq!(kafka.stream.read(&mut [0]).unwrap(), 0, "it is closed");
+    run(&["log", "append", "x"]).done();
 }

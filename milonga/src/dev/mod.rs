@@ -94,11 +94,10 @@ impl DevOptions {
                     frontends.stop().await;
                     return supervisor.stop_all().await;
                 }
-                failure = frontends.ended() => {
-                    frontends.stop().await;
-                    supervisor.stop_all().await?;
-                    return Err(failure);
-                }
+                // A forced trim ends front ends, and needs the servers to finish.
+                failure = frontends.ended() => notice(format_args!(
+                    "{failure}; the servers keep running, and `milonga etcd` or `milonga kafka` starts a front end"
+                )),
                 request = socket.next() => {
                     let answer = handle_request(&mut supervisor, &request.asked).await;
                     request.answer(&answer).await;
