@@ -2,8 +2,9 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use milonga_host::Clock;
 use serde_json::Value;
 
 use crate::support::{Dev, SMALL, milonga, run};
@@ -34,13 +35,14 @@ impl ProbedProcess {
 
     /// Waits until `milonga ready` succeeds, or fails with `reason`.
     fn reports(&self, reason: Option<&str>) {
-        let begun = Instant::now();
+        let clock = Clock::real();
+        let until = clock.now().plus(LIMIT);
         loop {
             let ran = run(&["ready", &self.admin]);
             if reason.map_or(ran.code == 0, |reason| ran.err.contains(reason)) {
                 return;
             }
-            assert!(begun.elapsed() < LIMIT, "{reason:?}: {}", ran.err);
+            assert!(clock.now() < until, "{reason:?}: {}", ran.err);
         }
     }
 }
