@@ -28,6 +28,7 @@
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be
 //! restored.
 
+mod lease_search;
 mod leases;
 mod needs;
 mod pin;

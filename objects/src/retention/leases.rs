@@ -10,7 +10,7 @@
 //! - R8 A watch finds each lease that is recorded in the shared stream, however long before its start,
 //!   and whatever was trimmed since, if the object fits its memory and can be replayed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use milonga_client::{End, EntryKind};
@@ -22,15 +22,17 @@ use crate::lock::LockState;
 use crate::map::MapState;
 use crate::observed_leases::ObservedLeases;
 use crate::queue::QueueState;
-use crate::{Lock, Map, Object, Objects, PlayError, Queue, View, snapshot};
+use crate::{Lock, Map, Object, Objects, PlayError, Queue, View};
 
 use super::MEMORY;
+use super::lease_search::{LeaseSearch, bytes_of};
 
 /// Interval between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rounds after which the sizes of the maps are checked again.
 const SIZE_CHECK_ROUNDS: u32 = 64;
-/// Positions that are read again in a new term, which may issue those that were not written.
+/// Positions that a watch looks back at its start, to find recent leases before the search does, and in
+/// a new term, which may issue unwritten positions again.
 const LOOK_BACK: u64 = 1 << 20;
 
 /// Expires unrenewed leases of a whole log.
@@ -38,8 +40,8 @@ pub struct LeaseWatch {
     objects: Objects,
     /// The shared stream was read up to this end; `None` at first.
     read_to: Option<(Term, Position)>,
-    /// Objects that may have leases from a part of the shared stream that was not read.
-    unchecked: VecDeque<(String, DirectoryEntry)>,
+    /// The last search for leases from a part of the shared stream that was not read.
+    search: Option<LeaseSearch>,
     locks: BTreeMap<StreamId, (Lock, ObservedLeases)>,
     /// An open map expires its leases itself.
     maps: BTreeMap<StreamId, Map>,
@@ -55,7 +57,7 @@ impl LeaseWatch {
         Self {
             objects: objects.clone(),
             read_to: None,
-            unchecked: VecDeque::new(),
+            search: None,
             locks: BTreeMap::new(),
             maps: BTreeMap::new(),
             queues: BTreeMap::new(),
@@ -70,6 +72,8 @@ impl LeaseWatch {
         loop {
             host.clock.sleep(host.random.jittered(PAUSE)).await;
             if self.objects.log().is_mirror() {
+                // Its promotion is like a start.
+                self = Self::new(&self.objects);
                 continue;
             }
             if let Err(error) = Box::pin(self.observe_leases()).await {
@@ -84,20 +88,7 @@ impl LeaseWatch {
     /// [`PlayError`] if the shared stream could not be read. The next round continues from the same
     /// position.
     pub async fn observe_leases(&mut self) -> Result<(), PlayError> {
-        let (leased, end) = self.read_new_leases().await?;
-        match leased {
-            Some(leased) if leased.is_empty() => {}
-            Some(leased) => {
-                for (name, listed) in self.objects.all().await? {
-                    if leased.contains(&listed.stream) {
-                        self.open(&name, &listed).await?;
-                    }
-                }
-            }
-            None => self.unchecked = self.objects.all().await?.into(),
-        }
-        self.read_to = Some((end.term, end.counter));
-        self.check_unchecked().await;
+        self.open_new().await?;
         // Objects without leases, and those that a forced trim has lost.
         let mut free = BTreeSet::new();
         let mut round = SharedSync::default();
@@ -158,18 +149,36 @@ impl LeaseWatch {
         Ok(())
     }
 
-    /// Returns the streams of objects with new leases, or `None` if they are not all known, and the end
-    /// up to which the shared stream was read.
-    async fn read_new_leases(&self) -> Result<(Option<BTreeSet<StreamId>>, End), PlayError> {
+    /// Opens the objects with new leases, and those that the search has found.
+    async fn open_new(&mut self) -> Result<(), PlayError> {
+        let end = self.objects.log().end_of(&[leases_stream()]).await?;
+        let (leased, has_missed) = self.read_new_leases(&end).await?;
+        if has_missed || !leased.is_empty() {
+            let all = self.objects.all().await?;
+            for (name, listed) in all.iter().filter(|(_, it)| leased.contains(&it.stream)) {
+                self.open(name, listed).await?;
+            }
+            if has_missed {
+                self.search = Some(LeaseSearch::start(&self.objects, all));
+            }
+        }
+        self.read_to = Some((end.term, end.counter));
+        while let Some(Ok(listed)) = self.search.as_mut().map(|it| it.found.try_recv()) {
+            self.watch(&listed);
+        }
+        Ok(())
+    }
+
+    /// Returns the streams of objects with new leases below `end`, and true if there may be others.
+    async fn read_new_leases(&self, end: &End) -> Result<(BTreeSet<StreamId>, bool), PlayError> {
         let (log, shared) = (self.objects.log(), leases_stream());
-        let end = log.end_of(&[shared]).await?;
-        let Some((term, read_to)) = self.read_to else {
-            return Ok((None, end));
-        };
-        let back = if term == end.term { 0 } else { LOOK_BACK };
-        let from = Position(read_to.min(end.counter).0.saturating_sub(back));
+        let (term, read_to) = self.read_to.unzip();
+        let is_same_term = term == Some(end.term);
+        let back = if is_same_term { 0 } else { LOOK_BACK };
+        let from = read_to.map_or(end.counter, |to| to.min(end.counter));
+        let from = Position(from.0.saturating_sub(back));
         let last = end.streams.first().map(|link| &link.backpointers);
-        let (mut leased, mut is_any_trimmed) = (BTreeSet::new(), false);
+        let (mut leased, mut is_any_trimmed, mut is_any_lost) = (BTreeSet::new(), false, false);
         let is_new = match last {
             Some(Backpointers::Known(last)) => last.iter().any(|position| *position >= from),
             Some(Backpointers::Unknown) | None => true,
@@ -178,87 +187,61 @@ impl LeaseWatch {
             let mut reader = log.stream_reader(shared, Span::new(from, end.counter), last);
             while let Some(entries) = reader.next().await? {
                 for entry in entries {
-                    is_any_trimmed |= entry.kind == EntryKind::Trimmed;
-                    if let EntryKind::Data { streams, .. } = entry.kind {
-                        leased.extend(streams.iter().map(|link| link.stream));
+                    match entry.kind {
+                        EntryKind::Data { streams, .. } => {
+                            leased.extend(streams.iter().map(|link| link.stream));
+                        }
+                        EntryKind::Trimmed => is_any_trimmed = true,
+                        EntryKind::Unknown => is_any_lost = true,
+                        EntryKind::Junk { .. } | EntryKind::Unwritten => {}
                     }
                 }
             }
         }
         leased.remove(&shared);
-        let has_missed = is_any_trimmed && log.trimmed().await? > read_to;
-        Ok(((!has_missed).then_some(leased), end))
+        let has_missed = match read_to {
+            None => true,
+            // Looking back, it meets trimmed records that it has read.
+            Some(to) if is_any_trimmed && !is_same_term => is_any_lost || log.trimmed().await? > to,
+            Some(_) => is_any_trimmed || is_any_lost,
+        };
+        Ok((leased, has_missed))
     }
 
-    /// Loads unchecked objects, one at a time and for about as long as a pause. Keeps those with leases
-    /// (R8).
-    async fn check_unchecked(&mut self) {
-        let clock = self.objects.log().host().clock.clone();
-        let until = clock.now().plus(PAUSE);
-        while clock.now() < until
-            && let Some((name, listed)) = self.unchecked.pop_front()
-        {
-            let checked = match listed.kind.as_str() {
-                LockState::KIND => {
-                    let is_held = |lock: &LockState| lock.holder().is_some();
-                    self.open_if(&name, &listed, is_held).await
-                }
-                QueueState::KIND => {
-                    let is_claimed = |queue: &QueueState| queue.claims().next().is_some();
-                    self.open_if(&name, &listed, is_claimed).await
-                }
-                MapState::KIND => self.open_if(&name, &listed, MapState::has_leases).await,
-                _ => Ok(()),
-            };
-            match checked {
-                Ok(()) => {}
-                Err(PlayError::Unavailable(_)) => {
-                    // The next round tries again, after the others.
-                    return self.unchecked.push_back((name, listed));
-                }
-                Err(error) => tracing::debug!(%error, name, "could not look for leases"),
-            }
-        }
-    }
-
-    async fn open_if<O: Object>(
-        &mut self,
-        name: &str,
-        listed: &DirectoryEntry,
-        has_leases: impl FnOnce(&O) -> bool,
-    ) -> Result<(), PlayError> {
-        let view: View<O> = self.objects.host(listed.stream);
-        if bytes_of(&view).await? <= MEMORY && view.read(has_leases).await? {
-            self.open(name, listed).await?;
-        }
-        Ok(())
-    }
-
+    /// Watches an object, unless it is too large.
     async fn open(&mut self, name: &str, listed: &DirectoryEntry) -> Result<(), PlayError> {
         let stream = listed.stream;
-        if self.too_large.contains(&stream) {
-            return Ok(());
-        }
-        if listed.kind == LockState::KIND {
-            let lock = || (self.objects.host(stream), ObservedLeases::default());
-            self.locks.entry(stream).or_insert_with(lock);
-        } else if listed.kind == MapState::KIND && !self.maps.contains_key(&stream) {
-            let map: Map = self.objects.host(stream);
-            if fits(name, &map).await? {
-                self.maps.insert(stream, map);
-            } else {
-                self.too_large.insert(stream);
+        let fits = match listed.kind.as_str() {
+            _ if self.too_large.contains(&stream) => false,
+            MapState::KIND if !self.maps.contains_key(&stream) => {
+                fits::<MapState>(name, &self.objects.host(stream)).await?
             }
-        } else if listed.kind == QueueState::KIND && !self.queues.contains_key(&stream) {
-            let queue: Queue = self.objects.host(stream);
-            if fits(name, &queue).await? {
-                self.queues
-                    .insert(stream, (queue, ObservedLeases::default()));
-            } else {
-                self.too_large.insert(stream);
+            QueueState::KIND if !self.queues.contains_key(&stream) => {
+                fits::<QueueState>(name, &self.objects.host(stream)).await?
             }
+            _ => true,
+        };
+        if fits {
+            self.watch(listed);
+        } else {
+            self.too_large.insert(stream);
         }
         Ok(())
+    }
+
+    fn watch(&mut self, listed: &DirectoryEntry) {
+        let (objects, stream) = (&self.objects, listed.stream);
+        if listed.kind == LockState::KIND {
+            let lock = || (objects.host(stream), ObservedLeases::default());
+            self.locks.entry(stream).or_insert_with(lock);
+        } else if listed.kind == MapState::KIND {
+            self.maps
+                .entry(stream)
+                .or_insert_with(|| objects.host(stream));
+        } else if listed.kind == QueueState::KIND {
+            let queue = || (objects.host(stream), ObservedLeases::default());
+            self.queues.entry(stream).or_insert_with(queue);
+        }
     }
 }
 
@@ -294,20 +277,13 @@ async fn fits<O: Object>(name: &str, view: &View<O>) -> Result<bool, PlayError> 
     Ok(fits)
 }
 
-/// Size of the object's newest snapshot.
-async fn bytes_of<O: Object>(view: &View<O>) -> Result<u64, PlayError> {
-    let written = snapshot::manifests(view.log(), view.named()).await?;
-    let newest = written.last_key_value();
-    Ok(newest.map_or(0, |(_, newest)| newest.bytes))
-}
-
 #[cfg(test)]
 mod tests {
     use milonga_wire::Role;
 
     use super::*;
     use crate::retention::{RetentionPolicy, RetentionTask};
-    use crate::testing::Cluster;
+    use crate::testing::{Cluster, Fault};
 
     const LEASE: Duration = Duration::from_secs(60);
 
@@ -328,8 +304,10 @@ mod tests {
         LeaseWatch::new(&Objects::new(&cluster.client(Role::Control)))
     }
 
-    /// Runs a round. Returns the numbers of watched locks, maps and queues.
+    /// Runs a round, and another after a pause. Returns the numbers of watched locks, maps and queues.
     async fn watched(watch: &mut LeaseWatch) -> [usize; 3] {
+        watch.observe_leases().await.unwrap();
+        watch.objects.log().host().clock.sleep(PAUSE).await;
         watch.observe_leases().await.unwrap();
         [watch.locks.len(), watch.maps.len(), watch.queues.len()]
     }
@@ -349,6 +327,25 @@ mod tests {
 
         assert_eq!(watched(&mut late).await, [1; 3]);
         assert_eq!(watched(&mut new_watch(&cluster)).await, [1; 3]);
+    }
+
+    /// R8: after a restart of all servers, the first reads may fail.
+    #[tokio::test(start_paused = true)]
+    async fn the_search_for_leases_outlasts_an_outage() {
+        let cluster = Cluster::new(1, 1, 1);
+        abandon_leases(&cluster, 0).await;
+        let objects = Objects::new(&cluster.client(Role::Writer));
+        let clock = objects.log().host().clock.clone();
+        let mut search = LeaseSearch::start(&objects, objects.all().await.unwrap());
+        cluster.rule(|_, _| Some(Fault::Down));
+        clock.sleep(10 * LEASE).await;
+        assert!(search.found.is_empty());
+
+        cluster.heal();
+
+        for _ in 0..3 {
+            assert!(search.found.recv().await.is_some());
+        }
     }
 
     /// R8.
@@ -399,10 +396,10 @@ mod tests {
             abandon_leases(&cluster, number).await;
         }
         let mut watch = new_watch(&cluster);
-        watched(&mut watch).await;
+        assert_eq!(watched(&mut watch).await, [5; 3]);
         cluster.forget();
 
-        assert_eq!(watched(&mut watch).await, [5; 3]);
+        watch.observe_leases().await.unwrap();
 
         assert_eq!(cluster.seen("q", "end"), 2, "new leases, and the sync");
     }
