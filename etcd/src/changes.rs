@@ -51,6 +51,12 @@ impl KeyChanges {
     ) -> BoxFuture<'a, Result<Self, OpenError>> {
         Box::pin(async move {
             let view: View<Keyspace> = objects.open(name).await?;
+            if from == 0 {
+                // First, since loading the keys may take seconds.
+                let (object, from) = (object.clone(), Some(0));
+                let retained = view.append(&KeyspaceUpdate::Retain { object, from }).await;
+                retained.map_err(DecideError::from)?;
+            }
             view.sync().await?;
             // The object has all changes below what is retained for it.
             let retained = view.read_stale(|keyspace| keyspace.retained.get(&object).copied());

@@ -135,6 +135,10 @@ async fn set_cursor(
 ) -> Result<Cursor, String> {
     match cursors.move_to(name, position, expect).await {
         Ok((version, CursorOutcome::Done)) => Ok(Cursor { position, version }),
+        // The front end that created the topic was first.
+        Ok((_, CursorOutcome::Conflict(Some(cursor)))) if expect == CursorCondition::Absent => {
+            Ok(cursor)
+        }
         Ok((_, CursorOutcome::Conflict(_))) => Err("another front end moved its cursor".to_owned()),
         Err(error) => Err(text(error)),
     }

@@ -22,11 +22,12 @@ use crate::catalog::{Topic, object_of};
 use crate::changes::ChangeStream;
 use crate::error::KafkaError;
 use crate::frontend::{Frontend, FrontendState};
+use crate::open_partition::PartitionHandle;
 use crate::partition::{ChangeId, Partition, PartitionUpdate};
 use crate::settings::CHANGES;
 use crate::topic::partition_of;
 
-/// Pause after a failure.
+/// Pause after a failure, and longest wait for the source of a new topic.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Bytes that are copied at a time.
 const BYTES_MAX: usize = 512 << 10;
@@ -68,10 +69,25 @@ impl Frontend {
         }
     }
 
-    /// Opens the source of a topic, whose last change is `known`.
-    pub(crate) async fn open_source(
+    /// Has the source of a new topic keep its changes (KAFKA-7): the feed starts a moment later.
+    pub(crate) async fn keep_changes(&self, name: &str, source: &str) {
+        let open = async {
+            let first = self.partition(name, 0).await;
+            let first = first.map_err(|error| format!("{error:?}"))?;
+            self.open_source(name, &first, source, None).await
+        };
+        // Sources do that first. Loading a large one is left to the feed.
+        if let Ok(Err(why)) = self.log().host().clock.within(PAUSE, open).await {
+            tracing::info!(name, why, "changes may be kept only once the feed runs");
+        }
+    }
+
+    /// Opens the source of a topic, whose last change is `known`. Changes are kept for as long as its
+    /// `first` partition exists.
+    async fn open_source(
         &self,
         name: &str,
+        first: &PartitionHandle,
         source: &str,
         known: Option<u64>,
     ) -> Result<ChangeStream, String> {
@@ -81,9 +97,6 @@ impl Frontend {
         );
         let open = options.sources.iter().find(|(known, _)| *known == kind);
         let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
-        // Sources keep changes for as long as this object exists.
-        let first = self.partition(name, 0).await;
-        let first = first.map_err(|error| format!("{error:?}"))?;
         let object = object_of(&options.name, name, 0, first.created);
         open(
             first.view.objects().clone(),
@@ -162,7 +175,7 @@ async fn feed(
     let fed = first.view.read(Partition::fed).await;
     let mut fed = fed.map_err(|error| error.to_string())?;
     let known = Some(fed.at).filter(|_| fed != ChangeId::default());
-    let mut changes = opening.open_source(name, source, known).await?;
+    let mut changes = opening.open_source(name, first, source, known).await?;
     drop(opening);
     let mut last = ChangeId::default();
     while let Some(next) = changes.try_next().await? {

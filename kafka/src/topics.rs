@@ -36,31 +36,22 @@ impl Frontend {
         partitions: Option<i32>,
         settings: BTreeMap<String, String>,
     ) -> Result<(), KafkaError> {
-        let partitions = self.check_topic(name, partitions, &settings)?;
+        let partitions = self.check_topic(name, partitions, &settings).await?;
         let source = settings.get(CHANGES).cloned();
-        if let Some(map) = source.as_ref().and_then(|it| it.strip_prefix("map:"))
-            && let Some(listed) = self.shared.catalog.objects().look_up(map).await?
-            && listed.kind != MapState::KIND
-        {
-            return Err(KafkaError::InvalidConfig);
-        }
         let create = CatalogUpdate::CreateTopic {
             name: name.to_owned(),
             partitions,
             settings,
         };
         self.change(&create).await?;
-        // Opening makes the source keep its changes (KAFKA-7). The feed starts a moment later.
-        if let Some(source) = source
-            && let Err(why) = self.open_source(name, &source, None).await
-        {
-            tracing::info!(name, why, "changes are kept only once the feed runs");
+        if let Some(source) = source {
+            self.keep_changes(name, &source).await;
         }
         Ok(())
     }
 
     /// Checks the name and settings of a new topic. Returns its number of partitions.
-    pub(crate) fn check_topic(
+    pub(crate) async fn check_topic(
         &self,
         name: &str,
         partitions: Option<i32>,
@@ -73,8 +64,15 @@ impl Frontend {
         {
             return Err(KafkaError::InvalidPartitions);
         }
-        let mut settings = settings.iter();
-        settings.try_for_each(|(name, value)| check_setting(name, Some(value)))?;
+        for (name, value) in settings {
+            check_setting(name, Some(value))?;
+        }
+        if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
+            && let Some(listed) = self.shared.catalog.objects().look_up(map).await?
+            && listed.kind != MapState::KIND
+        {
+            return Err(KafkaError::InvalidConfig);
+        }
         Ok(partitions)
     }
 

@@ -142,7 +142,9 @@ impl Frontend {
             let created = if !self.may_manage() {
                 Err(KafkaError::TopicForbidden)
             } else if validate_only {
-                self.check_topic(&name, partitions, &settings).map(drop)
+                self.check_topic(&name, partitions, &settings)
+                    .await
+                    .map(drop)
             } else {
                 self.create_topic(&name, partitions, settings).await
             };
