@@ -29,7 +29,9 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
         let started = started.clone();
         let ready = move || match started.get().map(Frontend::is_offline) {
             None => Err("starting".to_owned()),
-            Some(true) => Err("the log is unreachable, or this front end is stopping".to_owned()),
+            Some(true) => Err(
+                "the log is unreachable, or this front end was replaced or is stopping".to_owned(),
+            ),
             Some(false) => Ok(()),
         };
         admin = Some(admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?);

@@ -136,6 +136,8 @@ impl FrontendTasks {
         let metrics = MetricsRegistry::install()?;
         let (log, transport) = config.connect_with_transport()?;
         started.transport = Some(transport);
+        let host = log.host();
+        host.tasks.spawn(metrics.clone().upkeep(host.clock.clone()));
         if let Some(address) = etcd {
             let options = EtcdOptions::new(address);
             let server = EtcdServer::bind(metrics, &log, &config, options).await?;
