@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use milonga_client::control::{self, MirrorComparison, MirrorCopier, MirrorError};
+use milonga_client::control::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer};
 use milonga_client::{Log, Position};
 use milonga_host::sync::Mutex;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
@@ -169,6 +169,7 @@ impl MirrorProcess {
         let cursors = Cursors::of(&Objects::new(&self.source));
         let name = cursor_of(&self.mirror);
         let mut moved: Option<Position> = None;
+        let mut trimmer = MirrorTrimmer::default();
         loop {
             let needed = Position(self.needed.load(Ordering::Relaxed));
             if moved.is_none_or(|moved| needed > moved.plus(OWN_RECORDS)) {
@@ -182,7 +183,7 @@ impl MirrorProcess {
                     }
                 }
             }
-            if let Err(error) = control::trim_mirror(&self.source, &self.mirror).await
+            if let Err(error) = trimmer.trim(&self.source, &self.mirror).await
                 && let Err(failure) = self.pause_or_fail(error).await
             {
                 return failure;

@@ -11,6 +11,8 @@
 //!   is promoted holds the records of its source up to some position, and none behind it.
 //! - MIRROR-2 The end of a mirror passes a position only if its replicas hold the record, or if it
 //!   is junk in the source. So readers may fill holes, as in any log.
+//! - MIRROR-3 A mirror repeats a trim of records that it holds only once it has everything that the
+//!   source had at that time: snapshots that replace them lie further up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -395,27 +397,48 @@ impl MirrorCopier {
     }
 }
 
-/// Trims `mirror` as far as its source is trimmed, and copies the names of streams.
-///
-/// # Errors
-/// [`MirrorError`]; [`MirrorError::Promoted`] if it is no longer a mirror.
-pub fn trim_mirror<'a>(source: &'a Log, mirror: &'a Log) -> BoxFuture<'a, Result<(), MirrorError>> {
-    Box::pin(async move {
-        let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
-        if !decided.layout.settings.mirror {
-            return Err(MirrorError::Promoted);
-        }
-        let names: Vec<String> = stream_names(source).await.into_values().collect();
-        name_streams(mirror, &names).await;
-        let trimmed = source.trimmed().await.map_err(MirrorError::Source)?;
-        let end = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
-        // Also if some unit is trimmed that far: an earlier call may have reached only that one.
-        match mirror.trim_with_source(trimmed.min(end), true).await {
-            Ok(_) | Err(TrimError::BeyondEnd { .. }) => Ok(()),
-            Err(TrimError::Mirror) => Err(MirrorError::Promoted),
-            Err(TrimError::Unavailable(error)) => Err(MirrorError::Mirror(error)),
-        }
-    })
+/// Repeats the trims of a source in its mirror, when it has caught up with them (MIRROR-3).
+#[derive(Debug, Default)]
+pub struct MirrorTrimmer {
+    /// The source's trim point and end at an earlier call. A mirror under load is never at the present end.
+    earlier: Option<Span>,
+}
+
+impl MirrorTrimmer {
+    /// Trims `mirror` as far as it may, and copies the names of streams. Call it repeatedly.
+    ///
+    /// # Errors
+    /// [`MirrorError`]; [`MirrorError::Promoted`] if it is no longer a mirror.
+    pub fn trim<'a>(
+        &'a mut self,
+        source: &'a Log,
+        mirror: &'a Log,
+    ) -> BoxFuture<'a, Result<(), MirrorError>> {
+        Box::pin(async move {
+            let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
+            if !decided.layout.settings.mirror {
+                return Err(MirrorError::Promoted);
+            }
+            let names: Vec<String> = stream_names(source).await.into_values().collect();
+            name_streams(mirror, &names).await;
+            // Keep this order: the records below the end replace what was trimmed before.
+            let start = source.trimmed().await.map_err(MirrorError::Source)?;
+            let end = source.end().await.map_err(MirrorError::Source)?.counter;
+            let (now, copied) = (Span { start, end }, mirror.end().await);
+            let copied = copied.map_err(MirrorError::Mirror)?.counter;
+            let earlier = *self.earlier.get_or_insert(now);
+            let Some(reached) = [now, earlier].into_iter().find(|kept| kept.end <= copied) else {
+                return Ok(());
+            };
+            // Also if some unit is trimmed that far: an earlier call may have reached only that one.
+            match mirror.trim_with_source(reached.start, true).await {
+                Ok(_) | Err(TrimError::BeyondEnd { .. }) => self.earlier = Some(now),
+                Err(TrimError::Mirror) => return Err(MirrorError::Promoted),
+                Err(TrimError::Unavailable(error)) => return Err(MirrorError::Mirror(error)),
+            }
+            Ok(())
+        })
+    }
 }
 
 /// The last positions among `entries` of each stream.
@@ -508,7 +531,7 @@ async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorError> {
     }
     set_mirror(source, true, "its mirror takes over").await?;
     copier.catch_up().await?;
-    trim_mirror(source, mirror).await
+    MirrorTrimmer::default().trim(source, mirror).await
 }
 
 /// Finds the last record below `end` in `mirror`, which must be in its source, too.

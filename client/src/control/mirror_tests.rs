@@ -9,7 +9,7 @@ use milonga_wire::{Position, Refusal, Role, ServerKind, Span, StreamId};
 
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
-use crate::control::mirror::{MirrorComparison, MirrorCopier, MirrorError, promote};
+use crate::control::mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::trim::TrimError;
@@ -294,6 +294,31 @@ async fn a_copier_begins_again_though_the_source_trimmed_all_that_it_may() {
     pair.copy_all().await.unwrap();
     let end = pair.source.end().await.unwrap().counter;
     assert_eq!(pair.mirror.end().await.unwrap().counter, end);
+}
+
+/// MIRROR-3. Regression: a lagging mirror was trimmed before it had the snapshots, and had lost all
+/// objects when it was promoted.
+#[tokio::test(start_paused = true)]
+async fn a_mirror_is_trimmed_once_it_has_what_its_source_had_then() {
+    let pair = Pair::new().await;
+    let mut trimmer = MirrorTrimmer::default();
+    let mut trim = async || {
+        trimmer.trim(&pair.source, &pair.mirror).await.unwrap();
+        pair.mirror.trimmed().await.unwrap().0
+    };
+    pair.copy_all().await.unwrap();
+    pair.source.append("a snapshot").await.unwrap();
+    pair.source.trim(Position(5)).await.unwrap();
+    assert_eq!(trim().await, 0);
+
+    pair.copy_all().await.unwrap();
+    pair.source.append("the next one").await.unwrap();
+    pair.source.trim(Position(7)).await.unwrap();
+    assert_eq!(trim().await, 5, "though it lags again");
+    assert_eq!(trim().await, 5);
+
+    pair.copy_all().await.unwrap();
+    assert_eq!(trim().await, 7);
 }
 
 /// The source goes on until most is copied.

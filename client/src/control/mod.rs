@@ -57,7 +57,7 @@ pub use genesis::{Genesis, InitError, init};
 pub use heal::{MissingCopy, gaps, heal, needs_healing};
 pub use health::{describe, listed_servers, metrics};
 pub use lost::{found_lost, token_holder};
-pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, promote, trim_mirror};
+pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 pub use plan::{LayoutEdit, PlanError, SealAnswers, next};
 pub use relocate::relocate;
 pub use repair::{RepairError, RepairResult, repair};

@@ -265,9 +265,10 @@ impl Operator {
 async fn copy_on(source: &Log, mirror: &Log) -> MirrorError {
     let copied = async {
         let mut copier = MirrorCopier::begin(source, mirror, false).await?;
+        let mut trimmer = control::MirrorTrimmer::default();
         loop {
             copier.copy().await?;
-            control::trim_mirror(source, mirror).await?;
+            trimmer.trim(source, mirror).await?;
         }
     };
     let copied: Result<(), MirrorError> = copied.await;
