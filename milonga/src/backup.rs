@@ -5,7 +5,8 @@
 //! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga inspect` reads and checks it
 //! ```
 //! A backup into the same directory continues the earlier one. It keeps what has been trimmed
-//! since, and copies damaged records again.
+//! since, and copies damaged records again. If the log was trimmed beyond it, the new one replaces it.
+//! Either way, the earlier one can be restored until all new records are copied.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ use crate::history::format_seconds;
 use crate::output::json;
 
 const SUMMARY: &str = "backup.json";
+const NEXT_SUMMARY: &str = "backup.json.new";
 const STORE: &str = "log";
 /// Small files, so that a small log makes a small backup.
 const FILE_BYTES: u64 = 16 << 20;
@@ -66,14 +68,20 @@ impl BackupSummary {
         }
     }
 
-    /// Writes the file atomically and durably.
-    fn write(&self, dir: &Path) -> Outcome {
-        let (path, partial) = (dir.join(SUMMARY), dir.join("backup.json.new"));
-        let written = fs::write(&partial, json(self) + "\n")
-            .and_then(|()| fs::File::open(&partial)?.sync_all())
-            .and_then(|()| fs::rename(&partial, &path))
-            .and_then(|()| fs::File::open(dir)?.sync_all());
+    /// Writes the file durably, under a name of its own.
+    fn prepare(&self, dir: &Path) -> Outcome {
+        let path = dir.join(NEXT_SUMMARY);
+        let written = fs::write(&path, json(self) + "\n");
+        let written = written.and_then(|()| fs::File::open(&path)?.sync_all());
         written.map_err(|why| Failure::file(&path, why))
+    }
+
+    /// Replaces the file by the prepared one, atomically and durably.
+    fn publish(dir: &Path) -> Outcome {
+        let path = dir.join(SUMMARY);
+        let renamed = fs::rename(dir.join(NEXT_SUMMARY), &path);
+        let renamed = renamed.and_then(|()| fs::File::open(dir)?.sync_all());
+        renamed.map_err(|why| Failure::file(&path, why))
     }
 }
 
@@ -89,7 +97,10 @@ pub(crate) async fn take(
     }
     let cluster = log.caller().cluster;
     let mut store = open_store(dir, cluster, &log.host().random)?;
-    let mut restorable_from = before.as_ref().map_or(0, |before| before.restorable_from);
+    let (mut from, mut complete_to, mut restorable_from) = match before {
+        Some(it) => (Position(it.from), Position(it.end), it.restorable_from),
+        None => (Position::FIRST, Position::FIRST, 0),
+    };
     let end = loop {
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
@@ -102,26 +113,24 @@ pub(crate) async fn take(
             );
             return Err(Failure::conflict(text));
         }
-        if trimmed > store.durable().end {
-            commit(&mut store, &[StorageChange::Trim(trimmed)])?;
-            restorable_from = end.0;
+        // An interrupted run may have left a gap, too.
+        let lost_to = trimmed.max(store.durable().trimmed).max(complete_to);
+        if !holds_all(&store, Span::new(complete_to, lost_to)) {
+            (from, complete_to, restorable_from) = (lost_to, lost_to, end.0);
         }
         // Repair only after this check: the log may end below the backup, and reads above its end
         // would wait.
-        repair_backup(log, dir, &mut store, progress).await?;
-        let new = Span::new(store.durable().end, end);
+        let stored = Span::new(from, store.durable().end.max(from));
+        repair_backup(log, dir, &mut store, stored, progress).await?;
+        let new = Span::new(stored.end, end);
         if copy(log, &mut store, new, progress).await? {
             break end;
         }
     };
-    let from = store.durable().trimmed;
+    let mut streams = vec![];
     if from > Position::FIRST {
-        let streams = control::streams_below(log, from).await?;
-        store
-            .learn_streams(&streams, true)
-            .map_err(commit_failure)?;
+        streams = control::streams_below(log, from).await?;
     }
-    commit(&mut store, &[StorageChange::Watermark(end)])?;
     let summary = BackupSummary {
         cluster,
         identity: store.identity(),
@@ -131,8 +140,26 @@ pub(crate) async fn take(
         taken: format_seconds(log.host().clock.wall_ms()),
         stream_names: control::stream_names(log).await.into_values().collect(),
     };
-    summary.write(dir)?;
+    summary.prepare(dir)?;
+    // A trim gives up the earlier backup. What follows needs no cluster, and takes a few syncs.
+    if from > store.durable().trimmed {
+        commit(&mut store, &[StorageChange::Trim(from)])?;
+    }
+    let learnt = store.learn_streams(&streams, true);
+    learnt.map_err(commit_failure)?;
+    commit(&mut store, &[StorageChange::Watermark(end)])?;
+    BackupSummary::publish(dir)?;
     Ok(summary)
+}
+
+fn holds_all(store: &UnitStore, mut span: Span) -> bool {
+    while !span.is_empty() {
+        let (SlotContent::Data | SlotContent::Junk(_), run) = store.run(span) else {
+            return false;
+        };
+        span.start = run.end;
+    }
+    true
 }
 
 /// Refuses a directory with other content.
@@ -144,7 +171,7 @@ fn check_directory(dir: &Path) -> Outcome {
     };
     for entry in entries {
         let name = entry.map_err(|why| Failure::file(dir, why))?.file_name();
-        if name != STORE && name != "lost+found" {
+        if name != STORE && name != NEXT_SUMMARY && name != "lost+found" {
             let text = format!(
                 "{} contains `{}`; expected an empty directory, or an earlier backup of this cluster",
                 dir.display(),
@@ -183,14 +210,14 @@ fn commit(store: &mut UnitStore, changes: &[StorageChange]) -> Outcome {
     Ok(())
 }
 
-/// Copies damaged records of an earlier backup again.
+/// Copies damaged records of an earlier backup again, as far as they lie in `rest`.
 async fn repair_backup(
     log: &Log,
     dir: &Path,
     store: &mut UnitStore,
+    mut rest: Span,
     progress: BackupProgress<'_>,
 ) -> Outcome {
-    let mut rest = Span::new(store.durable().trimmed, store.durable().end);
     while !rest.is_empty() {
         let (slot, run) = store.run(rest);
         rest.start = run.end;

@@ -159,6 +159,44 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
     refused.refused(5, &["expected one from"]);
 }
 
+/// Regression: it deleted the earlier backup first, if the log had been trimmed beyond that.
+#[test]
+fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
+    let dev = Dev::start(&SHAPE);
+    let append = ["log", "append", "--lines", "-", "--stream", "s"];
+    dev.feed(&append, lines(0..10).as_bytes()).done();
+    dev.run(&["kv", "put", "colour", "red"]).done();
+    let home = tempfile::tempdir().unwrap();
+    let backup = home.path().to_str().unwrap();
+    let take = ["cluster", "backup", backup, "-o", "json"];
+    dev.run(&take).done();
+    let then = seen(&dev, "0..");
+    dev.run(&["log", "append", "x", "--stream", "old"]).done();
+    dev.feed(&append, lines(10..100).as_bytes()).done();
+    dev.run(&["kv", "put", "colour", "blue"]).done();
+    dev.run(&["log", "trim", "50", "--snapshots"]).done();
+
+    // It fails after copying all records.
+    let obstacle = home.path().join("backup.json.new");
+    fs::create_dir(&obstacle).unwrap();
+    assert_ne!(dev.run(&take).code, 0);
+    assert_eq!(seen(&restored(backup, &[]), "0.."), then);
+
+    fs::remove_dir(&obstacle).unwrap();
+    let repeated = dev.run(&take).done().json();
+    assert_eq!(repeated["from"], 50);
+    assert_eq!(repeated["restorable_from"], repeated["end"]);
+    let new = restored(backup, &[]);
+    assert_eq!(seen(&new, "50.."), seen(&dev, "50.."));
+    // H39: a stream whose records were all trimmed is not new.
+    let old = |dev: &Dev| {
+        let ran = dev.run(&["log", "read", "0..", "--stream", "old"]);
+        (ran.code, ran.out, ran.err)
+    };
+    assert_eq!(old(&new), old(&dev));
+    run(&["inspect", &format!("{backup}/log")]).done();
+}
+
 /// A truncated or missing backup and a directory in use are refused, with one clear message each.
 #[test]
 fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
