@@ -20,7 +20,7 @@ use tonic::Status;
 use crate::error::EtcdError;
 use crate::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
-use crate::proto::{Done, ResponseHeader};
+use crate::proto::{Done, Member, ResponseHeader};
 use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
@@ -88,9 +88,10 @@ impl Frontend {
         let view = Objects::new(log).open::<Keyspace>(name).await?;
         view.sync().await?;
         let (caller, dropped) = (log.caller(), CancellationToken::new());
+        let cluster_id = hash(caller.cluster.to_string().as_bytes());
         let shared = Arc::new(FrontendState {
-            cluster_id: hash(caller.cluster.to_string().as_bytes()),
-            member_id: hash(info.client_urls.concat().as_bytes()),
+            cluster_id,
+            member_id: member_id(cluster_id, &info.client_urls),
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
             subscriptions: TaskTracker::new(),
             watched: Notify::new(),
@@ -263,6 +264,14 @@ impl Frontend {
         }
     }
 
+    /// False for a front end of the cluster that this log was restored or mirrored from: clients that
+    /// follow the list of members would go on to write there.
+    pub(crate) fn is_of_this_cluster(&self, member: &Member) -> bool {
+        // The ids of earlier versions do not depend on the cluster.
+        let ids = [self.shared.cluster_id, 0].map(|id| member_id(id, &member.client_urls));
+        ids.contains(&member.id)
+    }
+
     /// The answer of a method that says only that it is done.
     pub(crate) fn done(&self, revision: i64) -> Done {
         let header = Some(self.header(revision));
@@ -361,6 +370,10 @@ fn outcome(error: DecideError) -> EtcdError {
             EtcdError::TimedOut
         }
     }
+}
+
+fn member_id(cluster_id: u64, urls: &[String]) -> u64 {
+    (hash(urls.concat().as_bytes()) ^ cluster_id) | 1
 }
 
 /// An identifier that is never 0, which clients take for none.

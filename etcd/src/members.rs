@@ -17,7 +17,7 @@ impl Frontend {
         };
         let (revision, mut members) = self.read(read).await?;
         let this = self.member();
-        members.retain(|member| member.id != this.id);
+        members.retain(|it| it.client_urls != this.client_urls && self.is_of_this_cluster(it));
         // Some clients take the first one.
         members.insert(0, this);
         Ok(MemberListResponse {
@@ -91,10 +91,44 @@ impl Frontend {
 
 #[cfg(test)]
 mod tests {
+    use milonga_client::control::{MirrorCopier, promote};
+    use milonga_client::{Log, Options};
+    use milonga_wire::Role;
     use miniature::{Cluster, Fault};
 
     use super::*;
+    use crate::frontend::FrontendInfo;
     use crate::leases::tests::frontend;
+
+    /// Regression: clients that follow the list left a promoted mirror for its source.
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_of_the_log_lists_no_members_of_the_original() {
+        let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+        let connect = |cluster: &Cluster| {
+            let (host, caller) = cluster.connect(Role::Control);
+            Log::new(host, caller, vec![cluster.address()], Options::default())
+        };
+        let join = async |log: &Log, name: &str| {
+            let info = FrontendInfo {
+                name: name.to_owned(),
+                client_urls: vec![name.to_owned()],
+                stale_max: None,
+            };
+            let front = Frontend::open(log, "etcd", info).await.unwrap();
+            assert!(front.join().await);
+            front
+        };
+        let (source, mirror) = (connect(&original), connect(&copy));
+        join(&source, "theirs").await;
+        MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+        promote(&mirror, Some(&source)).await.unwrap();
+        let (_other, own) = (join(&mirror, "other").await, join(&mirror, "own").await);
+
+        let listed = own.list_members(MemberListRequest::default()).await;
+
+        let names = listed.unwrap().members.into_iter().map(|it| it.name);
+        assert_eq!(names.collect::<Vec<_>>(), ["own", "other"]);
+    }
 
     /// A read takes up to two deadlines to fail.
     #[tokio::test(start_paused = true)]

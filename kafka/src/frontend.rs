@@ -9,7 +9,7 @@ use milonga_client::Log;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::retention::RetentionTask;
-use milonga_objects::{Objects, OpenError, View};
+use milonga_objects::{DecideError, Objects, OpenError, Register, View};
 use milonga_wire::{Caller, Position, Role, StreamId};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -89,6 +89,28 @@ fn is_local(host: &str) -> bool {
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
+/// Removes the front ends of another cluster from the catalogue of a restored backup or a promoted
+/// mirror: clients would go on to write there. Returns the position since which it is this cluster's.
+async fn adopt(catalog: &View<Catalog>, name: &str) -> Result<Position, OpenError> {
+    let own = catalog.log().caller().cluster.to_string();
+    // Read first: front ends of this cluster join only after the owner has changed.
+    let running = |catalog: &Catalog| catalog.brokers().map(|(id, _, at)| (id, at)).collect();
+    let running: Vec<_> = catalog.read(running).await?;
+    let owner = Register::open(catalog.objects(), &format!("{name}/cluster")).await?;
+    match owner.get().await? {
+        Some(known) if known.value == own => return Ok(known.version),
+        Some(_) => {
+            for (broker, renewed) in running {
+                let _ = catalog
+                    .update(&CatalogUpdate::Leave { broker, renewed })
+                    .await?;
+            }
+        }
+        None => {}
+    }
+    Ok(owner.set(own).await.map_err(DecideError::from)?)
+}
+
 /// Checks that clients of this front end reach the others, and theirs this one.
 async fn check_reach(catalog: &View<Catalog>, options: &FrontendOptions) -> Result<(), StartError> {
     let own = &options.address;
@@ -166,6 +188,7 @@ impl Frontend {
     pub async fn open(log: &Log, mut options: FrontendOptions) -> Result<Self, StartError> {
         options.sources.push(("map", open_map));
         let catalog = Objects::new(log).open::<Catalog>(&options.name).await?;
+        let adopted = adopt(&catalog, &options.name).await?;
         check_reach(&catalog, &options).await?;
         let transactions = format!("{}/transactions", options.name);
         let transactions = catalog
@@ -184,7 +207,7 @@ impl Frontend {
         let shared = Arc::new(FrontendState {
             broker: AtomicI32::new(broker.unwrap_or_default()),
             partitions: Mutex::default(),
-            stopped_since: Mutex::default(),
+            stopped_since: Mutex::new(adopted),
             groups: Mutex::default(),
             heartbeats: Mutex::default(),
             open_transactions: Mutex::default(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
+use milonga_client::control::{MirrorCopier, promote};
 use milonga_client::{Log, Options};
 use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
@@ -818,6 +819,30 @@ async fn front_ends_share_the_lag_of_a_group() {
         all.push(front_end(&cluster, port).await);
         all[0].log().host().clock.sleep(SECOND).await;
     }
+}
+
+/// Regression: clients of a restored backup were sent to the original cluster, and wrote there.
+#[tokio::test(start_paused = true)]
+async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
+    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let _theirs = (front_end(&original, 1).await, front_end(&original, 2).await);
+    let (source, mirror) = (
+        connect_as(&original, Role::Control),
+        connect_as(&copy, Role::Control),
+    );
+    MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+    promote(&mirror, Some(&source)).await.unwrap();
+
+    let (_first, second) = (front_end(&copy, 3).await, front_end(&copy, 4).await);
+
+    second.clean_up().await;
+    let since = *second.shared.stopped_since.lock();
+    let listed = second.read(|catalog| {
+        let running = catalog.brokers().map(|(id, address, _)| (id, address));
+        let listed = running.chain(catalog.stopped_brokers(since));
+        listed.map(|(_, address)| address.port).collect::<Vec<_>>()
+    });
+    assert_eq!(listed.await.unwrap(), [3, 4]);
 }
 
 /// One record names the streams of all its partitions.

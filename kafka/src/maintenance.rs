@@ -194,7 +194,8 @@ impl Frontend {
             .position_at(now_ms.saturating_sub(STOPPED_LISTED_MS))
             .await
         {
-            *self.shared.stopped_since.lock() = since;
+            let mut known = self.shared.stopped_since.lock();
+            *known = since.max(*known);
         }
         let objects = self.shared.catalog.objects();
         let listed = objects.all().await?;
