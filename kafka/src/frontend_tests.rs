@@ -835,7 +835,7 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
 
     let (_first, second) = (front_end(&copy, 3).await, front_end(&copy, 4).await);
 
-    second.clean_up().await;
+    second.clean_up_at(0).await.unwrap();
     let since = *second.shared.stopped_since.lock();
     let listed = second.read(|catalog| {
         let running = catalog.brokers().map(|(id, address, _)| (id, address));
