@@ -92,7 +92,8 @@ pub(crate) async fn take(
     progress: BackupProgress<'_>,
 ) -> Outcome<BackupSummary> {
     let before = BackupSummary::read(dir)?;
-    if before.is_none() {
+    let has_earlier = before.is_some();
+    if !has_earlier {
         check_directory(dir)?;
     }
     let cluster = log.caller().cluster;
@@ -101,6 +102,8 @@ pub(crate) async fn take(
         Some(it) => (Position(it.from), Position(it.end), it.restorable_from),
         None => (Position::FIRST, Position::FIRST, 0),
     };
+    // The store may have been deleted to make room.
+    complete_to = complete_to.min(store.durable().end).max(from);
     let end = loop {
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
@@ -142,6 +145,7 @@ pub(crate) async fn take(
     };
     summary.prepare(dir)?;
     // A trim gives up the earlier backup. What follows needs no cluster, and takes a few syncs.
+    let is_replaced = has_earlier && from > store.durable().trimmed;
     if from > store.durable().trimmed {
         commit(&mut store, &[StorageChange::Trim(from)])?;
     }
@@ -149,6 +153,8 @@ pub(crate) async fn take(
     learnt.map_err(commit_failure)?;
     commit(&mut store, &[StorageChange::Watermark(end)])?;
     BackupSummary::publish(dir)?;
+    // Each step frees a file.
+    while is_replaced && store.housekeep() {}
     Ok(summary)
 }
 

@@ -195,6 +195,11 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     };
     assert_eq!(old(&new), old(&dev));
     run(&["inspect", &format!("{backup}/log")]).done();
+
+    // Without its store, a backup begins anew.
+    fs::remove_dir_all(home.path().join("log")).unwrap();
+    dev.run(&["log", "trim", "60", "--snapshots"]).done();
+    assert_eq!(dev.run(&take).done().json()["from"], 60);
 }
 
 /// A truncated or missing backup and a directory in use are refused, with one clear message each.
