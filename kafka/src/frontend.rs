@@ -155,6 +155,8 @@ pub(crate) struct FrontendState {
     pub(crate) groups: Mutex<BTreeMap<String, Arc<GroupHandle>>>,
     /// Distinguishes this front end from others at the same address.
     incarnation: u64,
+    /// The cluster was a mirror, so the catalogue may list another one's front ends.
+    was_mirror: AtomicBool,
     /// Another front end has taken over its address.
     is_replaced: AtomicBool,
     /// Cancelled when it begins to shut down.
@@ -216,6 +218,7 @@ impl Frontend {
             response_budget: Arc::new(Semaphore::new(RESPONSE_BUDGET_BYTES)),
             incarnation,
             is_replaced: AtomicBool::new(false),
+            was_mirror: AtomicBool::new(false),
             shutdown: CancellationToken::new(),
             synced: Mutex::new(log.host().clock.now()),
             waiting_fetches: TaskTracker::new(),
@@ -238,7 +241,10 @@ impl Frontend {
                 }
             }
         });
-        front.repeat(PAUSE, |front| async move { front.check_heartbeats().await });
+        front.repeat(PAUSE, |front| async move {
+            front.adopt_after_promotion().await;
+            front.check_heartbeats().await;
+        });
         front.repeat(PAUSE, |front| async move {
             front.maintain_groups().await;
             front.abort_timed_out().await;
@@ -403,6 +409,19 @@ impl Frontend {
 
     pub(crate) fn address(&self) -> BrokerAddress {
         self.shared.options.address.clone()
+    }
+
+    /// Takes the catalogue back once this cluster has been a mirror, and is promoted again.
+    async fn adopt_after_promotion(&self) {
+        let shared = &self.shared;
+        if self.log().is_mirror() {
+            shared.was_mirror.store(true, Ordering::Relaxed);
+        } else if shared.was_mirror.load(Ordering::Relaxed)
+            && let Ok(since) = adopt(&shared.catalog, &shared.options.name).await
+        {
+            *shared.stopped_since.lock() = since;
+            shared.was_mirror.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Writes a heartbeat of this front end.

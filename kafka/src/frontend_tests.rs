@@ -825,7 +825,7 @@ async fn front_ends_share_the_lag_of_a_group() {
 #[tokio::test(start_paused = true)]
 async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
     let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
-    let _theirs = (front_end(&original, 1).await, front_end(&original, 2).await);
+    let theirs = (front_end(&original, 1).await, front_end(&original, 2).await);
     let (source, mirror) = (
         connect_as(&original, Role::Control),
         connect_as(&copy, Role::Control),
@@ -835,14 +835,23 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
 
     let (_first, second) = (front_end(&copy, 3).await, front_end(&copy, 4).await);
 
-    second.clean_up_at(0).await.unwrap();
-    let since = *second.shared.stopped_since.lock();
-    let listed = second.read(|catalog| {
-        let running = catalog.brokers().map(|(id, address, _)| (id, address));
-        let listed = running.chain(catalog.stopped_brokers(since));
-        listed.map(|(_, address)| address.port).collect::<Vec<_>>()
-    });
-    assert_eq!(listed.await.unwrap(), [3, 4]);
+    let listed_by = async |front: &Frontend| {
+        front.clean_up_at(0).await.unwrap();
+        let since = *front.shared.stopped_since.lock();
+        let listed = front.read(|catalog| {
+            let running = catalog.brokers().map(|(id, address, _)| (id, address));
+            let listed = running.chain(catalog.stopped_brokers(since));
+            listed.map(|(_, address)| address.port).collect::<Vec<_>>()
+        });
+        listed.await.unwrap()
+    };
+    assert_eq!(listed_by(&second).await, [3, 4]);
+
+    // The front ends of the original have kept running, and it takes over again.
+    source.host().clock.sleep(SECOND * 2).await;
+    promote(&source, Some(&mirror)).await.unwrap();
+    source.host().clock.sleep(SECOND * 3).await;
+    assert_eq!(listed_by(&theirs.0).await, [1, 2]);
 }
 
 /// One record names the streams of all its partitions.
