@@ -12,7 +12,8 @@
 //! - MIRROR-2 The end of a mirror passes a position only if its replicas hold the record, or if it
 //!   is junk in the source. So readers may fill holes, as in any log.
 //! - MIRROR-3 A mirror repeats a trim of records that it holds only once it has everything that the
-//!   source had at that time: snapshots that replace them lie further up.
+//!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that the
+//!   trim has overtaken begins anew at the trim point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
