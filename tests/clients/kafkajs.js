@@ -118,6 +118,8 @@ async function acrossLosses() {
     await check();
   }
   await admin.disconnect();
+  // After a reconnect, an idle connection may stay open, which would keep the process alive.
+  process.exit(0);
 })().catch(error => {
   console.error(error);
   process.exit(1);
