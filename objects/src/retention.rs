@@ -28,6 +28,7 @@
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be
 //! restored.
 
+mod force;
 mod lease_search;
 mod leases;
 mod needs;
@@ -42,8 +43,9 @@ use std::time::Duration;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
+pub use force::ForcedTrim;
 pub use leases::LeaseWatch;
-pub use needs::{ForcedTrim, RequiredRange, RetentionError, TrimResult};
+pub use needs::{RequiredRange, RetentionError, TrimResult};
 pub(crate) use pin::ReadPin;
 pub use state::{Pin, Retention, RetentionState, RetentionUpdate, SnapshotInterval, TimedEnd};
 pub use task::RetentionTask;

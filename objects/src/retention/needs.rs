@@ -16,19 +16,16 @@ use crate::error::{DecideError, OpenError, PlayError};
 use crate::lock::LockError;
 use crate::playback::read_stream;
 use crate::snapshot;
-use crate::untyped_view::UntypedView;
 use crate::{Cursors, Object, SnapshotError};
 
 /// Objects of the runtime itself. Each has the stream named after its kind.
-const RUNTIME: [&str; 3] = [
+pub(super) const RUNTIME: [&str; 3] = [
     DirectoryState::KIND,
     CursorsState::KIND,
     RetentionState::KIND,
 ];
 /// Objects examined concurrently.
 const CONCURRENCY: usize = 16;
-/// Names that a forced trim removes concurrently, so that they share a batch.
-const REMOVED_TOGETHER: usize = 512;
 
 /// A part of the log that something needs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -50,17 +47,6 @@ pub struct TrimResult {
     /// The need that limited the trim, if one did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RequiredRange>,
-}
-
-/// Result of a forced trim.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ForcedTrim {
-    /// Everything below it is trimmed.
-    pub trimmed: Position,
-    /// Needs that were violated.
-    pub lose: Vec<RequiredRange>,
-    /// Names of the objects that were lost.
-    pub lost: Vec<String>,
 }
 
 /// Reason why retention work failed.
@@ -265,58 +251,6 @@ impl RetentionPolicy {
         }
         extend_for_decisions(&mut objects);
         Ok(objects)
-    }
-
-    /// Trims up to `to`, even if records there are needed. First writes new snapshots of the
-    /// runtime's own objects, above all of the directory. Objects without a remaining start point
-    /// lose their names, so opening one later creates a new object.
-    ///
-    /// # Errors
-    /// [`RetentionError`]. Lost objects may still have their names; call it again.
-    pub fn trim_by_force(&self, to: Position) -> BoxFuture<'_, Result<ForcedTrim, RetentionError>> {
-        Box::pin(async move {
-            let end = self.log().end().await.map_err(PlayError::from)?.counter;
-            if to > end {
-                return Err(TrimError::BeyondEnd { asked: to, end }.into());
-            }
-            let mut lose = vec![];
-            match self.needs().await {
-                Ok(needs) => lose.extend(needs.into_iter().filter(|need| need.from < to)),
-                // The runtime's own objects are lost already.
-                Err(PlayError::Trimmed(_)) => {}
-                Err(error) => return Err(error.into()),
-            }
-            let objects = self.objects();
-            for name in RUNTIME {
-                let what = format!("object {name}");
-                let is_hit = lose.iter().any(|need| need.what == what);
-                if let Some(kind) = objects.kind(name).filter(|_| is_hit) {
-                    let view = UntypedView::new(objects, StreamId::of_name(name), kind);
-                    // A snapshot is as of the last applied record. This one changes nothing, and
-                    // lies above all positions that will be trimmed (R6).
-                    objects.remove("milonga/none").await?;
-                    view.snapshot().await?;
-                    lose.retain(|need| need.what != what);
-                }
-            }
-            let trimmed = self.log().trim(to).await?;
-            // In this order, an object created meanwhile is not taken for lost.
-            let named = objects.all().await?;
-            let remaining = self.histories().await?;
-            let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
-            let lost = named.into_iter();
-            let lost = lost.filter(|(_, listed)| !remaining.contains(&listed.stream));
-            let lost: Vec<_> = lost.map(|(name, _)| name).collect();
-            // Until then, clients may write to objects that cannot be read.
-            for names in lost.chunks(REMOVED_TOGETHER) {
-                try_join_all(names.iter().map(|name| objects.remove(name))).await?;
-            }
-            Ok(ForcedTrim {
-                trimmed,
-                lose,
-                lost,
-            })
-        })
     }
 
     /// Trims up to `to`, but not beyond the lowest need (R1).
