@@ -132,7 +132,7 @@ impl<O: Object> View<O> {
 }
 
 impl Objects {
-    fn directory(&self) -> View<DirectoryState> {
+    pub(crate) fn directory(&self) -> View<DirectoryState> {
         let stream = StreamId::of_name(DirectoryState::KIND);
         let view: View<DirectoryState> = self.host(stream);
         self.keep_loaded(view.named());

@@ -17,7 +17,7 @@ pub enum PlayError {
     /// Updates from this position on were trimmed before they were replayed here, and no snapshot
     /// holds them.
     #[error(
-        "updates from position {0} on were trimmed, and no snapshot holds them; read a later position, or finish an interrupted forced trim by repeating it"
+        "updates from position {0} on were trimmed, and no readable snapshot holds them; read a later position, wait for a mirror to catch up, or see `milonga cluster verify`"
     )]
     Trimmed(Position),
     /// All log units that answered have lost the record at this position. Replay continues once a

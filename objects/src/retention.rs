@@ -23,6 +23,8 @@
 //! - R7 In a log without new records of clients, retention ends up writing no more records, even if
 //!   a trim stays blocked. Exceptions: a limit of age makes its snapshots due again, and each round
 //!   takes the lock for a blocking object that fails, or that the sequencer has forgotten.
+//! - R9 An object is lost only by a trim. If its start depends on a record that no unit can read,
+//!   nothing is trimmed until that is repaired, or declared lost.
 //!
 //! Age is measured by the time that most servers agree on, which retention tasks write to the log
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be

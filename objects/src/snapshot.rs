@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::{Log, Unavailable};
+use milonga_client::{EntryKind, Log, Unavailable};
 use milonga_host::join_all;
 use milonga_wire::{Position, Refusal, StreamId};
 
@@ -183,10 +183,21 @@ pub(crate) async fn manifests(
     log: &Log,
     object: &ObjectId,
 ) -> Result<BTreeMap<Position, SnapshotManifest>, PlayError> {
+    Ok(manifests_and_gap(log, object).await?.0)
+}
+
+/// Like [`manifests`], and a position that may hold another one, but that no unit can read.
+pub(crate) async fn manifests_and_gap(
+    log: &Log,
+    object: &ObjectId,
+) -> Result<(BTreeMap<Position, SnapshotManifest>, Option<Position>), PlayError> {
     let mut reader = read_stream(log, stream_of(object), Position::FIRST).await?;
-    let mut manifests = BTreeMap::new();
+    let (mut manifests, mut unreadable) = (BTreeMap::new(), None);
     while let Some(entries) = reader.next().await? {
         for entry in entries {
+            if entry.kind == EntryKind::Unknown {
+                unreadable = Some(entry.position);
+            }
             if let Some(Ok(ObjectRecord::Manifest(manifest))) =
                 entry.payload().map(|bytes| ObjectRecord::parse(bytes))
                 && manifest.object == *object
@@ -195,7 +206,7 @@ pub(crate) async fn manifests(
             }
         }
     }
-    Ok(manifests)
+    Ok((manifests, unreadable))
 }
 
 /// Reads the snapshot whose manifest is at `position`; `None` if any part of it is trimmed.

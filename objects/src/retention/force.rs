@@ -1,4 +1,7 @@
 //! Forced trims: they delete records that are still needed, and remove the objects that are lost.
+//!
+//! - R10 A forced trim removes the name of an object before its records. So no client that opens it
+//!   writes updates that cannot be read. Exception: on a full disk the trim comes first.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +10,11 @@ use milonga_client::TrimError;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
-use super::needs::RUNTIME;
+use super::needs::{RUNTIME, has_snapshot};
 use super::{RequiredRange, RetentionError, RetentionPolicy};
-use crate::error::PlayError;
+use crate::any_object::ObjectKind;
+use crate::error::{OpenError, PlayError, SnapshotError};
+use crate::snapshot;
 use crate::untyped_view::UntypedView;
 
 /// Names that a forced trim removes concurrently, so that they share a batch.
@@ -32,50 +37,279 @@ impl RetentionPolicy {
     /// lose their names, so opening one later creates a new object.
     ///
     /// # Errors
-    /// [`RetentionError`]. Lost objects may still have their names; call it again.
+    /// [`RetentionError`]. Names may have been removed, and records trimmed; call it again.
     pub fn trim_by_force(&self, to: Position) -> BoxFuture<'_, Result<ForcedTrim, RetentionError>> {
         Box::pin(async move {
             let end = self.log().end().await.map_err(PlayError::from)?.counter;
             if to > end {
                 return Err(TrimError::BeyondEnd { asked: to, end }.into());
             }
-            let mut lose = vec![];
+            // Removes no name if this client may not trim, or if a unit is down.
+            self.log().trim(Position::FIRST).await?;
+            let (mut lose, mut lost) = (vec![], vec![]);
             match self.needs().await {
-                Ok(needs) => lose.extend(needs.into_iter().filter(|need| need.from < to)),
+                Ok(needs) => {
+                    lose.extend(needs.into_iter().filter(|need| need.from < to));
+                    self.save_runtime(&mut lose).await?;
+                    lost = self.find_lost(to).await?;
+                }
                 // The runtime's own objects are lost already.
                 Err(PlayError::Trimmed(_)) => {}
                 Err(error) => return Err(error.into()),
             }
-            let objects = self.objects();
-            for name in RUNTIME {
-                let what = format!("object {name}");
-                let is_hit = lose.iter().any(|need| need.what == what);
-                if let Some(kind) = objects.kind(name).filter(|_| is_hit) {
-                    let view = UntypedView::new(objects, StreamId::of_name(name), kind);
-                    // A snapshot is as of the last applied record. This one changes nothing, and
-                    // lies above all positions that will be trimmed (R6).
-                    objects.remove("milonga/none").await?;
-                    view.snapshot().await?;
-                    lose.retain(|need| need.what != what);
-                }
+            // R10.
+            if let Err(error) = self.remove_names(&lost).await {
+                tracing::info!(%error, "lost objects are removed after the trim");
             }
             let trimmed = self.log().trim(to).await?;
-            // In this order, an object created meanwhile is not taken for lost.
-            let named = objects.all().await?;
-            let remaining = self.histories().await?;
-            let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
-            let lost = named.into_iter();
-            let lost = lost.filter(|(_, listed)| !remaining.contains(&listed.stream));
-            let lost: Vec<_> = lost.map(|(name, _)| name).collect();
-            // Until then, clients may write to objects that cannot be read.
-            for names in lost.chunks(REMOVED_TOGETHER) {
-                try_join_all(names.iter().map(|name| objects.remove(name))).await?;
-            }
+            lost.extend(self.remove_lost().await?);
+            lost.sort_unstable();
+            lost.dedup();
             Ok(ForcedTrim {
                 trimmed,
                 lose,
                 lost,
             })
         })
+    }
+
+    /// Removes the objects that cannot be read because their records were trimmed, and returns their
+    /// names. Lost objects of the runtime start empty, and are named `milonga/KIND`: the directory of
+    /// all names, the cursors, and this policy. For a mirror that was promoted before it had caught up.
+    ///
+    /// # Errors
+    /// [`RetentionError`]. Call it again.
+    pub fn remove_lost(&self) -> BoxFuture<'_, Result<Vec<String>, RetentionError>> {
+        Box::pin(async move {
+            let mut lost = vec![];
+            for name in RUNTIME {
+                if self.reset_if_lost(name).await? {
+                    lost.push(format!("milonga/{name}"));
+                }
+            }
+            let named = self.find_lost(Position::FIRST).await?;
+            self.remove_names(&named).await?;
+            lost.extend(named);
+            Ok(lost)
+        })
+    }
+
+    /// Writes snapshots of the runtime's objects among `needs`, and removes them from there.
+    async fn save_runtime(&self, needs: &mut Vec<RequiredRange>) -> Result<(), RetentionError> {
+        for name in RUNTIME {
+            let what = format!("object {name}");
+            if needs.iter().any(|need| need.what == what) {
+                let kind = self.runtime_kind(name);
+                let view = UntypedView::new(self.objects(), StreamId::of_name(name), kind);
+                // A snapshot is as of the last applied record. This one changes nothing, and
+                // lies above all positions that will be trimmed (R6).
+                self.objects().remove("milonga/none").await?;
+                view.snapshot().await?;
+                needs.retain(|need| need.what != what);
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes an empty snapshot of an object of the runtime if it is lost. Returns true in that case.
+    async fn reset_if_lost(&self, name: &str) -> Result<bool, RetentionError> {
+        let (log, kind) = (self.log(), self.runtime_kind(name));
+        let view = UntypedView::new(self.objects(), StreamId::of_name(name), kind);
+        match view.sync().await {
+            Err(PlayError::Trimmed(_)) => {}
+            synced => return Ok(synced.map(|()| false)?),
+        }
+        // A snapshot that is only damaged may be repaired (R9).
+        if has_snapshot(log, view.object()).await? {
+            return Ok(false);
+        }
+        let end = log.end().await.map_err(PlayError::from)?.counter;
+        let (object, empty) = (view.object().clone(), (kind.fresh)().snapshot());
+        let written = snapshot::write(log, object, end, false, empty, None).await;
+        written.map_err(SnapshotError::from)?;
+        Ok(true)
+    }
+
+    fn runtime_kind(&self, name: &str) -> ObjectKind {
+        let kind = self.objects().kind(name);
+        kind.expect("the runtime knows its own kinds")
+    }
+
+    /// Names of the objects that are lost, or will be after a trim up to `to`.
+    async fn find_lost(&self, to: Position) -> Result<Vec<String>, PlayError> {
+        // In this order, an object created meanwhile is not taken for lost.
+        let named = self.objects().all().await?;
+        let remaining = self.histories_after_trim(to).await?;
+        let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
+        let lost = named.into_iter();
+        let lost = lost.filter(|(_, listed)| !remaining.contains(&listed.stream));
+        Ok(lost.map(|(name, _)| name).collect())
+    }
+
+    async fn remove_names(&self, names: &[String]) -> Result<(), OpenError> {
+        for names in names.chunks(REMOVED_TOGETHER) {
+            try_join_all(names.iter().map(|name| self.objects().remove(name))).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::{Refusal, Request, Role, UnitRequest};
+
+    use super::*;
+    use crate::counter::CounterState;
+    use crate::cursors::CursorCondition;
+    use crate::retention::RetentionTask;
+    use crate::testing::{Cluster, Fault};
+    use crate::{Counter, Cursors, Objects};
+
+    fn policy(cluster: &Cluster, role: Role) -> RetentionPolicy {
+        RetentionPolicy::of(&Objects::new(&cluster.client(role)))
+    }
+
+    async fn counter(cluster: &Cluster, name: &str) -> Counter {
+        let objects = Objects::new(&cluster.client(Role::Writer));
+        Counter::open(&objects, name).await.unwrap()
+    }
+
+    /// Creates the counter `saved` with a snapshot and `lost` without, and returns a position above both.
+    async fn two_counters(cluster: &Cluster) -> Position {
+        let (saved, lost) = (
+            counter(cluster, "saved").await,
+            counter(cluster, "lost").await,
+        );
+        saved.add(1).await.unwrap();
+        let last = lost.add(1).await.unwrap();
+        saved.snapshot().await.unwrap();
+        last.next()
+    }
+
+    /// The values of `saved` and `lost`, for new clients.
+    async fn values(cluster: &Cluster) -> [i64; 2] {
+        let saved = counter(cluster, "saved").await.get().await;
+        let lost = counter(cluster, "lost").await.get().await;
+        [saved.unwrap(), lost.unwrap()]
+    }
+
+    /// R10. Regression: lost objects kept their names, and took writes that could not be read.
+    #[tokio::test(start_paused = true)]
+    async fn an_interrupted_forced_trim_leaves_no_unreadable_object() {
+        let cluster = Cluster::new(1, 1, 1);
+        let to = two_counters(&cluster).await;
+        cluster.rule(move |_, request| match request {
+            Request::Unit(UnitRequest::Trim { to: asked, .. }) if *asked == to => {
+                Some(Fault::LoseReply)
+            }
+            _ => None,
+        });
+
+        let admin = policy(&cluster, Role::Control);
+        admin.trim_by_force(to).await.unwrap_err();
+
+        assert_eq!(cluster.trimmed("u-00"), to);
+        assert_eq!(values(&cluster).await, [1, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_forced_trim_removes_no_object() {
+        let cluster = Cluster::new(1, 1, 1);
+        let to = two_counters(&cluster).await;
+
+        let writer = policy(&cluster, Role::Writer);
+        writer.trim_by_force(to).await.unwrap_err();
+
+        assert_eq!(values(&cluster).await, [1, 1]);
+    }
+
+    /// A forced trim is the last way to free a disk.
+    #[tokio::test(start_paused = true)]
+    async fn names_that_a_full_disk_kept_are_removed_after_the_trim() {
+        let cluster = Cluster::new(1, 1, 1);
+        let to = two_counters(&cluster).await;
+        let admin = policy(&cluster, Role::Control);
+        admin.objects().remove("none").await.unwrap();
+        admin.objects().directory().snapshot().await.unwrap();
+        let mut is_full = true;
+        cluster.rule(move |_, request| match request {
+            Request::Unit(UnitRequest::Trim { to: asked, .. }) => {
+                is_full &= *asked < to;
+                None
+            }
+            Request::Unit(UnitRequest::Write { .. }) if is_full => {
+                Some(Fault::Refuse(Refusal::DiskFull))
+            }
+            _ => None,
+        });
+
+        let forced = admin.trim_by_force(to).await.unwrap();
+
+        assert_eq!((forced.trimmed, forced.lost), (to, vec!["lost".to_owned()]));
+        assert_eq!(values(&cluster).await, [1, 0]);
+    }
+
+    /// Regression: only the parts of the snapshot were checked, so the object stayed unreadable.
+    #[tokio::test(start_paused = true)]
+    async fn an_update_made_during_a_snapshot_is_needed_like_its_parts() {
+        let cluster = Cluster::new(1, 1, 1);
+        let (writer, other) = (counter(&cluster, "c").await, counter(&cluster, "c").await);
+        let as_of = writer.set(0).await.unwrap().next();
+        let to = other.add(1).await.unwrap().next();
+        let image = (ObjectKind::of::<CounterState>().fresh)().snapshot();
+        let (log, object) = (writer.log(), writer.named().clone());
+        let written = snapshot::write(log, object, as_of, false, image, None).await;
+        written.unwrap();
+
+        let admin = policy(&cluster, Role::Control);
+        assert_eq!(admin.trim_by_force(to).await.unwrap().lost, ["c"]);
+    }
+
+    /// The state of a mirror that was promoted before it had the snapshots of its source.
+    #[tokio::test(start_paused = true)]
+    async fn objects_can_be_created_after_the_directory_was_lost() {
+        let cluster = Cluster::new(1, 1, 1);
+        let admin = policy(&cluster, Role::Control);
+        let cursors = Cursors::of(admin.objects());
+        let moved = cursors.move_to("c", Position::FIRST, CursorCondition::Always);
+        moved.await.unwrap();
+        let to = two_counters(&cluster).await;
+        admin.log().trim(to).await.unwrap();
+
+        let admin = policy(&cluster, Role::Control);
+        assert_eq!(
+            admin.remove_lost().await.unwrap(),
+            ["milonga/directory", "milonga/cursors"]
+        );
+
+        assert_eq!(values(&cluster).await, [0, 0]);
+        assert!(admin.remove_lost().await.unwrap().is_empty());
+        admin.needs().await.unwrap();
+    }
+
+    /// R9. Regression: the object counted as lost, and its snapshot and later updates were trimmed.
+    #[tokio::test(start_paused = true)]
+    async fn an_unreadable_manifest_blocks_all_trims_until_it_is_back() {
+        let cluster = Cluster::new(1, 1, 1);
+        let admin = policy(&cluster, Role::Control);
+        let (mut task, saved) = (
+            RetentionTask::new(admin.objects()),
+            counter(&cluster, "c").await,
+        );
+        let to = saved.add(1).await.unwrap().next();
+        task.trim(to).await.unwrap();
+        let manifests = snapshot::manifests(admin.log(), saved.named()).await;
+        let (manifest, _) = manifests.unwrap().pop_last().unwrap();
+        let end = saved.add(1).await.unwrap().next();
+        let record = cluster.slot("u-00", manifest.0);
+        cluster.damage("u-00", manifest.0);
+
+        for refused in [task.trim(end).await.err(), admin.remove_lost().await.err()] {
+            let is_named = matches!(refused, Some(RetentionError::Play(PlayError::Lost(at))) if at == manifest);
+            assert!(is_named, "{refused:?}");
+        }
+
+        cluster.put("u-00", manifest.0, record);
+        assert_eq!(counter(&cluster, "c").await.get().await.unwrap(), 2);
     }
 }

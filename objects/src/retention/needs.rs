@@ -221,13 +221,28 @@ impl RetentionPolicy {
                 stream: listed.stream,
                 kind: listed.kind.clone(),
             };
-            let history = read_history(self.log(), name, &object, Some(listed.since)).await?;
+            let history = read_history(
+                self.log(),
+                name,
+                &object,
+                Some(listed.since),
+                Position::FIRST,
+            )
+            .await?;
             Ok(history.map(|history| history.from))
         })
     }
 
     /// Reads the histories of all named objects and of the runtime's own.
     pub(super) async fn histories(&self) -> Result<Vec<ObjectHistory>, PlayError> {
+        self.histories_after_trim(Position::FIRST).await
+    }
+
+    /// Like [`RetentionPolicy::histories`], without the objects that a trim up to `to` would lose.
+    pub(super) async fn histories_after_trim(
+        &self,
+        to: Position,
+    ) -> Result<Vec<ObjectHistory>, PlayError> {
         let mut all: Vec<(String, ObjectId, Option<Position>)> = vec![];
         for (name, listed) in self.objects().all().await? {
             let DirectoryEntry {
@@ -246,7 +261,7 @@ impl RetentionPolicy {
         for batch in all.chunks(CONCURRENCY) {
             let histories = batch
                 .iter()
-                .map(|(name, object, since)| read_history(self.log(), name, object, *since));
+                .map(|(name, object, since)| read_history(self.log(), name, object, *since, to));
             objects.extend(try_join_all(histories).await?.into_iter().flatten());
         }
         extend_for_decisions(&mut objects);
@@ -272,7 +287,8 @@ impl RetentionPolicy {
     }
 }
 
-/// Reads the history of an object; `None` if it was never written to, or is lost.
+/// Reads the history of an object; `None` if it was never written to, or is lost once the log is
+/// trimmed up to `to`.
 ///
 /// A new snapshot may release the previous one while this runs (R1). So an object counts as lost
 /// only if no newer snapshot appeared after records were found missing.
@@ -281,14 +297,20 @@ async fn read_history(
     name: &str,
     object: &ObjectId,
     since: Option<Position>,
+    to: Position,
 ) -> Result<Option<ObjectHistory>, PlayError> {
     let mut before = None;
     loop {
-        let manifests = snapshot::manifests(log, object).await?;
+        let (manifests, unreadable) = snapshot::manifests_and_gap(log, object).await?;
         let newest = manifests.last_key_value().map(|(position, _)| *position);
-        let found = history_of(log, name, object, since, &manifests).await?;
-        if found.is_some() || before == Some(newest) {
-            return Ok(found);
+        if let Some(found) = history_of(log, name, object, since, &manifests).await?
+            && !is_lost(log, &found, to).await?
+        {
+            return Ok(Some(found));
+        }
+        if before == Some(newest) {
+            // R9.
+            return unreadable.map_or(Ok(None), |position| Err(PlayError::Lost(position)));
         }
         before = Some(newest);
     }
@@ -331,11 +353,6 @@ async fn history_of(
         })
         .collect();
     start_points.sort_unstable();
-    if let Some(last) = start_points.last()
-        && is_lost(log, object.stream, last, newest.as_ref()).await?
-    {
-        return Ok(None);
-    }
     let roll_back_until = past.iter().map(|(at, _)| at.plus(ROLL_BACK_WINDOW));
     let roll_back_until = roll_back_until.max();
     Ok(start_points.last().copied().map(|last| ObjectHistory {
@@ -350,29 +367,31 @@ async fn history_of(
     }))
 }
 
-/// True if a forced trim removed records without which the object cannot start.
-async fn is_lost(
-    log: &Log,
-    stream: StreamId,
-    last: &StartPoint,
-    newest: Option<&SnapshotManifest>,
-) -> Result<bool, PlayError> {
-    let chunks = newest.map(|newest| newest.chunks.iter().copied().min());
-    let first = chunks.map_or(Some(last.needs), |first| first);
-    let Some(first) = first else {
-        return Ok(false);
-    };
-    if !matches!(log.read(first).await?.kind, EntryKind::Trimmed) {
+/// True if an object has a snapshot that is not trimmed, and all updates since. Its parts may be
+/// damaged.
+pub(super) async fn has_snapshot(log: &Log, object: &ObjectId) -> Result<bool, PlayError> {
+    let history = read_history(log, &object.kind, object, None, Position::FIRST).await?;
+    Ok(history.is_some_and(|history| history.newest.is_some()))
+}
+
+/// True if an object cannot start without records that are trimmed, or lie below `to`.
+async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<bool, PlayError> {
+    let is_deleted = |entry: &Entry| entry.position < to || entry.kind == EntryKind::Trimmed;
+    // The parts of a snapshot lie above this.
+    let as_of = history.as_of();
+    if !is_deleted(&log.read(as_of).await?) {
         return Ok(false);
     }
-    if newest.is_some() {
+    let parts = history.newest.iter().flat_map(|newest| &newest.chunks);
+    if let Some(first) = parts.min()
+        && is_deleted(&log.read(*first).await?)
+    {
         return Ok(true);
     }
-    // The trimmed records may belong to other streams.
-    let mut reader = read_stream(log, stream, last.as_of).await?;
+    // The deleted records may belong to other streams.
+    let mut reader = read_stream(log, history.object.stream, as_of).await?;
     let entries = reader.next().await?.unwrap_or_default();
-    let first = entries.first();
-    Ok(first.is_some_and(|first| matches!(first.kind, EntryKind::Trimmed)))
+    Ok(entries.first().is_some_and(is_deleted))
 }
 
 /// A position at or below all that were issued for a stream, written or not (R6); `None` if none was.
