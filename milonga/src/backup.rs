@@ -6,7 +6,9 @@
 //! ```
 //! A backup into the same directory continues the earlier one. It keeps what has been trimmed
 //! since, and copies damaged records again. If the log was trimmed beyond it, the new one replaces it.
-//! Either way, the earlier one can be restored until all new records are copied.
+//!
+//! - BACKUP-1 Once a backup has finished, its directory can be restored at any time: the summary
+//!   names new records after they are durable, and before the earlier ones are trimmed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,6 +53,9 @@ pub(crate) struct BackupSummary {
     pub(crate) taken: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stream_names: Vec<String>,
+    /// Streams with records below `from`, until the store has learnt them: it must be trimmed first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    trimmed_streams: Vec<(StreamId, Backpointers)>,
 }
 
 impl BackupSummary {
@@ -68,19 +73,13 @@ impl BackupSummary {
         }
     }
 
-    /// Writes the file durably, under a name of its own.
-    fn prepare(&self, dir: &Path) -> Outcome {
-        let path = dir.join(NEXT_SUMMARY);
-        let written = fs::write(&path, json(self) + "\n");
-        let written = written.and_then(|()| fs::File::open(&path)?.sync_all());
-        written.map_err(|why| Failure::file(&path, why))
-    }
-
-    /// Replaces the file by the prepared one, atomically and durably.
-    fn publish(dir: &Path) -> Outcome {
-        let path = dir.join(SUMMARY);
-        let renamed = fs::rename(dir.join(NEXT_SUMMARY), &path);
-        let renamed = renamed.and_then(|()| fs::File::open(dir)?.sync_all());
+    /// Replaces the file, atomically and durably.
+    fn write(&self, dir: &Path) -> Outcome {
+        let (next, path) = (dir.join(NEXT_SUMMARY), dir.join(SUMMARY));
+        let written = fs::write(&next, json(self) + "\n");
+        let written = written.and_then(|()| fs::File::open(&next)?.sync_all());
+        written.map_err(|why| Failure::file(&next, why))?;
+        let renamed = fs::rename(&next, &path).and_then(|()| fs::File::open(dir)?.sync_all());
         renamed.map_err(|why| Failure::file(&path, why))
     }
 }
@@ -92,8 +91,7 @@ pub(crate) async fn take(
     progress: BackupProgress<'_>,
 ) -> Outcome<BackupSummary> {
     let before = BackupSummary::read(dir)?;
-    let has_earlier = before.is_some();
-    if !has_earlier {
+    if before.is_none() {
         check_directory(dir)?;
     }
     let cluster = log.caller().cluster;
@@ -130,9 +128,9 @@ pub(crate) async fn take(
             break end;
         }
     };
-    let mut streams = vec![];
+    let mut trimmed_streams = vec![];
     if from > Position::FIRST {
-        streams = control::streams_below(log, from).await?;
+        trimmed_streams = control::streams_below(log, from).await?;
     }
     let summary = BackupSummary {
         cluster,
@@ -142,19 +140,29 @@ pub(crate) async fn take(
         restorable_from,
         taken: format_seconds(log.host().clock.wall_ms()),
         stream_names: control::stream_names(log).await.into_values().collect(),
+        trimmed_streams,
     };
-    summary.prepare(dir)?;
-    // A trim gives up the earlier backup. What follows needs no cluster, and takes a few syncs.
-    let is_replaced = has_earlier && from > store.durable().trimmed;
-    if from > store.durable().trimmed {
-        commit(&mut store, &[StorageChange::Trim(from)])?;
+    publish(dir, &mut store, summary)
+}
+
+/// Makes the records that `summary` names the backup, and deletes those below them (BACKUP-1).
+fn publish(
+    dir: &Path,
+    store: &mut UnitStore,
+    mut summary: BackupSummary,
+) -> Outcome<BackupSummary> {
+    let from = Position(summary.from);
+    let is_trimmed = from > store.durable().trimmed;
+    if is_trimmed {
+        summary.write(dir)?;
+        commit(store, &[StorageChange::Trim(from)])?;
     }
-    let learnt = store.learn_streams(&streams, true);
+    let learnt = store.learn_streams(&std::mem::take(&mut summary.trimmed_streams), true);
     learnt.map_err(commit_failure)?;
-    commit(&mut store, &[StorageChange::Watermark(end)])?;
-    BackupSummary::publish(dir)?;
+    commit(store, &[StorageChange::Watermark(Position(summary.end))])?;
+    summary.write(dir)?;
     // Each step frees a file.
-    while is_replaced && store.housekeep() {}
+    while is_trimmed && store.housekeep() {}
     Ok(summary)
 }
 
@@ -445,7 +453,8 @@ impl SavedLog for StoredBackup {
     }
 
     fn streams(&self) -> Vec<(StreamId, Backpointers)> {
-        let (mut all, mut after) = (vec![], None);
+        // A unit merges the tails that it gets for one stream.
+        let (mut all, mut after) = (self.summary.trimmed_streams.clone(), None);
         loop {
             let (some, more) = self.view.stream_tails(after, BATCH_ENTRIES);
             after = some.last().map(|(stream, _)| *stream);

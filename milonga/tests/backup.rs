@@ -159,7 +159,7 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
     refused.refused(5, &["expected one from"]);
 }
 
-/// Regression: it deleted the earlier backup first, if the log had been trimmed beyond that.
+/// BACKUP-1. Regression: it deleted the earlier backup first, if the log had been trimmed beyond that.
 #[test]
 fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     let dev = Dev::start(&SHAPE);
@@ -182,18 +182,32 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     assert_ne!(dev.run(&take).code, 0);
     assert_eq!(seen(&restored(backup, &[]), "0.."), then);
 
+    // This directory gets the state of a run that stops after its first summary.
+    let stopped = tempfile::tempdir().unwrap();
+    fs::create_dir(stopped.path().join("log")).unwrap();
+    for file in fs::read_dir(home.path().join("log")).unwrap() {
+        let file = file.unwrap();
+        fs::copy(
+            file.path(),
+            stopped.path().join("log").join(file.file_name()),
+        )
+        .unwrap();
+    }
     fs::remove_dir(&obstacle).unwrap();
+    std::os::unix::fs::symlink(stopped.path().join("backup.json"), &obstacle).unwrap();
     let repeated = dev.run(&take).done().json();
     assert_eq!(repeated["from"], 50);
     assert_eq!(repeated["restorable_from"], repeated["end"]);
-    let new = restored(backup, &[]);
-    assert_eq!(seen(&new, "50.."), seen(&dev, "50.."));
     // H39: a stream whose records were all trimmed is not new.
     let old = |dev: &Dev| {
         let ran = dev.run(&["log", "read", "0..", "--stream", "old"]);
         (ran.code, ran.out, ran.err)
     };
-    assert_eq!(old(&new), old(&dev));
+    for backup in [backup, stopped.path().to_str().unwrap()] {
+        let new = restored(backup, &[]);
+        assert_eq!(seen(&new, "50.."), seen(&dev, "50.."));
+        assert_eq!(old(&new), old(&dev));
+    }
     run(&["inspect", &format!("{backup}/log")]).done();
 
     // Without its store, a backup begins anew.
