@@ -20,12 +20,34 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 const OWN_RECORDS: u64 = 8;
 /// Highest rate at which copied records are compared with the source.
 const COMPARED_BYTES_PER_SECOND: u64 = 8 << 20;
+/// The name of a mirror's cursor: this prefix, and this many digits of its cluster's id.
+const CURSOR_PREFIX: &str = "mirror-";
+const CURSOR_DIGITS: usize = 8;
 
 /// Name of the cursor that a mirror has in its source: retention keeps uncopied records.
 pub(crate) fn cursor_of(mirror: &Log) -> String {
-    let mut name = format!("mirror-{}", mirror.caller().cluster);
-    name.truncate("mirror-".len() + 8);
+    let mut name = format!("{CURSOR_PREFIX}{}", mirror.caller().cluster);
+    name.truncate(CURSOR_PREFIX.len() + CURSOR_DIGITS);
     name
+}
+
+/// Removes the cursors of all mirrors from a restored log. They follow the original, so their cursors
+/// would never move here, and block retention.
+pub(crate) async fn remove_mirror_cursors(restored: &Log) {
+    let cursors = Cursors::of(&Objects::new(restored));
+    let is_id = |id: &str| id.len() == CURSOR_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit());
+    let removed = async {
+        for (name, _) in cursors.all().await? {
+            if name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id) {
+                cursors.remove(&name, CursorCondition::Always).await?;
+            }
+        }
+        Outcome::Ok(())
+    };
+    // The restore is complete, and cannot be repeated.
+    if let Err(why) = removed.await {
+        tracing::warn!(%why, "cursors of mirrors may block retention; see `milonga cursor list`");
+    }
 }
 
 pub(crate) struct MirrorProcess {

@@ -17,15 +17,21 @@ const SHAPE: [&str; 8] = [
     "--spares",
     "1",
 ];
+const SMALL: [&str; 6] = ["--layout-servers", "1", "--chains", "1", "--replicas", "1"];
 
 /// `milonga cluster mirror`, which ends with the test.
 struct Copier(Child);
 
 impl Copier {
     fn start(source: &Dev, mirror: &Dev) -> Self {
+        Self::start_with(source, mirror, &[])
+    }
+
+    fn start_with(source: &Dev, mirror: &Dev, flags: &[&str]) -> Self {
         let mut command = milonga();
         command.args(["--cluster", &source.file("milonga.toml")]);
         command.args(["cluster", "mirror", "--to", &mirror.file("milonga.toml")]);
+        command.args(flags);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         let stdout = child.stdout.take().unwrap();
@@ -99,8 +105,7 @@ fn a_mirror_takes_over_and_its_source_follows_it() {
 /// they are.
 #[test]
 fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
-    let small = ["--layout-servers", "1", "--chains", "1", "--replicas", "1"];
-    let (source, mirror) = (Dev::start(&small), Dev::start(&small));
+    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
     let start = |from: &Dev, to: &Dev, more: &[&str]| {
         let to = to.file("milonga.toml");
         from.run(&[&["cluster", "mirror", "--to", &to], more].concat())
@@ -124,4 +129,44 @@ fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
     start(&mirror, &source, &[]).refused(4, &["--demote"]);
     start(&mirror, &source, &["--demote"]).refused(10, &["different records from position"]);
     source.run(&["log", "append", "still takes appends"]).done();
+}
+
+/// Regression: the promotion was silent, and no object could be read or created afterwards.
+#[test]
+fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
+    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    source.run(&["kv", "put", "colour", "red"]).done();
+    // The copier pauses for hours after a few of these.
+    let large = format!("{}\n", "x".repeat(500_000)).repeat(100);
+    let append = ["log", "append", "--lines", "-"];
+    source.feed(&append, large.as_bytes()).done();
+    source.run(&["log", "trim", "3", "--snapshots"]).done();
+    let copier = Copier::start_with(&source, &mirror, &["--bytes-per-second", "1"]);
+    drop(copier);
+
+    let promoted = mirror.run(&["cluster", "promote", "--force-lose-data"]);
+
+    let said = promoted.done().err;
+    assert!(said.contains("all objects are lost"), "{said}");
+    mirror.run(&["kv", "put", "size", "large"]).done();
+    assert_eq!(mirror.run(&["kv", "get", "size"]).done().out, "large\n");
+    mirror.run(&["log", "retention"]).done();
+}
+
+/// Regression: the cursor never moved there, so the restored log was never trimmed.
+#[test]
+fn a_restored_log_has_no_cursors_of_mirrors() {
+    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    source.run(&["cursor", "set", "mirror-images", "0"]).done();
+    let cursors = |dev: &Dev| dev.run(&["cursor", "list"]).done().out;
+    let _copier = Copier::start(&source, &mirror);
+    while cursors(&source).matches("mirror-").count() < 2 {}
+    let home = tempfile::tempdir().unwrap();
+    let backup = home.path().to_str().unwrap();
+    source.run(&["cluster", "backup", backup]).done();
+
+    let left = cursors(&Dev::start(&[&SMALL[..], &["--restore", backup]].concat()));
+
+    assert!(left.contains("mirror-images"), "{left}");
+    assert_eq!(left.matches("mirror-").count(), 1, "{left}");
 }

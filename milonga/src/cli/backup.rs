@@ -8,6 +8,7 @@ use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use crate::backup::{self, StoredBackup};
 use crate::failure::Outcome;
+use crate::mirror::remove_mirror_cursors;
 use crate::output::{progress, show_on};
 
 #[derive(Debug, clap::Args)]
@@ -54,6 +55,7 @@ impl RestoreArguments {
         let restored =
             control::init_from_backup(&log, &genesis, &mut saved, end, &show_on(&bar)).await?;
         bar.finish_and_clear();
+        remove_mirror_cursors(&log).await;
         print_layout(context, &restored.layout, "restored")
     }
 }

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use milonga_client::control::{self, MirrorCopier};
 use milonga_client::{Log, Position, Span};
 use milonga_objects::cursors::CursorCondition;
+use milonga_objects::retention::RetentionPolicy;
 use milonga_objects::{Cursors, Objects};
 
 use super::context::CommandContext;
+use super::log::report_lost;
 use crate::connect::ClusterAccess;
 use crate::failure::{Failure, Outcome};
 use crate::history::format_seconds;
 use crate::mirror::{MirrorProcess, cursor_of};
-use crate::output::printed;
+use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
 
 /// Positions below the end of a promoted cluster that are searched for the last record.
@@ -91,6 +93,9 @@ impl PromoteArguments {
             .transpose()?;
         let decided = control::promote(&mirror, source.as_ref()).await?;
         let end = decided.layout.open_segment().start;
+        if source.is_none() {
+            remove_lost_objects(&mirror).await;
+        }
         forget_source(&mirror).await;
         let last = last_time(&mirror, end.0).await?;
         let promoted = printed! {
@@ -109,6 +114,17 @@ impl PromoteArguments {
             };
             format!("takes appends from position {end} on; the last record before it is the source's{last}; {lacks}")
         })
+    }
+}
+
+/// Removes the objects whose snapshots were not copied yet, and names them.
+async fn remove_lost_objects(promoted: &Log) {
+    let policy = RetentionPolicy::of(&Objects::new(promoted));
+    match policy.remove_lost().await {
+        Ok(lost) => report_lost(&lost),
+        Err(why) => notice(format_args!(
+            "objects may lack their snapshots, and could not be checked ({why}); `milonga log trim 0 --force` removes lost ones, and trims nothing"
+        )),
     }
 }
 

@@ -193,6 +193,7 @@ impl DevSupervisor {
             match &mut self.backup {
                 Some((saved, end)) => {
                     control::init_from_backup(log, &genesis, saved, *end, &|_, _| {}).await?;
+                    crate::mirror::remove_mirror_cursors(log).await;
                 }
                 None => drop(control::init(log, &genesis).await?),
             }

@@ -20,7 +20,7 @@ use crate::failure::Outcome;
 use crate::output::{printed, with_former_keys};
 use crate::probe::{ClusterProbe, ProbedServer};
 
-pub(super) use retention::{SNAPSHOTS_HINT, print_trim};
+pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
 
 const INTERNAL_STREAMS: [&str; 4] = ["directory", "cursors", "keeping", "milonga/leases"];
 

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use indicatif::BinaryBytes;
 use milonga_client::{TrimError, agreed_time};
+use milonga_objects::cursors::CursorsState;
+use milonga_objects::directory::DirectoryState;
 use milonga_objects::retention::{
     RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate, SnapshotInterval,
     TrimResult,
 };
-use milonga_objects::{Objects, RetentionPolicy};
+use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
 
 use crate::cli::arguments::{TimeArgument, parse_size};
@@ -181,13 +183,26 @@ pub(super) async fn trim_by_force(
         let (what, from) = (need.what, need.from);
         notice(format_args!("{what} needed positions from {from} on"));
     }
-    for name in forced.lost {
-        notice(format_args!(
-            "object {name} is lost: opening it creates a new one"
-        ));
-    }
+    report_lost(&forced.lost);
     let (trimmed, held_by) = (forced.trimmed, None);
     print_trim(context, &TrimResult { trimmed, held_by }, "")
+}
+
+pub(crate) fn report_lost(names: &[String]) {
+    for name in names {
+        let what = match name.strip_prefix("milonga/") {
+            Some(DirectoryState::KIND) => {
+                "all objects are lost with their directory: opening one creates a new one"
+                    .to_owned()
+            }
+            Some(CursorsState::KIND) => "all cursors are lost".to_owned(),
+            Some(RetentionState::KIND) => {
+                "the retention is lost: set it again with `milonga log retention`".to_owned()
+            }
+            Some(_) | None => format!("object {name} is lost: opening it creates a new one"),
+        };
+        notice(what);
+    }
 }
 
 const NO_SNAPSHOT_HINT: &str = "no snapshot was written: add space if the disk is full, run `milonga retain --memory SIZE` if the object is large, or else the program that writes it";
