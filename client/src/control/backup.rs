@@ -151,16 +151,20 @@ impl Log {
     /// The highest trim point of all units that answer.
     ///
     /// # Errors
-    /// [`Unavailable`] if there is no layout.
+    /// [`Unavailable`] if there is no layout, or if no unit answers.
     pub fn trimmed(&self) -> BoxFuture<'_, Result<Position, Unavailable>> {
         Box::pin(async move {
+            let (clock, began) = (&self.host().clock, self.host().clock.now());
             let decided = self.layout().await?;
             let trims = decided.layout.units.iter().map(|unit| async move {
                 let described = self.calls.describe_listed(unit, ServerKind::LogUnit);
                 Some(described.await?.trimmed)
             });
             let trims = join_all(trims).await;
-            Ok(trims.into_iter().flatten().max().unwrap_or_default())
+            trims.into_iter().flatten().max().ok_or_else(|| {
+                let why = "no log unit answers; see `milonga cluster status`".to_owned();
+                Unavailable::Deadline(clock.now().since(began), why)
+            })
         })
     }
 }

@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use milonga_wire::{Position, Request, Role, SequencerRequest, Span};
+use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span};
 
 use super::apply_request::renumber_chains;
 use super::maintenance::maintain;
 use super::request_tests::{address, dead, done, evict, fill_up, open, refused};
 use super::*;
+use crate::log::Log;
 use crate::read::entry::EntryKind;
 use crate::testing::{Cluster, Fault};
 
@@ -353,11 +354,9 @@ async fn the_only_survivor_of_a_full_restart_continues_if_an_admin_forces_it() {
     assert_eq!(log.append("on").await.unwrap(), Position(100));
 }
 
-/// 6.3, H59: two of three units return with older directories, which cannot be detected. The third
-/// returns late, with the only copy of the newest records: it is not emptied, and its records are
-/// appended again, once.
-#[tokio::test(start_paused = true)]
-async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
+/// Two of three units return with older directories, which cannot be detected. The third returns late,
+/// with the only copy of 6..10.
+async fn late_unit() -> (Cluster, Log, ServerEntry) {
     let cluster = Cluster::new(1, 3, 4);
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
@@ -377,6 +376,13 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
 
     cluster.heal();
     maintain(&log).await;
+    (cluster, log, late)
+}
+
+/// 6.3, H59: the late unit is not emptied, and its records are appended again, once.
+#[tokio::test(start_paused = true)]
+async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
+    let (cluster, log, late) = late_unit().await;
     assert!(cluster.slot("u-02", 9).is_some());
     assert_eq!(cluster.layout().removed[0].name, late.name);
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
@@ -395,4 +401,18 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
     let entries = log.read_range(all).await.unwrap();
     let records = entries.iter().filter(|entry| entry.payload().is_some());
     assert_eq!(records.count(), 11);
+}
+
+/// Found by review: it was appended once more.
+#[tokio::test(start_paused = true)]
+async fn a_record_is_not_appended_again_while_its_copy_is_unreadable() {
+    let (cluster, log, late) = late_unit().await;
+    reappend_records(&log, &late.address).await.unwrap();
+    for unit in ["u-00", "u-01"] {
+        cluster.damage(unit, 7);
+    }
+
+    let error = reappend_records(&log, &late.address).await.unwrap_err();
+
+    assert!(error.to_string().contains("position 7 may hold"), "{error}");
 }

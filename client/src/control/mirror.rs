@@ -83,11 +83,16 @@ pub enum MirrorError {
          as with `milonga log read {start}..`, then begin the mirror with new servers", start = .0.start
     )]
     Diverged(Span),
-    /// No log unit of the source can read a position.
+    /// No log unit of one cluster can read a position.
     #[error(
-        "no log unit of the source can read position {0}; try `milonga cluster repair` there, or `milonga cluster declare-lost`"
+        "no log unit of the {cluster} can read position {position}; try `milonga cluster repair` there, or `milonga cluster declare-lost`"
     )]
-    Unreadable(Position),
+    Unreadable {
+        /// `source` or `mirror`.
+        cluster: &'static str,
+        /// The position.
+        position: Position,
+    },
 }
 
 impl MirrorError {
@@ -103,7 +108,7 @@ impl MirrorError {
                 error.is_retryable() || is_transient
             }
             // Units may be about to come back.
-            Self::Change(_) | Self::Unreadable(_) => true,
+            Self::Change(_) | Self::Unreadable { .. } => true,
             Self::TakesAppends
             | Self::Incomparable
             | Self::SameCluster
@@ -204,7 +209,10 @@ impl MirrorCopier {
             if there == 0 {
                 self.follower = self.source.follow(from);
                 if entries[0].kind != EntryKind::Trimmed {
-                    return Err(MirrorError::Unreadable(from));
+                    return Err(MirrorError::Unreadable {
+                        cluster: "source",
+                        position: from,
+                    });
                 }
                 self.skip_trimmed().await?;
                 return Ok(vec![]);
@@ -556,6 +564,13 @@ async fn find_shared(
         let theirs = source.read_range(span).await.map_err(MirrorError::Source)?;
         let ours = mirror.read_range(span).await.map_err(MirrorError::Mirror)?;
         for (theirs, ours) in theirs.iter().zip(&ours).rev() {
+            // It may come back, and differ.
+            for (cluster, Entry { position, kind }) in [("source", theirs), ("mirror", ours)] {
+                if *kind == EntryKind::Unknown {
+                    let position = *position;
+                    return Err(MirrorError::Unreadable { cluster, position });
+                }
+            }
             match compare_entries(theirs, ours) {
                 Comparison::SameRecord => return Ok(Some(ours.position)),
                 Comparison::NoRecord => {}

@@ -417,3 +417,25 @@ async fn a_copier_finishes_what_another_one_began_at_the_trim_point() {
     }
     assert!(cut_off > 20, "{cut_off}");
 }
+
+/// Found by review: the advice was to give up the mirror, which may have held the only copy.
+#[tokio::test(start_paused = true)]
+async fn a_last_record_that_is_unreadable_is_waited_for() {
+    for side in ["source", "mirror"] {
+        let pair = Pair::new().await;
+        pair.copy_all().await.unwrap();
+        let cluster = if side == "source" {
+            &pair.original
+        } else {
+            &pair.mirrored
+        };
+        for unit in cluster.layout().units {
+            cluster.damage(unit.name.as_str(), 8);
+        }
+
+        let error = pair.copy_all().await.unwrap_err();
+
+        let expected = format!("no log unit of the {side} can read position 8");
+        assert!(error.to_string().contains(&expected), "{error}");
+    }
+}

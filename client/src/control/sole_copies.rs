@@ -66,6 +66,11 @@ pub fn reappend_records<'a>(
 ) -> BoxFuture<'a, Result<u64, ReappendError>> {
     Box::pin(async move {
         let held = SoleCopies::find(log, address, true).await?;
+        if let Some(position) = held.unreadable.filter(|_| !held.missing.is_empty()) {
+            return Err(ReappendError::Unread(format!(
+                "position {position} may hold one of the records, and no log unit can read it; try `milonga cluster repair`, or `milonga cluster declare-lost`"
+            )));
+        }
         let mut count = 0;
         for mut rest in held.spans() {
             while !rest.is_empty() {
@@ -92,6 +97,8 @@ pub(super) struct SoleCopies {
     end: Position,
     /// The missing records, by stamp.
     pub(super) missing: BTreeMap<Stamp, Position>,
+    /// A position at which the log may have one of them, but cannot be read.
+    unreadable: Option<Position>,
 }
 
 impl SoleCopies {
@@ -118,6 +125,7 @@ impl SoleCopies {
             unit,
             end: log.end().await?.counter,
             missing: BTreeMap::new(),
+            unreadable: None,
         };
         if is_empty(&description) {
             return Ok(held);
@@ -197,6 +205,8 @@ impl SoleCopies {
             for entry in &entries {
                 if let EntryKind::Data { stamp, .. } = &entry.kind {
                     self.missing.remove(stamp);
+                } else if entry.kind == EntryKind::Unknown {
+                    self.unreadable = Some(entry.position);
                 }
             }
         }

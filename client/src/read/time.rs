@@ -58,7 +58,7 @@ enum TimeProbe {
 impl Log {
     /// The position of the first record with this time or a later one, in milliseconds since 1970,
     /// or the end of the log. Trimmed records do not count, and records without a time are older
-    /// than all others.
+    /// than all others. A record that no unit can read counts if it may have such a time.
     ///
     /// This is a binary search that reads a few records in each step.
     ///
@@ -70,19 +70,29 @@ impl Log {
             let (mut from, mut to, mut found) = (self.trimmed().await?, end, end);
             while from < to {
                 let middle = from.plus(to.since(from) / 2);
-                match self.find_first_time(Span::new(middle, to)).await? {
+                let mut unreadable = None;
+                match self
+                    .find_first_time(Span::new(middle, to), &mut unreadable)
+                    .await?
+                {
                     TimeProbe::At(position, time) if time < time_ms => from = position.next(),
-                    TimeProbe::At(position, _) => (to, found) = (middle, position),
+                    TimeProbe::At(position, _) => {
+                        (to, found) = (middle, unreadable.unwrap_or(position))
+                    }
                     TimeProbe::Old(position) => from = position,
-                    TimeProbe::Nothing => to = middle,
+                    TimeProbe::Nothing => (to, found) = (middle, unreadable.unwrap_or(found)),
                 }
             }
             Ok(found)
         })
     }
 
-    /// Finds the first time in `span`.
-    async fn find_first_time(&self, mut span: Span) -> Result<TimeProbe, Unavailable> {
+    /// Finds the first time in `span`, and the first `unreadable` record before it.
+    async fn find_first_time(
+        &self,
+        mut span: Span,
+        unreadable: &mut Option<Position>,
+    ) -> Result<TimeProbe, Unavailable> {
         let (mut count, mut old) = (PROBE_MIN, 0);
         while !span.is_empty() {
             let some = Span::new(span.start, span.start.plus(count).min(span.end));
@@ -92,6 +102,9 @@ impl Log {
             for entry in &entries {
                 if let Some(time) = entry.time_ms() {
                     return Ok(TimeProbe::At(entry.position, time));
+                }
+                if entry.kind == EntryKind::Unknown {
+                    unreadable.get_or_insert(entry.position);
                 }
                 old += u32::from(matches!(entry.kind, EntryKind::Data { .. }));
                 if old == TIMELESS_MAX {
@@ -177,6 +190,25 @@ mod tests {
         }
         log.trim(Position(500)).await.unwrap();
         assert_eq!(log.position_at(0).await.unwrap(), Position(510));
+    }
+
+    /// Found by review: `log read --since` began above such records, and succeeded.
+    #[tokio::test(start_paused = true)]
+    async fn a_search_by_time_skips_no_unreadable_record() {
+        let cluster = Cluster::new(1, 1, 1);
+        let log = cluster.client(Role::Writer);
+        for _ in 0..20 {
+            log.append("x").await.unwrap();
+        }
+        for position in [9, 10, 19] {
+            cluster.damage("u-00", position);
+        }
+        for (time, position) in [(8, 8), (9, 9), (11, 9), (12, 12), (19, 19)] {
+            assert_eq!(log.position_at(time).await.unwrap().0, position, "{time}");
+        }
+
+        cluster.rule(|server, _| (server == "u-00").then_some(Fault::Down));
+        assert!(log.trimmed().await.unwrap_err().is_retryable());
     }
 
     /// Found by review: three of five servers ran on the machine with the wrong clock.
