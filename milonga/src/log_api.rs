@@ -14,7 +14,7 @@ use axum::response::sse::{Event, KeepAlive};
 use axum::response::{IntoResponse, Response, Sse};
 use axum::routing::get;
 use axum::{Json, Router};
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use milonga_client::{AppendError, Entry, EntryKind, Log, RecordOutcome, SavedAppend, control};
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
@@ -332,10 +332,13 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
             reader.next().await?.unwrap_or_default()
         }
     };
-    // Issued but unwritten positions may be issued again, so no reader may pass them.
+    if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
+        return Err(unreadable(first.position));
+    }
+    // Unwritten positions may be issued again, and unreadable ones repaired: no reader may pass them.
     let written = entries
         .iter()
-        .take_while(|entry| entry.kind != EntryKind::Unwritten);
+        .take_while(|entry| !matches!(entry.kind, EntryKind::Unwritten | EntryKind::Unknown));
     entries.truncate(written.count().min(limit));
     let next = entries
         .last()
@@ -347,7 +350,7 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
     } else {
         None
     };
-    entries.retain(is_shown);
+    entries.retain(|entry| entry.payload().is_some());
     Ok(Json(json!({
         "entries": api.printed(&entries).await,
         "next": next,
@@ -355,9 +358,11 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
     })))
 }
 
-/// Hides junk.
-fn is_shown(entry: &Entry) -> bool {
-    matches!(entry.kind, EntryKind::Data { .. } | EntryKind::Unknown)
+fn unreadable(position: Position) -> ApiError {
+    let why = format!(
+        "no log unit can read position {position}; retry after `milonga cluster repair`, or `milonga cluster declare-lost`"
+    );
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
 async fn end(State(api): State<LogApi>) -> Answer {
@@ -388,29 +393,27 @@ async fn follow(
         let gap = output::json(&PrintedEntry::trimmed(start, trimmed));
         Event::default().event("trimmed").data(gap)
     });
-    let follower = api.log.follow(start.max(trimmed));
-    let events = stream::unfold(
-        (api, follower, gap),
-        move |(api, mut follower, gap)| async move {
-            if let Some(gap) = gap {
-                return Some((Ok::<_, Infallible>(gap), (api, follower, None)));
-            }
-            loop {
-                // After an error, or a trim that has overtaken it, the client connects again.
-                let entry = follower.next().await.ok()?;
-                if entry.kind == EntryKind::Trimmed {
-                    return None;
+    let following = (api.clone(), api.log.follow(start.max(trimmed)));
+    let events = stream::unfold(Some(following), move |following| async move {
+        let (api, mut follower) = following?;
+        loop {
+            // After an error, or a trim that has overtaken it, the client connects again.
+            let entry = follower.next().await.ok()?;
+            match entry.kind {
+                EntryKind::Trimmed => return None,
+                EntryKind::Unknown => {
+                    let why = unreadable(entry.position).body.to_string();
+                    return Some((Event::default().event("unreadable").data(why), None));
                 }
-                if !is_shown(&entry) || !belongs_to(&entry, stream) {
-                    continue;
-                }
-                let event = Event::default().id(entry.position.to_string());
-                let printed = api.printed(&[entry]).await;
-                let event = event.data(output::json(&printed[0]));
-                return Some((Ok(event), (api, follower, None)));
+                EntryKind::Data { .. } if belongs_to(&entry, stream) => {}
+                EntryKind::Data { .. } | EntryKind::Junk { .. } | EntryKind::Unwritten => continue,
             }
-        },
-    );
+            let event = Event::default().id(entry.position.to_string());
+            let printed = api.printed(&[entry]).await;
+            return Some((event.data(output::json(&printed[0])), Some((api, follower))));
+        }
+    });
+    let events = stream::iter(gap).chain(events).map(Ok::<_, Infallible>);
     let events = Sse::new(events).keep_alive(KeepAlive::default());
     Ok(events.into_response())
 }

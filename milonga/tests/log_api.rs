@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::etcd::Frontend;
 use crate::support::{Dev, SMALL};
+use crate::verify::{filled, flip};
 
 /// Returns the status and the answer.
 fn ask(front: &Frontend, line: &str, body: &str) -> (u16, Value) {
@@ -105,4 +106,27 @@ fn the_description_fits_what_the_server_does() {
         .unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{printed}");
+}
+
+/// Regression: `next` and the ids of events passed the record, so it was missed after a repair.
+#[test]
+fn readers_stop_before_a_record_that_no_unit_can_read() {
+    let dev = filled();
+    let front = Frontend::start(&dev);
+    for unit in ["unit-1", "unit-2"] {
+        flip(&dev, unit, "line 150 ");
+    }
+
+    let (_, read) = ask(&front, "GET /v1/log?from=149", "");
+    assert_eq!((texts(&read).len(), &read["next"]), (1, &json!(150)));
+    assert_eq!(ask(&front, "GET /v1/log?from=150", "").0, 503);
+
+    let events = BufReader::new(front.send("GET /v1/log/follow?from=149 HTTP/1.0", "")).lines();
+    let is_named = |line: &String| line.starts_with("id: ") || line.starts_with("event: ");
+    let events: Vec<_> = events
+        .map(Result::unwrap)
+        .filter(is_named)
+        .take(3)
+        .collect();
+    assert_eq!(events, ["id: 149", "event: unreadable"]);
 }

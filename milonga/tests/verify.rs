@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use crate::support::{Dev, Ran, SMALL, run};
 use serde_json::Value;
 
-fn filled() -> Dev {
+pub(crate) fn filled() -> Dev {
     let dev = Dev::start(&SMALL);
     let append = ["log", "append", "--stream", "s", "--lines", "-"];
     // More than one batch, since the last one of a file is accepted whole or not at all.
@@ -28,7 +28,7 @@ fn dir_of(dev: &Dev, name: &str) -> PathBuf {
 }
 
 /// Flips one bit of the record that begins with `text`, in the files of a unit.
-fn flip(dev: &Dev, unit: &str, text: &str) {
+pub(crate) fn flip(dev: &Dev, unit: &str, text: &str) {
     use std::os::unix::fs::FileExt;
     for entry in fs::read_dir(dir_of(dev, unit)).unwrap() {
         let path = entry.unwrap().path();
@@ -147,4 +147,21 @@ fn a_stopped_cluster_is_verified_and_repaired_after_its_next_start() {
     assert!(read.out.starts_with("line 40 "), "{read:?}");
     assert_eq!(dev.interrupt(), 0);
     offline(&dirs).done();
+}
+
+/// Regression: the cursor passed the record, and the command succeeded.
+#[test]
+fn a_follower_stops_before_a_record_that_no_unit_can_read() {
+    let dev = filled();
+    for unit in ["unit-1", "unit-2"] {
+        flip(&dev, unit, "line 150 ");
+    }
+    let follow = ["log", "follow", "--from", "149", "--count", "2", "--raw"];
+
+    let ran = dev.run(&[&follow[..], &["--cursor", "c"]].concat());
+
+    assert_eq!((ran.code, ran.out.lines().count()), (10, 1), "{ran:?}");
+    assert!(ran.err.contains("position 150"), "{ran:?}");
+    let cursors = dev.run(&["cursor", "list", "-o", "json"]).done().json();
+    assert_eq!(cursors["position"], 150, "{cursors}");
 }

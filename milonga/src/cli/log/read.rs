@@ -268,6 +268,15 @@ impl FollowArguments {
                     if cursor
                         .as_mut()
                         .is_some_and(|cursor| cursor.is_cursor_move(&entry)) => {}
+                // It may be repaired, so the cursor stays before it.
+                Ok(entry) if entry.kind == EntryKind::Unknown => {
+                    printer.lost = Some(entry.position);
+                    printer.flush()?;
+                    if let Some(cursor) = &mut cursor {
+                        cursor.move_to(entry.position).await?;
+                    }
+                    return printer.end();
+                }
                 Ok(entry) => {
                     let is_printed = !self.raw || entry.payload().is_some();
                     left -= u64::from(is_printed && belongs_to(&entry, stream));
