@@ -17,12 +17,14 @@ pub enum PlayError {
     /// Updates from this position on were trimmed before they were replayed here, and no snapshot
     /// holds them.
     #[error(
-        "updates from position {0} on were trimmed, and no readable snapshot holds them; read a later position, wait for a mirror to catch up, or see `milonga cluster verify`"
+        "updates from position {0} on were trimmed, and no snapshot holds them; read a later position, or in a mirror, wait until it has caught up"
     )]
     Trimmed(Position),
     /// All log units that answered have lost the record at this position. Replay continues once a
     /// unit that still holds it is back, or an administrator declares it lost.
-    #[error("position {0} is lost on all log units that answered; restart the others")]
+    #[error(
+        "position {0} is lost on all log units that answered; restart the others, or try `milonga cluster repair`"
+    )]
     Lost(Position),
     /// This program cannot apply the record at this position. Every replica of this version stops
     /// there; other objects go on.
@@ -84,7 +86,7 @@ impl PlayError {
     pub(crate) fn may_catch_up(&self) -> bool {
         matches!(
             self,
-            Self::Trimmed(_) | Self::Undecided { .. } | Self::Snapshot { .. }
+            Self::Trimmed(_) | Self::Lost(_) | Self::Undecided { .. } | Self::Snapshot { .. }
         )
     }
 }

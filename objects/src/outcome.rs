@@ -7,6 +7,7 @@ use crate::codec::TransactionOutcome;
 use crate::error::PlayError;
 use crate::objects::Objects;
 use crate::player::{Player, ReplayedDecision, parse_commit};
+use crate::snapshot::readable;
 
 impl Objects {
     /// Returns the outcome of the transaction at `position`; `None` if there is none. Replays the
@@ -20,7 +21,7 @@ impl Objects {
     ) -> BoxFuture<'_, Result<Option<TransactionOutcome>, PlayError>> {
         Box::pin(async move {
             let end = self.log().end().await?;
-            let entry = self.log().read(position).await?;
+            let entry = readable(self.log().read(position).await?)?;
             if parse_commit(&entry).is_none() {
                 return Ok(None);
             }

@@ -144,7 +144,9 @@ impl Player {
     ) -> Result<Box<dyn AnyObject>, PlayError> {
         Ok(
             match snapshot::newest(&self.log, stream, kind, limit).await {
-                Err(why @ PlayError::Snapshot { .. }) if self.isolates_failures => {
+                Err(why @ (PlayError::Snapshot { .. } | PlayError::Lost(_)))
+                    if self.isolates_failures =>
+                {
                     let mut object = (kind.fresh)();
                     object.stop(why);
                     object

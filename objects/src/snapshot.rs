@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::{EntryKind, Log, Unavailable};
+use milonga_client::{Entry, EntryKind, Log, Unavailable};
 use milonga_host::join_all;
 use milonga_wire::{Position, Refusal, StreamId};
 
@@ -139,6 +139,9 @@ fn crc_of(parts: &[Bytes]) -> u32 {
 
 /// Loads an object from its newest snapshot that holds nothing at or above `limit`; `None` if no
 /// snapshot is readable.
+///
+/// # Errors
+/// [`PlayError::Lost`] if the object cannot do without a snapshot that no unit can read (R9).
 pub(crate) async fn newest(
     log: &Log,
     stream: StreamId,
@@ -147,11 +150,13 @@ pub(crate) async fn newest(
 ) -> Result<Option<Box<dyn AnyObject>>, PlayError> {
     let object = kind.named(stream);
     let mut last = None;
+    let mut unreadable = None;
     loop {
-        let manifests = manifests(log, &object).await?;
+        let (manifests, gap) = manifests_and_gap(log, &object).await?;
+        unreadable = unreadable.or(gap);
         let newest = manifests.last_key_value().map(|(position, _)| *position);
         if newest == last {
-            return Ok(None);
+            break;
         }
         // A snapshot written meanwhile may have released the ones found here. Then look again.
         last = newest;
@@ -161,20 +166,40 @@ pub(crate) async fn newest(
         // snapshots.
         usable.sort_unstable_by_key(|(position, it)| std::cmp::Reverse((it.as_of, *position)));
         if usable.is_empty() {
-            return Ok(None);
+            break;
         }
         for (position, manifest) in usable {
-            match read_pinned(log, position, &manifest).await? {
-                Some(image) => {
+            match read_pinned(log, position, &manifest).await {
+                Ok(Some(image)) => {
+                    check_fallback(log, stream, manifest.as_of, unreadable).await?;
                     let restored = (kind.restored)(manifest.as_of, image);
                     let wrong = |why| PlayError::Snapshot { position, why };
                     return restored.map(Some).map_err(wrong);
                 }
-                None => {
-                    tracing::debug!(%position, "skipped a trimmed or damaged snapshot");
-                }
+                Ok(None) => tracing::debug!(%position, "skipped a trimmed or damaged snapshot"),
+                Err(PlayError::Lost(part)) => unreadable = unreadable.or(Some(part)),
+                Err(error) => return Err(error),
             }
         }
+    }
+    check_fallback(log, stream, Position::FIRST, unreadable).await?;
+    Ok(None)
+}
+
+/// Fails if a record of a later snapshot is `unreadable`, and updates from `as_of` on are trimmed.
+async fn check_fallback(
+    log: &Log,
+    stream: StreamId,
+    as_of: Position,
+    unreadable: Option<Position>,
+) -> Result<(), PlayError> {
+    let Some(unreadable) = unreadable else {
+        return Ok(());
+    };
+    let entries = read_stream(log, stream, as_of).await?.next().await?;
+    match entries.unwrap_or_default().first() {
+        Some(first) if first.kind == EntryKind::Trimmed => Err(PlayError::Lost(unreadable)),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -211,12 +236,20 @@ pub(crate) async fn manifests_and_gap(
 
 /// Reads the snapshot whose manifest is at `position`; `None` if any part of it is trimmed.
 pub(crate) async fn image(log: &Log, position: Position) -> Result<Option<ImageReader>, PlayError> {
-    let entry = log.read(position).await?;
+    let entry = readable(log.read(position).await?)?;
     let record = entry.payload().map(|bytes| ObjectRecord::parse(bytes));
     match record {
         Some(Ok(ObjectRecord::Manifest(manifest))) => read(log, position, &manifest, None).await,
         Some(_) | None => Ok(None),
     }
+}
+
+/// Fails for an entry that no unit can read: unlike a trimmed one, it may come back.
+pub(crate) fn readable(entry: Entry) -> Result<Entry, PlayError> {
+    if entry.kind == EntryKind::Unknown {
+        return Err(PlayError::Lost(entry.position));
+    }
+    Ok(entry)
 }
 
 /// Reads a snapshot. Pins a large one meanwhile.
@@ -234,7 +267,7 @@ async fn read_pinned(
     image
 }
 
-/// Reads the parts of a snapshot; `None` if some are missing or don't match the manifest.
+/// Reads the parts of a snapshot; `None` if some are deleted or don't match the manifest.
 async fn read(
     log: &Log,
     position: Position,
@@ -254,6 +287,7 @@ async fn read(
             .collect();
         let read: Result<Vec<_>, _> = join_all(reads).await.into_iter().collect();
         for entry in read?.into_iter().flatten() {
+            let entry = readable(entry)?;
             let Some(bytes) = entry.payload() else {
                 return Ok(None);
             };

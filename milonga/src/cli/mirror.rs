@@ -83,6 +83,10 @@ impl PromoteArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let mirror = context.cluster.connect()?;
         if !mirror.newest_layout().await?.layout.settings.mirror {
+            // An earlier run may have been interrupted.
+            if self.source.is_none() {
+                remove_lost_objects(&mirror).await;
+            }
             forget_source(&mirror).await;
             let text = "the cluster is not a mirror, and already takes appends";
             return Err(Failure::conflict(text));

@@ -668,3 +668,20 @@ async fn every_replica_and_every_replay_have_the_same_state() {
     }
     assert!(!applied.is_empty());
 }
+
+/// R9. Found by review: a change feed began at the next snapshot, and skipped the changes before it.
+#[tokio::test(start_paused = true)]
+async fn the_earliest_start_of_a_watch_is_unknown_while_a_manifest_is_unreadable() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (_, map) = writer(&cluster);
+    map.put("k", "a").await.unwrap();
+    let older = map.snapshot().await.unwrap().manifest;
+    map.put("k", "b").await.unwrap();
+    map.snapshot().await.unwrap();
+    cluster.damage("u-00", older.0);
+
+    let earliest = map.watch(Keys::all(), Position::FIRST).earliest().await;
+
+    let is_named = matches!(earliest, Err(PlayError::Lost(at)) if at == older);
+    assert!(is_named, "{earliest:?}");
+}

@@ -10,7 +10,7 @@ use milonga_wire::Position;
 use super::{Map, MapOutcome, MapState, MapUpdate, MapValue, StoredEntry};
 use crate::any_object::AnyObject;
 use crate::player::Player;
-use crate::snapshot::manifests;
+use crate::snapshot::manifests_and_gap;
 use crate::{
     ImageError, ImageReader, ImageWriter, Keys, Object, ObjectPart, PartVersion, PlayError,
 };
@@ -145,12 +145,15 @@ impl Watch {
     /// trimmed. `None` without a snapshot.
     ///
     /// # Errors
-    /// [`PlayError::Unavailable`].
+    /// [`PlayError::Unavailable`]; [`PlayError::Lost`] if there may be an older one that no unit can read.
     pub fn earliest(&self) -> BoxFuture<'_, Result<Option<Position>, PlayError>> {
         Box::pin(async move {
             let log = self.map.log();
             let trimmed = log.trimmed().await?;
-            let snapshots = manifests(log, self.map.named()).await?;
+            let (snapshots, unreadable) = manifests_and_gap(log, self.map.named()).await?;
+            if let Some(position) = unreadable {
+                return Err(PlayError::Lost(position));
+            }
             let readable = snapshots.values().filter(|it| !it.is_past);
             let readable = readable.filter(|it| it.needs() >= trimmed);
             Ok(readable.map(|it| it.as_of).min())

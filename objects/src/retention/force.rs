@@ -10,7 +10,7 @@ use milonga_client::TrimError;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
-use super::needs::{RUNTIME, has_snapshot};
+use super::needs::RUNTIME;
 use super::{RequiredRange, RetentionError, RetentionPolicy};
 use crate::any_object::ObjectKind;
 use crate::error::{OpenError, PlayError, SnapshotError};
@@ -46,21 +46,16 @@ impl RetentionPolicy {
             }
             // Removes no name if this client may not trim, or if a unit is down.
             self.log().trim(Position::FIRST).await?;
-            let (mut lose, mut lost) = (vec![], vec![]);
-            match self.needs().await {
-                Ok(needs) => {
-                    lose.extend(needs.into_iter().filter(|need| need.from < to));
-                    self.save_runtime(&mut lose).await?;
-                    lost = self.find_lost(to).await?;
-                }
-                // The runtime's own objects are lost already.
-                Err(PlayError::Trimmed(_)) => {}
-                Err(error) => return Err(error.into()),
-            }
+            let mut lost = self.reset_lost_runtime().await?;
+            let mut lose = self.needs().await?;
+            lose.retain(|need| need.from < to);
+            self.save_runtime(&mut lose).await?;
+            let named = self.find_lost(to).await?;
             // R10.
-            if let Err(error) = self.remove_names(&lost).await {
+            if let Err(error) = self.remove_names(&named).await {
                 tracing::info!(%error, "lost objects are removed after the trim");
             }
+            lost.extend(named);
             let trimmed = self.log().trim(to).await?;
             lost.extend(self.remove_lost().await?);
             lost.sort_unstable();
@@ -81,12 +76,7 @@ impl RetentionPolicy {
     /// [`RetentionError`]. Call it again.
     pub fn remove_lost(&self) -> BoxFuture<'_, Result<Vec<String>, RetentionError>> {
         Box::pin(async move {
-            let mut lost = vec![];
-            for name in RUNTIME {
-                if self.reset_if_lost(name).await? {
-                    lost.push(format!("milonga/{name}"));
-                }
-            }
+            let mut lost = self.reset_lost_runtime().await?;
             let named = self.find_lost(Position::FIRST).await?;
             self.remove_names(&named).await?;
             lost.extend(named);
@@ -111,23 +101,31 @@ impl RetentionPolicy {
         Ok(())
     }
 
-    /// Writes an empty snapshot of an object of the runtime if it is lost. Returns true in that case.
-    async fn reset_if_lost(&self, name: &str) -> Result<bool, RetentionError> {
-        let (log, kind) = (self.log(), self.runtime_kind(name));
-        let view = UntypedView::new(self.objects(), StreamId::of_name(name), kind);
-        match view.sync().await {
-            Err(PlayError::Trimmed(_)) => {}
-            synced => return Ok(synced.map(|()| false)?),
+    /// Writes empty snapshots of the runtime's objects that are lost, and returns their names.
+    async fn reset_lost_runtime(&self) -> Result<Vec<String>, RetentionError> {
+        let (log, mut lost) = (self.log(), vec![]);
+        for name in RUNTIME {
+            let kind = self.runtime_kind(name);
+            let view = UntypedView::new(self.objects(), StreamId::of_name(name), kind);
+            let newest_manifest = async || {
+                let manifests = snapshot::manifests(log, view.object()).await?;
+                Ok::<_, PlayError>(manifests.into_keys().next_back())
+            };
+            // The end is read first: updates that follow another client's reset lie above it.
+            let end = log.end().await.map_err(PlayError::from)?.counter;
+            let before = newest_manifest().await?;
+            match view.sync().await {
+                Ok(()) => continue,
+                // Unless a new snapshot and its trim have overtaken the replay (R2).
+                Err(PlayError::Trimmed(_)) if newest_manifest().await? == before => {}
+                Err(error) => return Err(error.into()),
+            }
+            let (object, empty) = (view.object().clone(), (kind.fresh)().snapshot());
+            let written = snapshot::write(log, object, end, false, empty, None).await;
+            written.map_err(SnapshotError::from)?;
+            lost.push(format!("milonga/{name}"));
         }
-        // A snapshot that is only damaged may be repaired (R9).
-        if has_snapshot(log, view.object()).await? {
-            return Ok(false);
-        }
-        let end = log.end().await.map_err(PlayError::from)?.counter;
-        let (object, empty) = (view.object().clone(), (kind.fresh)().snapshot());
-        let written = snapshot::write(log, object, end, false, empty, None).await;
-        written.map_err(SnapshotError::from)?;
-        Ok(true)
+        Ok(lost)
     }
 
     fn runtime_kind(&self, name: &str) -> ObjectKind {
@@ -311,5 +309,58 @@ mod tests {
 
         cluster.put("u-00", manifest.0, record);
         assert_eq!(counter(&cluster, "c").await.get().await.unwrap(), 2);
+    }
+
+    /// R9. Found by review: the directory counted as lost, and started empty.
+    #[tokio::test(start_paused = true)]
+    async fn an_unreadable_snapshot_of_the_directory_is_waited_for() {
+        for is_manifest in [true, false] {
+            let cluster = Cluster::new(1, 1, 1);
+            let to = two_counters(&cluster).await;
+            let first = policy(&cluster, Role::Control);
+            RetentionTask::new(first.objects()).trim(to).await.unwrap();
+            let directory = first.objects().directory();
+            let manifests = snapshot::manifests(first.log(), directory.named()).await;
+            let damaged: Vec<_> = (manifests.unwrap().into_iter())
+                .map(|(at, manifest)| if is_manifest { at } else { manifest.chunks[0] })
+                .map(|at| (at.0, cluster.slot("u-00", at.0)))
+                .collect();
+            damaged
+                .iter()
+                .for_each(|(at, _)| cluster.damage("u-00", *at));
+
+            let admin = policy(&cluster, Role::Control);
+            let end = admin.log().end().await.unwrap().counter;
+            for refused in [
+                admin.remove_lost().await.err(),
+                admin.trim_by_force(end).await.err(),
+            ] {
+                let is_named = matches!(refused, Some(RetentionError::Play(PlayError::Lost(_))));
+                assert!(is_named, "{is_manifest}: {refused:?}");
+            }
+
+            for (at, record) in damaged {
+                cluster.put("u-00", at, record);
+            }
+            assert!(admin.remove_lost().await.unwrap().is_empty());
+            assert_eq!(values(&cluster).await, [1, 1]);
+        }
+    }
+
+    /// Found by review: the directory got no snapshot if another object of the runtime was lost.
+    #[tokio::test(start_paused = true)]
+    async fn lost_cursors_do_not_cost_the_directory() {
+        let cluster = Cluster::new(1, 1, 1);
+        let first = policy(&cluster, Role::Control);
+        let cursors = Cursors::of(first.objects());
+        let moved = cursors.move_to("c", Position::FIRST, CursorCondition::Always);
+        let (moved, _) = moved.await.unwrap();
+        first.log().trim(moved.next()).await.unwrap();
+        let to = two_counters(&cluster).await;
+
+        let forced = policy(&cluster, Role::Control).trim_by_force(to).await;
+
+        assert_eq!(forced.unwrap().lost, ["lost", "milonga/cursors"]);
+        assert_eq!(values(&cluster).await, [1, 0]);
     }
 }

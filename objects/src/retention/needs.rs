@@ -206,6 +206,27 @@ impl RetentionPolicy {
         })
     }
 
+    /// Returns the lowest need below `to` of an object that lacks a later snapshot. Unlike
+    /// [`RetentionPolicy::needs`], this omits what is kept for roll-backs: no snapshot releases that.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub fn lacks_snapshot(
+        &self,
+        to: Position,
+    ) -> BoxFuture<'_, Result<Option<RequiredRange>, PlayError>> {
+        Box::pin(async move {
+            let histories = self.histories().await?.into_iter();
+            let lowest = histories.min_by_key(|it| (it.without_roll_back, it.is_for_decisions));
+            let lowest = lowest.filter(|it| it.without_roll_back < to);
+            Ok(lowest.map(|history| RequiredRange {
+                what: format!("object {}", history.name),
+                from: history.without_roll_back,
+                until: None,
+            }))
+        })
+    }
+
     /// Returns the lowest position that an object needs for itself, as the directory lists it. `None`
     /// if it is lost.
     ///
@@ -367,13 +388,6 @@ async fn history_of(
     }))
 }
 
-/// True if an object has a snapshot that is not trimmed, and all updates since. Its parts may be
-/// damaged.
-pub(super) async fn has_snapshot(log: &Log, object: &ObjectId) -> Result<bool, PlayError> {
-    let history = read_history(log, &object.kind, object, None, Position::FIRST).await?;
-    Ok(history.is_some_and(|history| history.newest.is_some()))
-}
-
 /// True if an object cannot start without records that are trimmed, or lie below `to`.
 async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<bool, PlayError> {
     let is_deleted = |entry: &Entry| entry.position < to || entry.kind == EntryKind::Trimmed;
@@ -391,7 +405,8 @@ async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<boo
     // The deleted records may belong to other streams.
     let mut reader = read_stream(log, history.object.stream, as_of).await?;
     let entries = reader.next().await?.unwrap_or_default();
-    Ok(entries.first().is_some_and(is_deleted))
+    let first = entries.into_iter().next().filter(is_deleted);
+    Ok(first.map(snapshot::readable).transpose()?.is_some())
 }
 
 /// A position at or below all that were issued for a stream, written or not (R6); `None` if none was.

@@ -171,9 +171,7 @@ pub(super) async fn trim_by_force(
             ));
         }
         let TrimResult { trimmed, .. } = Box::pin(RetentionTask::new(&objects).trim(to)).await?;
-        let is_of_object =
-            |need: &RequiredRange| need.from < to && need.what.starts_with("object ");
-        if let Some(need) = policy.needs().await?.into_iter().find(is_of_object) {
+        if let Some(need) = policy.lacks_snapshot(to).await? {
             let why = explain_short_trim(trimmed, &need, NO_SNAPSHOT_HINT);
             return Err(Failure::conflict(why));
         }
@@ -222,10 +220,13 @@ fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> St
     let (what, from) = (&need.what, need.from);
     let why = match need.until {
         Some(until) => format!(
-            "{what} was rolled back, and its history from {from} on is kept until the log reaches {until}"
+            "{what} keeps positions from {from} on for a roll-back, until the log reaches {until}; once that has ended, a forced trim with snapshots may pass them"
         ),
         None if what.starts_with("cursor ") => format!(
             "{what} needs positions from {from} on; move it with `milonga cursor set`, or delete it"
+        ),
+        None if what.starts_with("pin ") => format!(
+            "{what} keeps positions from {from} on for a roll-back or a reader of a snapshot; if its process has died, it expires within an hour"
         ),
         None => format!("{what} needs positions from {from} on; {hint}"),
     };
