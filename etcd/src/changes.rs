@@ -28,6 +28,22 @@ pub struct EtcdChange {
     pub value: Option<Bytes>,
 }
 
+/// Reason why changes cannot be followed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum KeyChangesError {
+    /// The keyspace could not be opened. Try again.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The keyspace could not be replayed. Nothing is missed by trying again.
+    #[error(transparent)]
+    Play(#[from] PlayError),
+    /// The keyspace was removed. The revisions of another one would begin again.
+    #[error(
+        "the keyspace was removed, and a new one would repeat its revisions; delete the topic and create it again"
+    )]
+    Removed,
+}
+
 /// Follows the changes of all keys with a prefix, in order.
 pub struct KeyChanges {
     view: View<Keyspace>,
@@ -41,32 +57,38 @@ impl KeyChanges {
     /// at the oldest one that is not compacted.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// [`KeyChangesError`].
     pub fn open<'a>(
         objects: &'a Objects,
         name: &'a str,
         object: String,
         prefix: Bytes,
         from: i64,
-    ) -> BoxFuture<'a, Result<Self, OpenError>> {
+    ) -> BoxFuture<'a, Result<Self, KeyChangesError>> {
         Box::pin(async move {
-            let view: View<Keyspace> = objects.open(name).await?;
+            let view: View<Keyspace> = if from == 0 {
+                objects.open(name).await?
+            } else {
+                objects.find(name).await?.ok_or(KeyChangesError::Removed)?
+            };
             if from == 0 {
                 // First, since loading the keys may take seconds.
                 let (object, from) = (object.clone(), Some(0));
                 let retained = view.append(&KeyspaceUpdate::Retain { object, from }).await;
-                retained.map_err(DecideError::from)?;
+                retained.map_err(|error| OpenError::Decide(error.into()))?;
             }
             view.sync().await?;
             // The object has all changes below what is retained for it.
             let retained = view.read_stale(|keyspace| keyspace.retained.get(&object).copied());
+            // Without an entry, `from` is a revision of an earlier keyspace.
+            let retained = retained.ok_or(KeyChangesError::Removed)?;
             let opened = Self {
                 view,
                 object,
                 prefix,
-                next: retained.map_or(from, |retained| retained.max(from)),
+                next: retained.max(from),
             };
-            opened.retain().await?;
+            opened.retain().await.map_err(OpenError::from)?;
             Ok(opened)
         })
     }
@@ -84,12 +106,15 @@ impl KeyChanges {
     /// revisions.
     ///
     /// # Errors
-    /// [`PlayError`]. Nothing is missed if it is called again.
-    pub fn wait(&mut self) -> BoxFuture<'_, Result<Vec<EtcdChange>, PlayError>> {
+    /// [`KeyChangesError`].
+    pub fn wait(&mut self) -> BoxFuture<'_, Result<Vec<EtcdChange>, KeyChangesError>> {
         Box::pin(async move {
             let mut pause = PAUSES.0;
             loop {
                 self.view.sync().await?;
+                if self.view.is_removed() {
+                    return Err(KeyChangesError::Removed);
+                }
                 let is_compacted = self.view.read_stale(|keyspace| {
                     let retained = keyspace.retained.get(&self.object);
                     retained.is_some_and(|from| *from < self.next.min(keyspace.compacted))
@@ -197,5 +222,25 @@ mod tests {
         objects.remove("topic").await.unwrap();
         write().await;
         assert_eq!(write().await, 7);
+    }
+
+    /// Regression: it waited at the old keyspace, and then skipped as many revisions of the new one.
+    #[tokio::test(start_paused = true)]
+    async fn changes_of_a_removed_keyspace_do_not_go_on_in_the_next_one() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        let objects = front.shared.view.objects();
+        let open = |from| KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), from);
+        let mut changes = open(0).await.unwrap();
+
+        objects.remove("etcd").await.unwrap();
+
+        let waited = objects.log().host().clock.within(PAUSES.1, changes.wait());
+        assert!(matches!(waited.await, Ok(Err(KeyChangesError::Removed))));
+        assert!(matches!(open(5).await, Err(KeyChangesError::Removed)));
+        assert_eq!(objects.look_up("etcd").await.unwrap(), None);
+        frontend(&cluster).await;
+        assert!(matches!(open(5).await, Err(KeyChangesError::Removed)));
+        assert!(open(0).await.is_ok());
     }
 }

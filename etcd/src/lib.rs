@@ -26,7 +26,7 @@ mod waiters;
 mod watch;
 
 pub use bolt::BoltError;
-pub use changes::{EtcdChange, KeyChanges};
+pub use changes::{EtcdChange, KeyChanges, KeyChangesError};
 pub use frontend::{Frontend, FrontendInfo};
 pub use routes::EtcdRoutes;
 pub use snapshot::{EtcdSnapshot, ImportError, ImportedKeys};

@@ -29,6 +29,8 @@ use crate::topic::partition_of;
 
 /// Pause after a failure, and longest wait for the source of a new topic.
 const PAUSE: Duration = Duration::from_secs(2);
+/// A failure that repeats is logged as a warning, and again after this many.
+const FAILURES_PER_WARNING: u64 = 30;
 /// Bytes that are copied at a time.
 const BYTES_MAX: usize = 512 << 10;
 /// Bytes of the largest change that fits into a record of the log together with its change ids.
@@ -59,8 +61,15 @@ impl Frontend {
             let (front, host) = (Arc::downgrade(&self.shared), self.log().host().clone());
             self.log().host().tasks.spawn(async move {
                 let feeds = async {
+                    let (mut last, mut failures) = (String::new(), 0);
                     while let Err(why) = feed(&front, &name, &topic, &source).await {
-                        tracing::info!(name, why, "a change feed failed; retrying");
+                        failures = if why == last { failures + 1 } else { 1 };
+                        if failures % FAILURES_PER_WARNING == 2 {
+                            tracing::warn!(name, why, "a change feed keeps failing");
+                        } else {
+                            tracing::info!(name, why, "a change feed failed; retrying");
+                        }
+                        last = why;
                         host.clock.sleep(host.random.jittered(PAUSE)).await;
                     }
                 };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join};
 use milonga_client::agreed_time;
 use milonga_host::Moment;
 use milonga_objects::retention::RetentionState;
@@ -104,6 +104,24 @@ impl Frontend {
     pub fn register(objects: &Objects) {
         objects.register::<Catalog>();
         objects.register::<Transactions>();
+    }
+
+    /// The existing namespace whose partition or transactions the object `name` holds.
+    ///
+    /// # Errors
+    /// [`PlayError`]: the directory could not be read.
+    pub async fn namespace_of(objects: &Objects, name: &str) -> Result<Option<String>, PlayError> {
+        let all = objects.all().await?;
+        let is_part = |kind: &str| [Partition::KIND, Transactions::KIND].contains(&kind);
+        if !all
+            .iter()
+            .any(|(it, listed)| it == name && is_part(&listed.kind))
+        {
+            return Ok(None);
+        }
+        let catalogs = all.into_iter().filter(|(_, it)| it.kind == Catalog::KIND);
+        let mut namespaces = catalogs.map(|(namespace, _)| namespace);
+        Ok(namespaces.rfind(|namespace| name.starts_with(&format!("{namespace}/"))))
     }
 
     /// Prepares a forced trim up to `position`, without a front end: deletes the records of all
@@ -392,17 +410,8 @@ impl Frontend {
 
     /// Forgets groups and transactional ids that were not used for a week, as Kafka does.
     async fn forget_unused(&self, now_ms: u64) -> Result<(), KafkaError> {
-        let then_ms = now_ms.saturating_sub(UNUSED_MS);
-        let log = self.log();
-        let trimmed = log.trimmed().await.map_err(|_| KafkaError::NotReadable)?;
-        let since = if trimmed == Position::FIRST {
-            let since = log.position_at(then_ms).await;
-            since.map_err(|_| KafkaError::NotReadable)?
-        } else {
-            // The first record that is left may be much younger. Retention has noted times.
-            let retention = RetentionPolicy::of(self.shared.catalog.objects());
-            retention.read(|kept| kept.position_at(then_ms)).await?
-        };
+        let objects = self.shared.catalog.objects();
+        let since = position_before(objects, now_ms.saturating_sub(UNUSED_MS)).await?;
         let groups = self.read_stale(|catalog| catalog.unused_groups(since));
         for group in groups {
             let unchanged_since = Some(since);
@@ -428,6 +437,18 @@ impl Frontend {
         }
         Ok(())
     }
+}
+
+/// A position below which all records are older than `time_ms`, also trimmed ones.
+async fn position_before(objects: &Objects, time_ms: u64) -> Result<Position, PlayError> {
+    let log = objects.log();
+    let (first, found) = try_join(log.position_at(0), log.position_at(time_ms)).await?;
+    if first < found {
+        return Ok(found);
+    }
+    // Trimmed records may be younger. Retention has noted times.
+    let retention = RetentionPolicy::of(objects);
+    retention.read(|kept| kept.position_at(time_ms)).await
 }
 
 /// Writes updates, up to the first one that fails.
@@ -457,9 +478,28 @@ async fn write_all(
 
 #[cfg(test)]
 mod tests {
+    use milonga_client::{Log, Options};
     use milonga_host::Clock;
+    use milonga_wire::Role;
 
     use super::*;
+
+    /// Regression: after a trim without a retention, no group expired. Here a record's time is its position.
+    #[tokio::test(start_paused = true)]
+    async fn old_records_are_found_after_a_trim() {
+        let cluster = miniature::Cluster::new(1, 1, 1, 1);
+        let (host, caller) = cluster.connect(Role::Control);
+        let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        for _ in 0..20 {
+            log.append("x").await.unwrap();
+        }
+        log.trim(Position(10)).await.unwrap();
+
+        for (time_ms, position) in [(15, 15), (5, 0)] {
+            let found = position_before(&Objects::new(&log), time_ms).await;
+            assert_eq!(found.unwrap(), Position(position));
+        }
+    }
 
     #[test]
     fn snapshots_are_frequent_and_a_small_part_of_what_is_written() {

@@ -340,6 +340,7 @@ convert! {
     }
     LockError wraps Play | Decide {
         Failed: TooShort,
+        NotFound: Removed,
     }
     LeaseError wraps Decide {
         Failed: TooShort,

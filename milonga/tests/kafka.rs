@@ -216,7 +216,9 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
     let trimmed = run(&["log", "trim", end.trim(), "--snapshots"]).done();
     assert_eq!(trimmed.out, format!("trimmed to {end}"), "{}", trimmed.err);
 
+    run(&["object", "remove", "kafka/transactions"]).refused(4, &["Kafka namespace `kafka`"]);
     run(&["object", "remove", "kafka"]).done();
+    run(&["object", "remove", "kafka/transactions"]).done();
     assert!(address("the topics or their").contains("the servers keep running"));
     assert_eq!(kafka.stream.read(&mut [0]).unwrap(), 0, "it is closed");
     run(&["log", "append", "x"]).done();

@@ -227,3 +227,47 @@ fn a_trimmed_value_is_reported_and_blocks_nothing() {
     dev.run(&["kv", "put", "gone", "back"]).done();
     assert_eq!(dev.run(&["kv", "get", "gone"]).done().out, "back\n");
 }
+
+/// Regression: the remedy for a full disk was refused for a million positions.
+#[test]
+fn a_forced_trim_with_snapshots_passes_a_roll_back() {
+    let dev = Dev::start(&SMALL);
+    for (map, value) in [("default", "red"), ("other", "green"), ("default", "blue")] {
+        dev.run(&["kv", "put", "colour", value, "--map", map])
+            .done();
+    }
+    dev.run(&["object", "roll-back", "default", "--to", "1"])
+        .done();
+    let end = dev.run(&["log", "end"]).done().out;
+    let trim = ["log", "trim", end.trim(), "--snapshots"];
+    let kept = dev.run(&trim).done().err;
+    assert!(kept.contains("for a roll-back"), "{kept}");
+
+    let trimmed = dev.run(&[&trim[..], &["--force"]].concat()).done().out;
+
+    assert_eq!(trimmed, format!("trimmed to {end}"));
+    for (map, value) in [("default", "red\n"), ("other", "green\n")] {
+        let found = dev.run(&["kv", "get", "colour", "--map", map]);
+        assert_eq!(found.done().out, value);
+    }
+}
+
+#[test]
+fn a_held_lock_is_not_removed_and_a_watch_ends_with_its_map() {
+    let dev = Dev::start(&SMALL);
+    let cluster = dev.file("milonga.toml");
+    let program = env!("CARGO_BIN_EXE_milonga");
+    let remove = [program, "--cluster", &cluster, "object", "remove", "l"];
+    let held = dev.run(&[&["lock", "run", "l", "--"], &remove[..]].concat());
+    assert!(held.code == 4 && held.err.contains("is held"), "{held:?}");
+    dev.run(&remove[3..]).done();
+
+    dev.run(&["kv", "put", "k", "v"]).done();
+    let mut watch = crate::support::milonga();
+    watch.args(["--cluster", &cluster, "kv", "watch", "--from", "0"]);
+    let mut watch = watch.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut printed = watch.stdout.take().unwrap();
+    std::io::Read::read_exact(&mut printed, &mut [0]).unwrap();
+    dev.run(&["object", "remove", "default"]).done();
+    assert_eq!(watch.wait().unwrap().code(), Some(5));
+}

@@ -229,6 +229,9 @@ pub enum LockError {
         "a lease of {0:?} is too short to survive a server crash; the minimum is {LEASE_MIN:?}"
     )]
     TooShort(Duration),
+    /// The lock's name was removed, so other clients may hold another lock of that name.
+    #[error("the lock was removed; open it again")]
+    Removed,
     /// The lock could not be replayed.
     #[error(transparent)]
     Play(#[from] PlayError),
@@ -260,6 +263,7 @@ impl Lock {
         let request = request(owner.into(), lease, false)?;
         let began = self.now();
         let (_, outcome) = self.update_leased(&request).await?;
+        self.check_named()?;
         Ok(match outcome {
             LockOutcome::Held(fence) => Some(LockGuard::new(self, fence, lease, began)),
             LockOutcome::Waits(_) | LockOutcome::NotHeld(_) => None,
@@ -282,6 +286,7 @@ impl Lock {
         let mut observed = ObservedLeases::default();
         let mut began = self.now();
         let (_, outcome) = self.update_leased(&request).await?;
+        self.check_named()?;
         if let LockOutcome::Held(fence) = outcome {
             return Ok(LockGuard::new(self, fence, lease, began));
         }
@@ -293,6 +298,7 @@ impl Lock {
                 (state.holder.clone(), waits)
             };
             let (holder, waits) = self.read(found).await?;
+            self.check_named()?;
             match holder {
                 Some(holder) if holder.owner == owner => {
                     let held = LockGuard::new(self, holder.fence, lease, began);
@@ -326,6 +332,13 @@ impl Lock {
             }
             Ok(())
         })
+    }
+
+    fn check_named(&self) -> Result<(), LockError> {
+        if self.is_removed() {
+            return Err(LockError::Removed);
+        }
+        Ok(())
     }
 
     fn now(&self) -> Moment {
@@ -428,7 +441,7 @@ impl LockGuard {
 
 async fn renew(lock: Lock, fence: Position) -> Result<bool, DecideError> {
     let (_, outcome) = lock.update_leased(&LockUpdate::Renew(fence)).await?;
-    Ok(matches!(outcome, LockOutcome::Held(_)))
+    Ok(matches!(outcome, LockOutcome::Held(_)) && !lock.is_removed())
 }
 
 impl super::Transaction<'_> {

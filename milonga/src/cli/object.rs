@@ -2,8 +2,9 @@
 
 use clap::ValueEnum;
 use milonga_client::Position;
-use milonga_objects::Objects;
 use milonga_objects::directory::DirectoryEntry;
+use milonga_objects::lock::LockState;
+use milonga_objects::{Lock, Object, Objects};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
@@ -75,7 +76,8 @@ impl ObjectCommand {
             }
             (ObjectAction::Remove, None) if names.len() == 1 => {
                 let name = &names[0];
-                let Some(removed) = objects.remove(check_user_object(name)?).await? else {
+                check_unused(&objects, check_user_object(name)?).await?;
+                let Some(removed) = objects.remove(name).await? else {
                     return Err(Failure::not_found(format!(
                         "there is no object `{name}`; see `milonga object list`"
                     )));
@@ -97,4 +99,26 @@ fn check_user_object(name: &str) -> Outcome<&str> {
         )));
     }
     Ok(name)
+}
+
+/// Refuses a lock that is held, and a part of a Kafka namespace that exists.
+async fn check_unused(objects: &Objects, name: &str) -> Outcome {
+    let Some(listed) = objects.look_up(name).await? else {
+        return Ok(());
+    };
+    if listed.kind == LockState::KIND {
+        let lock: Lock = objects.host(listed.stream);
+        // A lock that cannot be read has no holder that could renew it.
+        if lock.holder().await.is_ok_and(|holder| holder.is_some()) {
+            return Err(Failure::conflict(format!(
+                "the lock `{name}` is held, and a new one would have a second holder; nothing was changed; stop its holder first"
+            )));
+        }
+    }
+    if let Some(namespace) = milonga_kafka::Frontend::namespace_of(objects, name).await? {
+        return Err(Failure::conflict(format!(
+            "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; delete topics with a Kafka client, or remove `{namespace}` with all its topics"
+        )));
+    }
+    Ok(())
 }

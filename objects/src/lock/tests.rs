@@ -225,3 +225,23 @@ proptest! {
         }
     }
 }
+
+/// J1. Regression: holders and waiters went on with the removed lock, beside those of a new one.
+#[tokio::test(start_paused = true)]
+async fn a_removed_lock_is_lost_and_cannot_be_acquired() {
+    let cluster = Cluster::new(1, 2, 3);
+    let (first, second) = (lock(&cluster).await, lock(&cluster).await);
+    let held = first.acquire("a", LEASE).await.unwrap();
+    let clock = &first.log().host().clock;
+    let remove = async {
+        while first.read(|it| it.waiting().count()).await.unwrap() == 0 {}
+        first.objects().remove("l").await.unwrap();
+    };
+
+    let (waited, ()) = join(clock.within(LEASE, second.acquire("b", LEASE)), remove).await;
+
+    assert!(matches!(waited, Ok(Err(LockError::Removed))));
+    assert!(!held.renew().await.unwrap());
+    let again = first.try_acquire("a", LEASE).await;
+    assert!(matches!(again, Err(LockError::Removed)));
+}

@@ -179,6 +179,7 @@ pub(super) async fn watch(
 ) -> Outcome {
     let mut watch = map.watch(keys, from);
     let mut closed = Box::pin(stdout_closed());
+    let mut removed = Box::pin(map.removed());
     loop {
         let KeyChange {
             position,
@@ -188,6 +189,9 @@ pub(super) async fn watch(
             biased;
             next = watch.next() => next,
             () = &mut closed => return Ok(()),
+            () = &mut removed => return Err(Failure::not_found(
+                "the map was removed; a new watch follows the next map of this name",
+            )),
         } {
             Ok(change) => change,
             Err(error) => return Err(watch_failure(&watch, error).await),
