@@ -77,7 +77,7 @@ impl Log {
                 {
                     TimeProbe::At(position, time) if time < time_ms => from = position.next(),
                     TimeProbe::At(position, _) => {
-                        (to, found) = (middle, unreadable.unwrap_or(position))
+                        (to, found) = (middle, unreadable.unwrap_or(position));
                     }
                     TimeProbe::Old(position) => from = position,
                     TimeProbe::Nothing => (to, found) = (middle, unreadable.unwrap_or(found)),
