@@ -299,6 +299,34 @@ async fn a_transaction_counts_as_a_whole_and_a_new_producer_ends_it() {
     assert_eq!(ended, Err(KafkaError::InvalidProducerEpoch));
 }
 
+/// Regression: it stayed open, and consumers of committed records saw no later one.
+#[tokio::test(start_paused = true)]
+async fn a_transaction_is_aborted_if_its_entry_is_lost() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let begin = async |front: &Frontend, id| {
+        let producer = front.begin_producer(id, 600_000, None).await.unwrap();
+        let added = front.add_partitions(id, producer, vec![("t".to_owned(), 0)]);
+        added.await.unwrap();
+        let sent = transactional((producer.id, producer.epoch, 0), &["a"]);
+        write(front, "t", sent).await.unwrap();
+    };
+    let old = front_end(&cluster, 1).await;
+    create(&old, "t").await;
+    begin(&old, "lost").await;
+    let held = old.partition("t", 0).await.unwrap();
+    let objects = Objects::new(&connect(&cluster));
+    objects.remove("kafka/transactions").await.unwrap();
+    let new = front_end(&cluster, 1).await;
+    begin(&new, "alive").await;
+
+    new.clean_up_at(0).await.unwrap();
+    held.view.sync().await.unwrap();
+    old.abort_orphans(&held.view).await.unwrap();
+
+    let stable = held.view.read(Partition::last_stable_offset).await;
+    assert_eq!(stable.unwrap(), 1);
+}
+
 /// Answers to what a client has written come at once. Its next request waits.
 #[tokio::test(start_paused = true)]
 async fn a_client_above_its_quota_waits() {

@@ -324,6 +324,7 @@ impl Frontend {
                 tracing::warn!(topic, number, start, "a forced trim deleted records");
             }
         }
+        self.abort_orphans(&partition.view).await?;
         let settings = self.topic(topic, |topic| topic.settings.clone());
         let settings = settings.unwrap_or_default();
         let limits = settings::limits(&settings);

@@ -6,7 +6,7 @@
 //! - KAFKA-2 Offsets are dense: a batch starts where the previous one ends. Only a compaction
 //!   leaves gaps.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
@@ -207,6 +207,11 @@ impl Partition {
 
     pub(crate) fn fed(&self) -> ChangeId {
         self.fed
+    }
+
+    /// Producers whose transactions include this partition, and have not ended.
+    pub(crate) fn open_producers(&self) -> BTreeSet<i64> {
+        self.open.keys().copied().collect()
     }
 
     /// The offset below which every transaction has ended.

@@ -1,12 +1,12 @@
 //! Transactions of producers at a front end. Any front end may serve any transaction: the log decides.
 
-use milonga_objects::{DecideError, TransactError};
+use milonga_objects::{DecideError, TransactError, View};
 use milonga_wire::Role;
 
 use crate::catalog::{CatalogUpdate, CommittedOffset, PartitionName};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
-use crate::partition::PartitionUpdate;
+use crate::partition::{Partition, PartitionUpdate};
 use crate::transactions::{
     ProducerName, ProducerTransaction, TransactionUpdate, Transactions, part_of,
 };
@@ -222,6 +222,37 @@ impl Frontend {
             Err(TransactError::Conflict(_)) => Ok(false),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Aborts transactions of a partition whose producers have no entry: a forced trim has lost the
+    /// entries. They would hide all later records from consumers of committed ones.
+    pub(crate) async fn abort_orphans(
+        &self,
+        partition: &View<Partition>,
+    ) -> Result<(), KafkaError> {
+        let mut orphans = partition.read_stale(Partition::open_producers);
+        if orphans.is_empty() {
+            return Ok(());
+        }
+        // In this order: an entry is older than its transactions, and an id never returns to one.
+        let spare_known = |all: &Transactions| {
+            for (_, entry) in all.all() {
+                orphans.remove(&entry.producer.id);
+            }
+        };
+        self.shared.transactions.read(spare_known).await?;
+        if self.is_removed() {
+            return Ok(());
+        }
+        for producer in orphans {
+            let abort = PartitionUpdate::End {
+                producer,
+                epoch: i16::MAX,
+                committed: false,
+            };
+            partition.update(&abort).await?.1?;
+        }
+        Ok(())
     }
 
     /// Aborts transactions that exceed their timeout, and fences their producers.
