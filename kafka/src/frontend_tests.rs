@@ -321,6 +321,7 @@ async fn a_transaction_is_aborted_if_its_entry_is_lost() {
 
     new.clean_up_at(0).await.unwrap();
     held.view.sync().await.unwrap();
+    // It does not know the new entries.
     old.abort_orphans(&held.view).await.unwrap();
 
     let stable = held.view.read(Partition::last_stable_offset).await;

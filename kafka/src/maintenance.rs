@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join};
+use futures_util::future::join_all;
 use milonga_client::agreed_time;
 use milonga_host::Moment;
 use milonga_objects::retention::RetentionState;
@@ -443,8 +443,9 @@ impl Frontend {
 /// A position below which all records are older than `time_ms`, also trimmed ones.
 async fn position_before(objects: &Objects, time_ms: u64) -> Result<Position, PlayError> {
     let log = objects.log();
-    let (first, found) = try_join(log.position_at(0), log.position_at(time_ms)).await?;
-    if first < found {
+    // In this order, since a trim may come between.
+    let found = log.position_at(time_ms).await?;
+    if log.position_at(0).await? < found {
         return Ok(found);
     }
     // Trimmed records may be younger. Retention has noted times.

@@ -7,6 +7,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 use serde::{Deserialize, Serialize};
 
+use crate::any_object::AnyObject;
 use crate::error::OpenError;
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::{Object, ObjectPart, Objects, PartVersion, View};
@@ -113,6 +114,8 @@ impl<O: Object> View<O> {
     pub fn is_removed(&self) -> bool {
         let state = self.objects().replay_state();
         let directory = state.typed::<DirectoryState>(StreamId::of_name(DirectoryState::KIND));
+        // A stopped copy may be empty.
+        let directory = directory.filter(|directory| directory.stopped().is_none());
         let named = self.name.as_ref().zip(directory);
         named.is_some_and(|(name, directory)| {
             let listed = directory.state.get(name);

@@ -23,7 +23,7 @@ pub enum PlayError {
     /// All log units that answered have lost the record at this position. Replay continues once a
     /// unit that still holds it is back, or an administrator declares it lost.
     #[error(
-        "position {0} is lost on all log units that answered; restart the others, or try `milonga cluster repair`"
+        "position {0} is lost on all log units that answered; restart the others, or try `milonga cluster repair`; if no copy is left, see `milonga cluster declare-lost`"
     )]
     Lost(Position),
     /// This program cannot apply the record at this position. Every replica of this version stops

@@ -56,8 +56,14 @@ impl RetentionPolicy {
                 tracing::info!(%error, "lost objects are removed after the trim");
             }
             lost.extend(named);
-            let trimmed = self.log().trim(to).await?;
-            lost.extend(self.remove_lost().await?);
+            let finish = async { Ok((self.log().trim(to).await?, self.remove_lost().await?)) };
+            let (trimmed, more) = finish.await.inspect_err(|_: &RetentionError| {
+                // Another call would not find them.
+                if !lost.is_empty() {
+                    tracing::warn!(?lost, "the trim has not finished, and has removed objects");
+                }
+            })?;
+            lost.extend(more);
             lost.sort_unstable();
             lost.dedup();
             Ok(ForcedTrim {
@@ -161,7 +167,7 @@ mod tests {
     use crate::cursors::CursorCondition;
     use crate::retention::RetentionTask;
     use crate::testing::{Cluster, Fault};
-    use crate::{Counter, Cursors, Objects};
+    use crate::{Counter, Cursors, Map, Objects};
 
     fn policy(cluster: &Cluster, role: Role) -> RetentionPolicy {
         RetentionPolicy::of(&Objects::new(&cluster.client(role)))
@@ -362,5 +368,55 @@ mod tests {
 
         assert_eq!(forced.unwrap().lost, ["lost", "milonga/cursors"]);
         assert_eq!(values(&cluster).await, [1, 0]);
+    }
+
+    /// Found by review: it was removed with all its updates.
+    #[tokio::test(start_paused = true)]
+    async fn an_object_does_without_a_snapshot_from_before_its_first_update() {
+        let cluster = Cluster::new(1, 1, 1);
+        let late = counter(&cluster, "late").await;
+        late.snapshot().await.unwrap();
+        let to = late.add(1).await.unwrap();
+
+        let forced = policy(&cluster, Role::Control).trim_by_force(to).await;
+
+        assert!(forced.unwrap().lost.is_empty());
+        assert_eq!(counter(&cluster, "late").await.get().await.unwrap(), 1);
+    }
+
+    /// Found by review: the value was older than the newest snapshot, and seemed not to be needed.
+    #[tokio::test(start_paused = true)]
+    async fn a_value_that_a_roll_back_restored_is_copied_before_a_trim() {
+        let cluster = Cluster::new(1, 1, 1);
+        let admin = policy(&cluster, Role::Control);
+        let map = Map::open(admin.objects(), "m").await.unwrap();
+        map.keep_in_log(Some(100)).await.unwrap();
+        let old = map.put("k", "a".repeat(200)).await.unwrap();
+        let to = map.put("k", "b".repeat(200)).await.unwrap();
+        let directory = admin.objects().directory();
+        directory.snapshot().await.unwrap();
+        map.snapshot().await.unwrap();
+        admin.objects().roll_back(&["m"], old).await.unwrap();
+
+        RetentionTask::new(admin.objects()).trim(to).await.unwrap();
+        assert_eq!(admin.lacks_snapshot(to).await.unwrap(), None);
+        admin.trim_by_force(to).await.unwrap();
+
+        let objects = Objects::new(&cluster.client(Role::Reader));
+        let found = Map::open(&objects, "m").await.unwrap().get(b"k").await;
+        assert_eq!(found.unwrap().unwrap().value, "a".repeat(200));
+    }
+
+    /// Found by review: a copy of the directory that could not be loaded again listed no object.
+    #[tokio::test(start_paused = true)]
+    async fn an_object_does_not_count_as_removed_while_the_directory_is_unreadable() {
+        let cluster = Cluster::new(1, 1, 1);
+        let overtaken = counter(&cluster, "saved").await;
+        let to = two_counters(&cluster).await;
+        cluster.client(Role::Control).trim(to).await.unwrap();
+
+        overtaken.objects().all().await.unwrap_err();
+
+        assert!(!overtaken.is_removed());
     }
 }

@@ -322,8 +322,9 @@ async fn read_history(
 ) -> Result<Option<ObjectHistory>, PlayError> {
     let mut before = None;
     loop {
-        let (manifests, unreadable) = snapshot::manifests_and_gap(log, object).await?;
+        let (mut manifests, unreadable) = snapshot::manifests_and_gap(log, object).await?;
         let newest = manifests.last_key_value().map(|(position, _)| *position);
+        let manifests = manifests.split_off(&to);
         if let Some(found) = history_of(log, name, object, since, &manifests).await?
             && !is_lost(log, &found, to).await?
         {
@@ -360,6 +361,9 @@ async fn history_of(
         .into_iter()
         .chain(start_points)
         .map(|(as_of, needs)| {
+            // Later roll-backs are replayed, and bring back values that are stored further down.
+            let later = past.iter().filter(|(position, _)| as_of <= **position);
+            let needs = later.fold(needs, |needs, (_, it)| needs.min(it.needs()));
             // R3.
             let back = past
                 .iter()
@@ -405,8 +409,14 @@ async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<boo
     // The deleted records may belong to other streams.
     let mut reader = read_stream(log, history.object.stream, as_of).await?;
     let entries = reader.next().await?.unwrap_or_default();
-    let first = entries.into_iter().next().filter(is_deleted);
-    Ok(first.map(snapshot::readable).transpose()?.is_some())
+    if !entries.first().is_some_and(is_deleted) {
+        return Ok(false);
+    }
+    // R9. Before an unreadable record, the reader reports a trim that it cannot rule out.
+    for entry in entries {
+        snapshot::readable(entry)?;
+    }
+    Ok(true)
 }
 
 /// A position at or below all that were issued for a stream, written or not (R6); `None` if none was.
