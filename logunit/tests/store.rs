@@ -398,6 +398,34 @@ fn batches_behind_a_damaged_one_are_found() {
     assert_eq!(store.durable().end, Position(16));
 }
 
+/// TAIL-1. Regression: the sequencer began with the record before, and readers skipped this one.
+#[test]
+fn a_damaged_record_stays_in_the_tail_of_its_stream() {
+    let disk = disk(8);
+    let mut store = open(&disk);
+    let StorageChange::Entry { mut head, .. } = in_stream(1, 1, &[0]) else {
+        unreachable!()
+    };
+    head.len = 40;
+    let payload = bytes::Bytes::from_static(&[0xb2; 40]).into();
+    for change in [
+        in_stream(0, 1, &[]),
+        StorageChange::Entry { head, payload },
+        entry(2, 1, 8),
+    ] {
+        store.commit(&[change]).unwrap();
+    }
+    let before = store.stream_tails(None, 10);
+    drop(store);
+    let name = data_files(&disk)[0].clone();
+    disk.flip(&name, find(&disk, &name, &[0xb2; 40]), 1);
+
+    let store = open(&disk);
+
+    assert_eq!(store.slot(Position(1)), SlotContent::Damaged);
+    assert_eq!(store.stream_tails(None, 10), before);
+}
+
 /// FILE-2, FILE-3: many files, opened through their footers, before and after a trim.
 #[test]
 fn files_come_and_go_and_the_state_stays() {

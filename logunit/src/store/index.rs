@@ -60,8 +60,13 @@ impl FileIndex {
         self.end = self.end.max(position.next());
         self.junk.remove(Span::one(position));
         self.damaged.remove(Span::one(position));
-        let (slots, streams) = self.growing();
-        slots.put(position, slot);
+        self.growing().0.put(position, slot);
+        self.put_links(position, links);
+    }
+
+    /// Also for a damaged record: if the tail of its stream omitted it, readers would skip it (TAIL-1).
+    pub(super) fn put_links(&mut self, position: Position, links: &[StreamLink]) {
+        let (_, streams) = self.growing();
         for link in links {
             streams.put(link.stream, position, &link.backpointers);
         }

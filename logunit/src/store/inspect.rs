@@ -291,7 +291,7 @@ impl<'a> Inspection<'a> {
                     damaged,
                 } => {
                     self.violation(name, *at, format!("damaged up to {end}"));
-                    for position in damaged {
+                    for (position, _) in damaged {
                         let what = format!("the record of position {position} is damaged");
                         self.violation(name, *at, what);
                     }

@@ -307,8 +307,9 @@ impl FileContents {
                 summary.whole = false;
                 summary.data_end = *end;
                 self.put(records);
-                for position in damaged {
+                for (position, streams) in damaged {
                     self.index.put_damaged(Span::one(*position));
+                    self.index.put_links(*position, streams);
                 }
             }
             ScanStep::End { torn } => self.torn = *torn,

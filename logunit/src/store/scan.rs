@@ -32,6 +32,9 @@ pub(super) struct ScannedRecord {
     pub(super) listed: Vec<ListedFile>,
 }
 
+/// The position and the streams of a record whose payload is damaged.
+pub(super) type DamagedRecord = (Position, Vec<StreamLink>);
+
 /// Next part of a file.
 #[derive(Debug)]
 pub(super) enum ScanStep {
@@ -47,8 +50,8 @@ pub(super) enum ScanStep {
         end: u64,
         /// Records that verify.
         records: Vec<ScannedRecord>,
-        /// Positions of records with a valid head and a damaged payload.
-        damaged: Vec<Position>,
+        /// Records with a valid head and a damaged payload.
+        damaged: Vec<DamagedRecord>,
     },
     /// No valid batch follows.
     End {
@@ -219,8 +222,8 @@ impl<'a> Scanner<'a> {
         (None, traces)
     }
 
-    /// Valid records between `at` and `end` (SCAN-2), and the positions of damaged ones.
-    fn salvage(&mut self, mut at: u64, end: u64) -> (Vec<ScannedRecord>, Vec<Position>) {
+    /// Valid records between `at` and `end` (SCAN-2), and the damaged ones.
+    fn salvage(&mut self, mut at: u64, end: u64) -> (Vec<ScannedRecord>, Vec<DamagedRecord>) {
         let (mut records, mut damaged) = (Vec::new(), Vec::new());
         while at < end {
             at = match self.record(at) {
@@ -231,7 +234,10 @@ impl<'a> Scanner<'a> {
                 }
                 Err(Some(head)) => {
                     if matches!(head.kind, RecordKind::Data(..)) {
-                        damaged.push(head.position);
+                        // The checksum of the head covers them.
+                        let bytes = self.bytes(at, head.payload_at() as usize);
+                        let streams = decode_links(&bytes[RECORD_HEAD..]).unwrap_or_default();
+                        damaged.push((head.position, streams));
                     }
                     at + aligned(head.payload_at())
                 }

@@ -1,7 +1,7 @@
 //! Positions of each stream, by file, and the last ones over all files. Pure.
 //!
 //! - TAIL-1 A stream's tail holds its last K positions that this store wrote or learned from
-//!   others, trimmed or not (FILE-5). Where some were forgotten (FILE-6), the backpointers of its
+//!   others, trimmed (FILE-5), damaged or not. Where some were forgotten (FILE-6), the backpointers of its
 //!   lowest entry replace them; if those are unknown, so is the tail.
 
 use std::collections::BTreeMap;
