@@ -11,7 +11,7 @@ use milonga_wire::{
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
-use crate::read::entry::Entry;
+use crate::read::entry::{Entry, EntryKind};
 
 /// The error of a trim or a fill, which may have been carried out in part.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -66,6 +66,24 @@ impl Log {
         })
     }
 
+    /// Fails as [`Log::trim`] would, but deletes nothing.
+    ///
+    /// # Errors
+    /// [`TrimError`].
+    #[doc(hidden)] // For the crates beside this one.
+    pub fn check_trim(&self, to: Position) -> BoxFuture<'_, Result<(), TrimError>> {
+        Box::pin(async move {
+            let end = self.end().await?.counter;
+            if to > end {
+                return Err(TrimError::BeyondEnd { asked: to, end });
+            }
+            self.trim(Position::FIRST).await?;
+            let resolved = self
+                .retry(move |newest| async move { self.resolve_below(&newest.layout, to).await });
+            Ok(resolved.await.map(drop)?)
+        })
+    }
+
     async fn try_trim(&self, layout: &Layout, to: Position) -> Result<Position, Interruption> {
         let watermark = self.resolve_below(layout, to).await?;
         let mut achieved = to.max(watermark);
@@ -110,10 +128,15 @@ impl Log {
                 return Ok(watermark);
             }
             let span = Span::new(watermark, to);
-            self.read_some(span).await?;
+            let entries = self.read_some(span).await?;
             if self.watermark_in(layout).await? <= watermark {
-                // The entries can be read, but a restarted unit lacks some until it is recovered.
-                let why = || format!("positions from {watermark} on could not be resolved");
+                let why = || match entries.iter().find(|it| it.kind == EntryKind::Unknown) {
+                    Some(Entry { position, .. }) => format!(
+                        "no log unit can read position {position}; try `milonga cluster repair`, or `milonga cluster declare-lost`"
+                    ),
+                    // A restarted unit lacks some entries until it is recovered.
+                    None => format!("positions from {watermark} on could not be resolved"),
+                };
                 backoff.pause(why).await?;
             }
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_client::{TrimError, agreed_time};
+use milonga_client::agreed_time;
 use milonga_objects::cursors::CursorsState;
 use milonga_objects::directory::DirectoryState;
 use milonga_objects::retention::{
@@ -160,10 +160,7 @@ pub(super) async fn trim_by_force(
     let policy = RetentionPolicy::of(&objects);
     if with_snapshots {
         // Before any record is deleted.
-        let end = objects.log().end().await?.counter;
-        if to > end {
-            return Err(TrimError::BeyondEnd { asked: to, end }.into());
-        }
+        objects.log().check_trim(to).await?;
         let shortened = milonga_kafka::Frontend::delete_records_below(&objects, to);
         for (name, start) in Box::pin(shortened).await? {
             notice(format_args!(
@@ -190,7 +187,7 @@ pub(crate) fn report_lost(names: &[String]) {
     for name in names {
         let what = match name.strip_prefix("milonga/") {
             Some(DirectoryState::KIND) => {
-                "all objects are lost with their directory: opening one creates a new one"
+                "all objects are lost with their directory: restart the programs that use objects, and the layout servers; opening a name then creates a new object"
                     .to_owned()
             }
             Some(CursorsState::KIND) => "all cursors are lost".to_owned(),
