@@ -32,8 +32,10 @@ pub enum UpdateOutcome<T> {
 /// A loaded object of any type.
 pub(crate) trait AnyObject: Any + Send {
     fn kind(&self) -> &'static str;
-    /// Updates below this position were in the snapshot that the object started from.
+    /// Updates below this position were in the snapshot that the object started from, if there are any.
     fn start(&self) -> Position;
+    /// Position of the last update.
+    fn changed(&self) -> Option<Position>;
     /// Reason why the object cannot go on, if it has stopped.
     fn stopped(&self) -> Option<&PlayError>;
     fn stop(&mut self, why: PlayError);
@@ -68,7 +70,8 @@ pub struct UpdateVolume {
 #[derive(Clone, Copy)]
 pub(crate) struct ObjectKind {
     pub(crate) name: &'static str,
-    pub(crate) fresh: fn() -> Box<dyn AnyObject>,
+    /// An empty object without updates below a position.
+    pub(crate) fresh: fn(Position) -> Box<dyn AnyObject>,
     pub(crate) restored: fn(Position, ImageReader) -> Result<Box<dyn AnyObject>, ImageError>,
 }
 
@@ -76,7 +79,12 @@ impl ObjectKind {
     pub(crate) fn of<O: Object>() -> Self {
         Self {
             name: O::KIND,
-            fresh: || Box::new(TypedObject::<O>::default()),
+            fresh: |from| {
+                Box::new(TypedObject::<O> {
+                    from,
+                    ..TypedObject::default()
+                })
+            },
             restored: |as_of, image| Ok(Box::new(TypedObject::<O>::restored(as_of, image)?)),
         }
     }
@@ -195,6 +203,10 @@ impl<O: Object> AnyObject for TypedObject<O> {
 
     fn start(&self) -> Position {
         self.from
+    }
+
+    fn changed(&self) -> Option<Position> {
+        self.changed
     }
 
     fn stopped(&self) -> Option<&PlayError> {

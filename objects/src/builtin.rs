@@ -27,6 +27,11 @@ impl Objects {
             ObjectKind::of::<LockState>(),
             ObjectKind::of::<RetentionState>(),
         ];
-        Self::with_kinds(log, kinds, Self::spawn_lease_expiry)
+        Self::with_kinds(
+            log,
+            kinds,
+            Self::spawn_lease_expiry,
+            DirectoryState::created,
+        )
     }
 }

@@ -6,13 +6,16 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use milonga_wire::{Position, Role};
+use milonga_client::control::{self, ChangeRequest};
+use milonga_wire::{Position, Role, Span, StreamId};
 
 use crate::queue::QueueState;
+use crate::retention::RetentionTask;
 use crate::testing::{Cluster, Fault, Gate, once};
+use crate::transact::tests::append_untold;
 use crate::{
-    Counter, Object, ObjectPart, Objects, PartVersion, PlayError, Queue, Register, Set,
-    Transaction, counter, queue, register, set,
+    Counter, Map, Object, ObjectPart, Objects, PartVersion, PlayError, Queue, Register,
+    RetentionPolicy, Set, Transaction, counter, queue, register, set,
 };
 
 fn objects(cluster: &Cluster) -> Objects {
@@ -263,4 +266,60 @@ fn positions_of_elements_never_come_back() {
         set.seen(&ObjectPart::Key(element)),
         Some(PartVersion::one(Some(Position(3))))
     );
+}
+
+/// O11. Regression: objects that were created then took updates, and could never be read.
+#[tokio::test(start_paused = true)]
+async fn objects_work_in_a_trimmed_log_whose_sequencer_does_not_know_their_streams() {
+    let cluster = Cluster::new(1, 1, 1);
+    let connect = || Objects::new(&cluster.client(Role::Control));
+    let old = Counter::open(&connect(), "old").await.unwrap();
+    let to = old.add(1).await.unwrap().next();
+    let trim = RetentionTask::new(old.objects()).trim(to).await;
+    assert_eq!(trim.unwrap().trimmed, to);
+    let objects = connect();
+    let (checked, written) = (
+        Map::open(&objects, "a").await,
+        Map::open(&objects, "b").await,
+    );
+    let (checked, written) = (checked.unwrap(), written.unwrap());
+    let unused = ["cursors", "keeping"].map(StreamId::of_name);
+    for stream in [checked.stream(), written.stream()]
+        .into_iter()
+        .chain(unused)
+    {
+        cluster.forget_stream(stream);
+    }
+
+    checked.put("k", "1").await.unwrap();
+    append_untold(&objects, |txn| {
+        txn.get(&checked, b"k").unwrap();
+        txn.put(&written, "k", "2");
+    })
+    .await;
+
+    let late = Map::open(&connect(), "b").await.unwrap();
+    assert!(late.get(b"k").await.unwrap().is_some());
+    RetentionPolicy::of(&connect()).needs().await.unwrap();
+}
+
+/// O12. Regression: running front ends and new ones served different keys.
+#[tokio::test(start_paused = true)]
+async fn a_copy_gives_up_an_update_that_is_declared_lost() {
+    let cluster = Cluster::new(1, 1, 1);
+    let running = Counter::open(&objects(&cluster), "c").await.unwrap();
+    let lost = running.add(1).await.unwrap();
+    running.add(10).await.unwrap();
+    assert_eq!(running.get().await.unwrap(), 11);
+    cluster.damage("u-00", lost.0);
+
+    let request = ChangeRequest::DeclareLost(Span::one(lost));
+    let admin = cluster.client(Role::Admin);
+    control::apply_request(&admin, &request, "test")
+        .await
+        .unwrap();
+
+    let new = Counter::open(&objects(&cluster), "c").await.unwrap();
+    assert_eq!(new.get().await.unwrap(), 10);
+    assert_eq!(running.get().await.unwrap(), 10);
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::any_object::AnyObject;
 use crate::error::OpenError;
 use crate::image::{ImageError, ImageReader, ImageWriter};
+use crate::replay_state::ReplayState;
 use crate::{Object, ObjectPart, Objects, PartVersion, View};
 
 /// Bytes of the longest name.
@@ -46,9 +47,17 @@ pub enum DirectoryUpdate {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct DirectoryState {
     names: BTreeMap<String, DirectoryEntry>,
+    /// Index of `names`: the `since` of each stream.
+    created: BTreeMap<StreamId, Position>,
 }
 
 impl DirectoryState {
+    /// The position at which the object of `stream` got its name, if the directory in `state` lists it.
+    pub(crate) fn created(state: &ReplayState, stream: StreamId) -> Option<Position> {
+        let directory = state.typed::<Self>(StreamId::of_name(Self::KIND))?;
+        directory.state.created.get(&stream).copied()
+    }
+
     /// The object of that name.
     pub fn get(&self, name: &str) -> Option<&DirectoryEntry> {
         self.names.get(name)
@@ -77,9 +86,15 @@ impl Object for DirectoryState {
                     stream,
                     since,
                 };
-                Some(self.names.entry(name).or_insert_with(new).clone())
+                let listed = self.names.entry(name).or_insert_with(new);
+                self.created.insert(listed.stream, listed.since);
+                Some(listed.clone())
             }
-            DirectoryUpdate::Remove(name) => self.names.remove(&name),
+            DirectoryUpdate::Remove(name) => {
+                let removed = self.names.remove(&name)?;
+                self.created.remove(&removed.stream);
+                Some(removed)
+            }
         }
     }
 
@@ -88,8 +103,9 @@ impl Object for DirectoryState {
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let names = from.read_rest()?;
-        Ok(Self { names })
+        let names: BTreeMap<String, DirectoryEntry> = from.read_rest()?;
+        let created = names.values().map(|it| (it.stream, it.since)).collect();
+        Ok(Self { names, created })
     }
 
     fn part(update: &DirectoryUpdate) -> ObjectPart {

@@ -7,6 +7,10 @@
 //!
 //! - O10 When a round, a load or an own update ends, the waiters of each object that it changed are
 //!   woken; if it is cancelled, when the next one ends. Unchanged objects are not visited.
+//! - O11 A named object without a snapshot is replayed from its creation on. Below that, a stream whose
+//!   past the sequencer does not know may seem to have trimmed records.
+//! - O12 A copy that may have applied a record that is declared lost is loaded again, so that it equals
+//!   the copies of processes that start later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -15,7 +19,7 @@ use std::time::Duration;
 use milonga_client::{End, Log};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment};
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -26,7 +30,7 @@ use crate::codec::ObjectId;
 use crate::error::{AtError, PlayError};
 use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
-use crate::player::{KnownKinds, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
+use crate::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
 use crate::replay_state::ReplayState;
 use crate::view_table::ViewTable;
 
@@ -56,7 +60,7 @@ impl WeakObjects {
 
 struct LoadedObjects {
     log: Log,
-    kinds: KnownKinds,
+    registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
     /// Locked during a round. Lock order: before `player`.
     round: tokio::sync::Mutex<()>,
@@ -91,6 +95,8 @@ struct ReplayRounds {
     syncs_due: u32,
     /// Own updates that began since the last round did, and are not applied yet.
     updates: TaskTracker,
+    /// Spans that are declared lost, as far as the loaded objects know.
+    lost: Vec<Span>,
 }
 
 impl ReplayRounds {
@@ -103,19 +109,26 @@ impl ReplayRounds {
 
 impl Objects {
     /// Creates the runtime for objects of these kinds. `on_change` runs after each replay that
-    /// changed an object.
+    /// changed an object. `created` looks up a stream in the loaded directory.
     pub(super) fn with_kinds(
         log: &Log,
         known: impl IntoIterator<Item = ObjectKind>,
         on_change: fn(&Self, &BTreeSet<StreamId>),
+        created: fn(&ReplayState, StreamId) -> Option<Position>,
     ) -> Self {
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
-        let kinds = Arc::new(Mutex::new(kinds));
-        let player = Player::new(log, &kinds, Some(log.session()));
+        let replay_state = Arc::new(Mutex::new(ReplayState::new(Some(log.session()))));
+        let loaded = Arc::clone(&replay_state);
+        let registry = Arc::new(ObjectRegistry {
+            kinds: Mutex::new(kinds),
+            created: Box::new(move |stream| created(&loaded.lock(), stream)),
+        });
+        let mut player = Player::new(log, &registry, Some(log.session()));
+        player.replay_state = Arc::clone(&replay_state);
         let shared = LoadedObjects {
             log: log.clone(),
-            kinds,
-            replay_state: Arc::clone(&player.replay_state),
+            registry,
+            replay_state,
             round: tokio::sync::Mutex::default(),
             round_ended: Notify::new(),
             player: tokio::sync::Mutex::new(player),
@@ -147,8 +160,8 @@ impl Objects {
         self.cache().limit(bytes);
     }
 
-    pub(crate) fn kinds(&self) -> &KnownKinds {
-        &self.shared.kinds
+    pub(crate) fn registry(&self) -> &Arc<ObjectRegistry> {
+        &self.shared.registry
     }
 
     pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -298,6 +311,7 @@ impl Objects {
             player.playback.queried_streams().unwrap_or_default()
         };
         let end = shared.log.end_of(&queried).await?;
+        self.stop_lost().await?;
         if !shared.player.lock().await.playback.is_past(&end) {
             // A read would meet in-flight updates as holes, and delay the updates behind them.
             let limit = shared.log.options().hole_wait_max;
@@ -310,6 +324,16 @@ impl Objects {
             self.replay_state().played = end.counter;
         }
         Ok(end)
+    }
+
+    /// Stops the objects that new losses may concern (O12).
+    async fn stop_lost(&self) -> Result<(), PlayError> {
+        let lost = &self.log().layout().await?.layout.lost;
+        let known = std::mem::replace(&mut self.shared.rounds.lock().lost, lost.clone());
+        for span in lost.iter().filter(|span| !known.contains(span)) {
+            self.replay_state().stop_lost(*span);
+        }
+        Ok(())
     }
 
     /// Queries the end and replays up to it.
@@ -345,7 +369,8 @@ impl Objects {
 
     async fn load(&self, opened: &BTreeMap<ObjectId, ObjectKind>) -> Result<(), PlayError> {
         let shared = &self.shared;
-        let mut loader = Player::new(&shared.log, &shared.kinds, Some(shared.log.session()));
+        self.stop_lost().await?;
+        let mut loader = Player::new(&shared.log, &shared.registry, Some(shared.log.session()));
         loader.add_newest(opened).await?;
         loader.play_to_end().await?;
         // Bring both players to the same position. Only records appended meanwhile are left for the
@@ -368,7 +393,7 @@ impl Objects {
     pub(crate) async fn reload_stopped(&self, which: Option<&ObjectId>) -> Result<bool, PlayError> {
         let is_any = {
             let mut views = self.shared.views.lock();
-            let (state, kinds) = (self.replay_state(), self.shared.kinds.lock());
+            let (state, kinds) = (self.replay_state(), self.shared.registry.kinds.lock());
             let asked = |object: &&ObjectId| which.is_none_or(|which| which == *object);
             let all = views.objects().filter(asked);
             let stopped = all.filter(|it| state.stopped(it).is_some_and(PlayError::may_catch_up));
@@ -400,7 +425,7 @@ impl Objects {
             let behind = state.next_position(typed);
             typed.copy_with(convert(typed.state.clone()), behind.min(position))
         };
-        let mut player = Player::new(&self.shared.log, &self.shared.kinds, None);
+        let mut player = Player::new(&self.shared.log, &self.shared.registry, None);
         player.add(stream, Box::new(copy));
         Some(player)
     }
@@ -412,7 +437,7 @@ impl Objects {
         stream: StreamId,
         limit: Position,
     ) -> Result<Player, PlayError> {
-        let mut player = Player::new(&self.shared.log, &self.shared.kinds, None);
+        let mut player = Player::new(&self.shared.log, &self.shared.registry, None);
         player
             .add_restored(stream, ObjectKind::of::<O>(), limit)
             .await?;
@@ -458,7 +483,7 @@ impl Objects {
     }
 
     pub(crate) fn kind(&self, name: &str) -> Option<ObjectKind> {
-        self.shared.kinds.lock().get(name).copied()
+        self.shared.registry.kinds.lock().get(name).copied()
     }
 
     pub(crate) fn replay_state(&self) -> MutexGuard<'_, ReplayState> {

@@ -25,7 +25,7 @@ impl Objects {
             if parse_commit(&entry).is_none() {
                 return Ok(None);
             }
-            let player = Player::new(self.log(), self.kinds(), None);
+            let player = Player::new(self.log(), self.registry(), None);
             let why = match player.replay_decision(&entry, end.term).await? {
                 ReplayedDecision::Decided(outcome) => return Ok(Some(outcome)),
                 ReplayedDecision::Trimmed => "a checked object was trimmed since".to_owned(),

@@ -28,13 +28,18 @@ pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Shortest and longest pause between two searches for a decision. The pause doubles.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
-/// Known object kinds: those of this crate, and those that this process opened.
-pub(crate) type KnownKinds = Arc<Mutex<BTreeMap<&'static str, ObjectKind>>>;
+/// Facts that all players of a process share.
+pub(crate) struct ObjectRegistry {
+    /// Kinds of this crate, and those that this process opened.
+    pub(crate) kinds: Mutex<BTreeMap<&'static str, ObjectKind>>,
+    /// The position at which the object of a stream got its name, if the loaded directory lists it.
+    pub(crate) created: Box<dyn Fn(StreamId) -> Option<Position> + Send + Sync>,
+}
 
 /// Objects that are replayed together, at one position of the log.
 pub(crate) struct Player {
     log: Log,
-    kinds: KnownKinds,
+    known: Arc<ObjectRegistry>,
     pub(crate) replay_state: Arc<Mutex<ReplayState>>,
     pub(crate) playback: Playback,
     scan: DecisionScan,
@@ -90,10 +95,10 @@ impl Player {
     /// Creates a player without objects. With `session`, it serves a process: it keeps the outcomes
     /// of that client's updates, and an object that cannot go on stops alone. Without, it keeps all
     /// outcomes.
-    pub(crate) fn new(log: &Log, kinds: &KnownKinds, session: Option<Session>) -> Self {
+    pub(crate) fn new(log: &Log, known: &Arc<ObjectRegistry>, session: Option<Session>) -> Self {
         Self {
             log: log.clone(),
-            kinds: Arc::clone(kinds),
+            known: Arc::clone(known),
             replay_state: Arc::new(Mutex::new(ReplayState::new(session))),
             playback: Playback::new(log),
             scan: DecisionScan::default(),
@@ -147,11 +152,15 @@ impl Player {
                 Err(why @ (PlayError::Snapshot { .. } | PlayError::Lost(_)))
                     if self.isolates_failures =>
                 {
-                    let mut object = (kind.fresh)();
+                    let mut object = (kind.fresh)(Position::FIRST);
                     object.stop(why);
                     object
                 }
-                found => found?.unwrap_or_else(kind.fresh),
+                found => found?.unwrap_or_else(|| {
+                    // O11.
+                    let created = (self.known.created)(stream).unwrap_or_default();
+                    (kind.fresh)(created.min(limit))
+                }),
             },
         )
     }
@@ -365,7 +374,7 @@ impl Player {
     ) -> Result<(), PlayError> {
         let target = self.playback.target();
         let (end, term) = target.expect("a record was just read");
-        let mut decider = Self::new(&self.log, &self.kinds, None);
+        let mut decider = Self::new(&self.log, &self.known, None);
         decider.isolates_failures = self.isolates_failures;
         decider.add_restored(stream, kind, of).await?;
         decider.play_to(of, term).await?;
@@ -377,7 +386,7 @@ impl Player {
 
     /// Looks up the kind of an object that is needed for a decision.
     fn find_kind(&self, kind: &str) -> Result<ObjectKind, String> {
-        let known = self.kinds.lock().get(kind).copied();
+        let known = self.known.kinds.lock().get(kind).copied();
         known.ok_or_else(|| format!("this program does not know the object kind {kind}"))
     }
 
@@ -504,7 +513,7 @@ impl Player {
                 "its record is not readable".to_owned(),
             ));
         };
-        let mut replay = Self::new(&self.log, &self.kinds, None);
+        let mut replay = Self::new(&self.log, &self.known, None);
         // If a checked object stops, its reason explains why there is no decision.
         replay.isolates_failures = true;
         for ObjectId { stream, kind } in commit.decided_by() {

@@ -8,7 +8,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_client::{Entry, EntryKind};
-use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink};
+use milonga_wire::{Position, Session, Span, Stamp, StreamId, StreamLink};
 
 use crate::Object;
 use crate::any_object::{AnyObject, TypedObject};
@@ -249,6 +249,18 @@ impl ReplayState {
         let affected = all.filter(|(own, _)| stream.is_none_or(|stream| stream == **own));
         for object in affected.flat_map(|(_, objects)| objects) {
             object.stop(PlayError::Trimmed(position));
+        }
+    }
+
+    /// Stops the objects that may have applied a record in `span`, which is declared lost (O12).
+    pub(crate) fn stop_lost(&mut self, span: Span) {
+        for (stream, objects) in &mut self.objects {
+            for object in objects {
+                if object.start() < span.end && object.changed() >= Some(span.start) {
+                    object.stop(PlayError::Lost(span.start));
+                    self.changed.insert(*stream);
+                }
+            }
         }
     }
 

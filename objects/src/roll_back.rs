@@ -189,7 +189,7 @@ impl Objects {
         position: Position,
     ) -> Result<Vec<(ImageWriter, Option<Position>)>, RollBackError> {
         let end = self.end_above(position).await?;
-        let mut player = Player::new(self.log(), self.kinds(), None);
+        let mut player = Player::new(self.log(), self.registry(), None);
         for (object, kind) in objects {
             player
                 .add_restored(object.stream, *kind, position.next())

@@ -57,7 +57,10 @@ impl Objects {
     /// Makes the type `O` known without loading an object, so that a retention task writes its
     /// snapshots.
     pub fn register<O: Object>(&self) {
-        self.kinds().lock().insert(O::KIND, ObjectKind::of::<O>());
+        self.registry()
+            .kinds
+            .lock()
+            .insert(O::KIND, ObjectKind::of::<O>());
     }
 }
 

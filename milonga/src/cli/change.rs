@@ -412,7 +412,7 @@ impl ChangeOptions {
         if request.may_lose() {
             warn_of_loss(log, request).await?;
         }
-        let before = log.newest_layout().await?.layout.term;
+        let before = log.newest_layout().await?;
         let work = apply(log, request, self);
         let layout =
             if self.wait || matches!(request, ChangeRequest::Drain { .. } | ChangeRequest::Heal) {
@@ -420,6 +420,13 @@ impl ChangeOptions {
             } else {
                 work.await?
             };
+        if layout
+            .lost
+            .iter()
+            .any(|span| !before.layout.lost.contains(span))
+        {
+            notice(AFTER_LOSS);
+        }
         if !self.wait {
             report_pending_copies(&layout);
         }
@@ -427,7 +434,7 @@ impl ChangeOptions {
         let term = layout.term;
         let made = printed! { term, layout: &layout };
         context.output.one(&made, || {
-            let change = if layout.term == before {
+            let change = if layout.term == before.layout.term {
                 "nothing to change"
             } else {
                 &layout.origin.change
@@ -436,6 +443,9 @@ impl ChangeOptions {
         })
     }
 }
+
+const AFTER_LOSS: &str = "objects go on without the lost records. Later etcd revisions and Kafka offsets are renumbered: restart watchers, and reset consumer groups. \
+    An object that has lost its snapshot cannot be read: restore a backup, or `milonga object remove` it; `milonga log trim 0 --force` replaces a lost directory of objects by an empty one";
 
 /// Warns if older records have fewer copies than new ones will have.
 fn report_pending_copies(layout: &Layout) {

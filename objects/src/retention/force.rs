@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
-use milonga_client::TrimError;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
@@ -40,12 +39,8 @@ impl RetentionPolicy {
     /// [`RetentionError`]. Names may have been removed, and records trimmed; call it again.
     pub fn trim_by_force(&self, to: Position) -> BoxFuture<'_, Result<ForcedTrim, RetentionError>> {
         Box::pin(async move {
-            let end = self.log().end().await.map_err(PlayError::from)?.counter;
-            if to > end {
-                return Err(TrimError::BeyondEnd { asked: to, end }.into());
-            }
-            // Removes no name if this client may not trim, or if a unit is down.
-            self.log().trim(Position::FIRST).await?;
+            // Removes no name if the trim would be refused.
+            self.log().check_trim(to).await?;
             let mut lost = self.reset_lost_runtime().await?;
             let mut lose = self.needs().await?;
             lose.retain(|need| need.from < to);
@@ -126,7 +121,10 @@ impl RetentionPolicy {
                 Err(PlayError::Trimmed(_)) if newest_manifest().await? == before => {}
                 Err(error) => return Err(error.into()),
             }
-            let (object, empty) = (view.object().clone(), (kind.fresh)().snapshot());
+            let (object, empty) = (
+                view.object().clone(),
+                (kind.fresh)(Position::FIRST).snapshot(),
+            );
             let written = snapshot::write(log, object, end, false, empty, None).await;
             written.map_err(SnapshotError::from)?;
             lost.push(format!("milonga/{name}"));
@@ -227,6 +225,20 @@ mod tests {
         assert_eq!(values(&cluster).await, [1, 1]);
     }
 
+    /// Regression: objects were removed, and the advice was to try again.
+    #[tokio::test(start_paused = true)]
+    async fn a_forced_trim_above_a_damaged_record_fails_first_and_names_it() {
+        let cluster = Cluster::new(1, 1, 1);
+        let damaged = cluster.client(Role::Writer).append("x").await.unwrap();
+        let to = two_counters(&cluster).await;
+        cluster.damage("u-00", damaged.0);
+
+        let admin = policy(&cluster, Role::Control);
+        let error = admin.trim_by_force(to).await.unwrap_err().to_string();
+
+        assert!(error.contains("no log unit can read position 0"), "{error}");
+    }
+
     /// A forced trim is the last way to free a disk.
     #[tokio::test(start_paused = true)]
     async fn names_that_a_full_disk_kept_are_removed_after_the_trim() {
@@ -260,7 +272,7 @@ mod tests {
         let (writer, other) = (counter(&cluster, "c").await, counter(&cluster, "c").await);
         let as_of = writer.set(0).await.unwrap().next();
         let to = other.add(1).await.unwrap().next();
-        let image = (ObjectKind::of::<CounterState>().fresh)().snapshot();
+        let image = (ObjectKind::of::<CounterState>().fresh)(Position::FIRST).snapshot();
         let (log, object) = (writer.log(), writer.named().clone());
         let written = snapshot::write(log, object, as_of, false, image, None).await;
         written.unwrap();
@@ -336,10 +348,9 @@ mod tests {
                 .for_each(|(at, _)| cluster.damage("u-00", *at));
 
             let admin = policy(&cluster, Role::Control);
-            let end = admin.log().end().await.unwrap().counter;
             for refused in [
                 admin.remove_lost().await.err(),
-                admin.trim_by_force(end).await.err(),
+                admin.trim_by_force(to).await.err(),
             ] {
                 let is_named = matches!(refused, Some(RetentionError::Play(PlayError::Lost(_))));
                 assert!(is_named, "{is_manifest}: {refused:?}");

@@ -78,7 +78,7 @@ pub(super) struct ObjectHistory {
     pub(super) object: ObjectId,
     /// The newest snapshot from which it can start.
     pub(super) newest: Option<SnapshotManifest>,
-    /// Its start and its snapshots, lowest first. Never empty.
+    /// Its start and its snapshots, lowest first. Empty only if it was never written to.
     start_points: Vec<StartPoint>,
     /// Lowest position that it needs.
     pub(super) from: Position,
@@ -103,6 +103,21 @@ struct StartPoint {
 }
 
 impl ObjectHistory {
+    /// The history of an object of the runtime that was never written to, as if it had begun with the log.
+    pub(super) fn unwritten(kind: &str) -> Self {
+        let (stream, kind) = (StreamId::of_name(kind), kind.to_owned());
+        Self {
+            name: kind.clone(),
+            object: ObjectId { stream, kind },
+            newest: None,
+            start_points: vec![],
+            from: Position::FIRST,
+            is_for_decisions: false,
+            without_roll_back: Position::FIRST,
+            roll_back_until: None,
+        }
+    }
+
     /// True if another snapshot would release more records below `to`.
     pub(super) fn blocks_trim(&self, to: Position, end: Position) -> bool {
         let is_over = self.roll_back_until.is_some_and(|until| until < end);

@@ -395,6 +395,15 @@ impl Cluster {
         });
     }
 
+    /// The sequencer does not know the past of `stream`, as with a full table, or a unit that was silent.
+    pub fn forget_stream(&self, stream: StreamId) {
+        let mut state = self.state();
+        state
+            .sequencers
+            .values_mut()
+            .for_each(|it| it.forget(stream));
+    }
+
     /// A blank unit comes up, which no layout names yet.
     pub fn add_unit(&self, name: &str) -> ServerEntry {
         let number = self.number() as u8;

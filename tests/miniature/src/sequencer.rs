@@ -37,6 +37,12 @@ impl Sequencer {
         }
     }
 
+    pub(crate) fn forget(&mut self, stream: StreamId) {
+        if let State::Serving { streams, .. } = &mut self.state {
+            streams.insert(stream, Backpointers::Unknown);
+        }
+    }
+
     pub(crate) fn serving(server: ServerEntry, decided: &DecidedLayout) -> Self {
         let state = State::Serving {
             next: decided.layout.open_segment().start,
@@ -271,8 +277,10 @@ impl Sequencer {
 
 /// Adds positions, newest first, to a stream.
 fn add(streams: &mut BTreeMap<StreamId, Backpointers>, stream: StreamId, mut last: Vec<Position>) {
-    if let Backpointers::Known(earlier) = before(streams, stream) {
-        last.extend(earlier);
+    match before(streams, stream) {
+        Backpointers::Known(earlier) => last.extend(earlier),
+        Backpointers::Unknown if last.len() < BACKPOINTERS => return,
+        Backpointers::Unknown => {}
     }
     last.truncate(BACKPOINTERS);
     streams.insert(stream, Backpointers::Known(last));
