@@ -6,7 +6,7 @@ use milonga_wire::{Backpointers, Position, Span, StreamId};
 use super::pick::Picker;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
-use crate::read::entry::Entry;
+use crate::read::entry::{Entry, EntryKind};
 
 /// Spans up to this length are scanned: one round reads them.
 pub(super) const SCAN_POSITIONS: u64 = 4_096;
@@ -53,7 +53,16 @@ impl StreamScan {
             let last = self.last.take().unwrap_or(Backpointers::Unknown);
             return Ok(self.picker.end(&last).map(|gap| vec![gap]));
         }
-        let some = self.log.read_some(self.rest).await?;
+        let mut some = self.log.read_some(self.rest).await?;
+        // Billions of trimmed positions may follow. For the picker, the last one stands for them.
+        let kind = EntryKind::Trimmed;
+        if some.len() as u64 >= SCAN_POSITIONS && some.iter().all(|entry| entry.kind == kind) {
+            let kept = self.log.trimmed().await?.min(self.rest.end);
+            if kept > self.rest.start.plus(some.len() as u64) {
+                let position = Position(kept.0 - 1);
+                some.push(Entry { position, kind });
+            }
+        }
         // Without an entry, a later term has begun, and the rest was never written.
         let end = some.last().map(|entry| entry.position.next());
         self.rest.start = end.unwrap_or(self.rest.end);

@@ -353,3 +353,21 @@ proptest! {
         });
     }
 }
+
+/// Found by review: a stream with an unknown past cost a request for every few thousand trimmed positions.
+#[tokio::test(start_paused = true)]
+async fn a_scan_skips_the_trimmed_part_of_the_log() {
+    let cluster = Cluster::new(1, 1, 1);
+    let log = cluster.client(Role::Control);
+    cluster.forget_stream(STREAM);
+    for _ in 0..100 {
+        cluster.burn(4_000, &[]);
+    }
+    let kept = log.append_to("a", &[STREAM]).await.unwrap();
+    cluster.trim("u-00", kept.0);
+    cluster.forget();
+
+    assert_eq!(positions(&read(&log, 0).await), [0, kept.0]);
+
+    assert!(cluster.seen("u", "read") < 10);
+}
