@@ -6,8 +6,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use milonga_client::control::{self, ChangeRequest};
-use milonga_wire::{Position, Role, Span, StreamId};
+use milonga_wire::{Position, Role, StreamId};
 
 use crate::queue::QueueState;
 use crate::retention::RetentionTask;
@@ -300,26 +299,8 @@ async fn objects_work_in_a_trimmed_log_whose_sequencer_does_not_know_their_strea
 
     let late = Map::open(&connect(), "b").await.unwrap();
     assert!(late.get(b"k").await.unwrap().is_some());
+    let mut watch = late.watch(crate::Keys::all(), Position::FIRST);
+    assert_eq!(watch.next().await.unwrap().key, "k");
+    assert_eq!(late.get_at(b"k", to).await.unwrap(), None);
     RetentionPolicy::of(&connect()).needs().await.unwrap();
-}
-
-/// O12. Regression: running front ends and new ones served different keys.
-#[tokio::test(start_paused = true)]
-async fn a_copy_gives_up_an_update_that_is_declared_lost() {
-    let cluster = Cluster::new(1, 1, 1);
-    let running = Counter::open(&objects(&cluster), "c").await.unwrap();
-    let lost = running.add(1).await.unwrap();
-    running.add(10).await.unwrap();
-    assert_eq!(running.get().await.unwrap(), 11);
-    cluster.damage("u-00", lost.0);
-
-    let request = ChangeRequest::DeclareLost(Span::one(lost));
-    let admin = cluster.client(Role::Admin);
-    control::apply_request(&admin, &request, "test")
-        .await
-        .unwrap();
-
-    let new = Counter::open(&objects(&cluster), "c").await.unwrap();
-    assert_eq!(new.get().await.unwrap(), 10);
-    assert_eq!(running.get().await.unwrap(), 10);
 }

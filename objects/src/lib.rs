@@ -59,6 +59,7 @@ mod image;
 mod keys;
 mod lease_renewal;
 pub mod lock;
+mod losses;
 pub mod map;
 mod metrics;
 mod objects;

@@ -9,8 +9,6 @@
 //!   woken; if it is cancelled, when the next one ends. Unchanged objects are not visited.
 //! - O11 A named object without a snapshot is replayed from its creation on. Below that, a stream whose
 //!   past the sequencer does not know may seem to have trimmed records.
-//! - O12 A copy that may have applied a record that is declared lost is loaded again, so that it equals
-//!   the copies of processes that start later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -19,7 +17,7 @@ use std::time::Duration;
 use milonga_client::{End, Log};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment};
-use milonga_wire::{Position, Span, StreamId};
+use milonga_wire::{Position, StreamId};
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -73,6 +71,8 @@ struct LoadedObjects {
     on_change: fn(&Objects, &BTreeSet<StreamId>),
     /// Locked while new objects catch up.
     loading: tokio::sync::Mutex<()>,
+    /// Locked while objects are loaded again after a loss. Lock order: after `round`, before `loading`.
+    losses: tokio::sync::Mutex<()>,
     /// Lock order: before `replay_state`.
     views: Mutex<ViewTable>,
     /// Cached values that are stored in the log. Never locked together with others.
@@ -95,8 +95,6 @@ struct ReplayRounds {
     syncs_due: u32,
     /// Own updates that began since the last round did, and are not applied yet.
     updates: TaskTracker,
-    /// Spans that are declared lost, as far as the loaded objects know.
-    lost: Vec<Span>,
 }
 
 impl ReplayRounds {
@@ -135,6 +133,7 @@ impl Objects {
             rounds: Mutex::default(),
             on_change,
             loading: tokio::sync::Mutex::default(),
+            losses: tokio::sync::Mutex::default(),
             views: Mutex::default(),
             cache: Mutex::default(),
             metrics: TransactionMetrics::new(),
@@ -162,6 +161,10 @@ impl Objects {
 
     pub(crate) fn registry(&self) -> &Arc<ObjectRegistry> {
         &self.shared.registry
+    }
+
+    pub(crate) fn losses_lock(&self) -> &tokio::sync::Mutex<()> {
+        &self.shared.losses
     }
 
     pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -261,6 +264,8 @@ impl Objects {
     /// [`PlayError`]: records of other clients could not be read.
     pub(crate) async fn apply_own(&self, own: &OwnRecords<'_>) -> Result<(), PlayError> {
         let shared = &self.shared;
+        self.follow_losses(&shared.log.layout().await?.layout)
+            .await?;
         let mut player = shared.player.lock().await;
         let decided = shared.log.layout().await?;
         player.refresh_streams();
@@ -311,7 +316,8 @@ impl Objects {
             player.playback.queried_streams().unwrap_or_default()
         };
         let end = shared.log.end_of(&queried).await?;
-        self.stop_lost().await?;
+        self.follow_losses(&shared.log.layout().await?.layout)
+            .await?;
         if !shared.player.lock().await.playback.is_past(&end) {
             // A read would meet in-flight updates as holes, and delay the updates behind them.
             let limit = shared.log.options().hole_wait_max;
@@ -324,16 +330,6 @@ impl Objects {
             self.replay_state().played = end.counter;
         }
         Ok(end)
-    }
-
-    /// Stops the objects that new losses may concern (O12).
-    async fn stop_lost(&self) -> Result<(), PlayError> {
-        let lost = &self.log().layout().await?.layout.lost;
-        let known = std::mem::replace(&mut self.shared.rounds.lock().lost, lost.clone());
-        for span in lost.iter().filter(|span| !known.contains(span)) {
-            self.replay_state().stop_lost(*span);
-        }
-        Ok(())
     }
 
     /// Queries the end and replays up to it.
@@ -369,7 +365,9 @@ impl Objects {
 
     async fn load(&self, opened: &BTreeMap<ObjectId, ObjectKind>) -> Result<(), PlayError> {
         let shared = &self.shared;
-        self.stop_lost().await?;
+        let before = shared.log.layout().await?;
+        let lost = &before.layout.lost;
+        self.replay_state().lost.get_or_insert_with(|| lost.clone());
         let mut loader = Player::new(&shared.log, &shared.registry, Some(shared.log.session()));
         loader.add_newest(opened).await?;
         loader.play_to_end().await?;
@@ -378,6 +376,10 @@ impl Objects {
         let mut player = shared.player.lock().await;
         let end = self.play_to_end(&mut player).await?;
         loader.play(&end).await?;
+        if shared.log.layout().await?.layout.lost != *lost {
+            // The objects stay pending, and are loaded again (O12).
+            return Ok(());
+        }
         let mut views = shared.views.lock();
         player.merge(loader);
         for object in opened.keys() {

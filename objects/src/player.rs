@@ -147,8 +147,10 @@ impl Player {
         kind: ObjectKind,
         limit: Position,
     ) -> Result<Box<dyn AnyObject>, PlayError> {
+        // O11.
+        let created = (self.known.created)(stream).unwrap_or_default();
         Ok(
-            match snapshot::newest(&self.log, stream, kind, limit).await {
+            match snapshot::newest(&self.log, stream, kind, created, limit).await {
                 Err(why @ (PlayError::Snapshot { .. } | PlayError::Lost(_)))
                     if self.isolates_failures =>
                 {
@@ -156,11 +158,7 @@ impl Player {
                     object.stop(why);
                     object
                 }
-                found => found?.unwrap_or_else(|| {
-                    // O11.
-                    let created = (self.known.created)(stream).unwrap_or_default();
-                    (kind.fresh)(created.min(limit))
-                }),
+                found => found?.unwrap_or_else(|| (kind.fresh)(created)),
             },
         )
     }

@@ -42,6 +42,8 @@ pub(crate) struct ReplayState {
     /// All records below it were replayed, except those that a later term wrote at positions that
     /// were issued before but never written.
     pub(crate) played: Position,
+    /// The declared losses that the objects reflect (O12); `None` before the first is loaded.
+    pub(crate) lost: Option<Vec<Span>>,
 }
 
 /// Input that is missing to apply the next record.
@@ -69,6 +71,7 @@ impl ReplayState {
             verdicts: PendingOutcomes::default(),
             applied: None,
             played: Position::FIRST,
+            lost: None,
         }
     }
 
@@ -252,16 +255,17 @@ impl ReplayState {
         }
     }
 
-    /// Stops the objects that may have applied a record in `span`, which is declared lost (O12).
-    pub(crate) fn stop_lost(&mut self, span: Span) {
-        for (stream, objects) in &mut self.objects {
-            for object in objects {
-                if object.start() < span.end && object.changed() >= Some(span.start) {
-                    object.stop(PlayError::Lost(span.start));
-                    self.changed.insert(*stream);
-                }
-            }
-        }
+    /// The objects that may have applied a record in `span`.
+    pub(crate) fn replayed_over(&self, span: Span) -> impl Iterator<Item = ObjectId> {
+        self.objects.iter().flat_map(move |(stream, objects)| {
+            let objects = objects.iter();
+            let over =
+                objects.filter(move |it| it.start() < span.end && it.changed() >= Some(span.start));
+            over.map(|it| ObjectId {
+                stream: *stream,
+                kind: it.kind().to_owned(),
+            })
+        })
     }
 
     /// Stops the objects that `entry` may change, since an input for it is not available.

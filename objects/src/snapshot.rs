@@ -138,7 +138,7 @@ fn crc_of(parts: &[Bytes]) -> u32 {
 }
 
 /// Loads an object from its newest snapshot that holds nothing at or above `limit`; `None` if no
-/// snapshot is readable.
+/// snapshot is readable. Its stream has no records below `created`.
 ///
 /// # Errors
 /// [`PlayError::Lost`] if the object cannot do without a snapshot that no unit can read (R9).
@@ -146,6 +146,7 @@ pub(crate) async fn newest(
     log: &Log,
     stream: StreamId,
     kind: ObjectKind,
+    created: Position,
     limit: Position,
 ) -> Result<Option<Box<dyn AnyObject>>, PlayError> {
     let object = kind.named(stream);
@@ -182,7 +183,7 @@ pub(crate) async fn newest(
             }
         }
     }
-    check_fallback(log, stream, Position::FIRST, unreadable).await?;
+    check_fallback(log, stream, created, unreadable).await?;
     Ok(None)
 }
 

@@ -11,7 +11,6 @@ use milonga_wire::{Position, StreamId};
 
 use super::needs::RUNTIME;
 use super::{RequiredRange, RetentionError, RetentionPolicy};
-use crate::any_object::ObjectKind;
 use crate::error::{OpenError, PlayError, SnapshotError};
 use crate::snapshot;
 use crate::untyped_view::UntypedView;
@@ -58,6 +57,7 @@ impl RetentionPolicy {
                     tracing::warn!(?lost, "the trim has not finished, and has removed objects");
                 }
             })?;
+            self.save_unused(trimmed).await;
             lost.extend(more);
             lost.sort_unstable();
             lost.dedup();
@@ -132,11 +132,6 @@ impl RetentionPolicy {
         Ok(lost)
     }
 
-    fn runtime_kind(&self, name: &str) -> ObjectKind {
-        let kind = self.objects().kind(name);
-        kind.expect("the runtime knows its own kinds")
-    }
-
     /// Names of the objects that are lost, or will be after a trim up to `to`.
     async fn find_lost(&self, to: Position) -> Result<Vec<String>, PlayError> {
         // In this order, an object created meanwhile is not taken for lost.
@@ -161,6 +156,7 @@ mod tests {
     use milonga_wire::{Refusal, Request, Role, UnitRequest};
 
     use super::*;
+    use crate::any_object::ObjectKind;
     use crate::counter::CounterState;
     use crate::cursors::CursorCondition;
     use crate::retention::RetentionTask;

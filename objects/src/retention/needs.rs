@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use milonga_client::{Entry, EntryKind, Log, TrimError};
 use milonga_host::BoxFuture;
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink};
 use serde::Serialize;
 
 use super::{RetentionPolicy, RetentionState};
+use crate::any_object::ObjectKind;
 use crate::codec::{ObjectId, ROLL_BACK_WINDOW, SnapshotManifest};
 use crate::cursors::CursorsState;
 use crate::directory::{DirectoryEntry, DirectoryState};
@@ -78,7 +79,7 @@ pub(super) struct ObjectHistory {
     pub(super) object: ObjectId,
     /// The newest snapshot from which it can start.
     pub(super) newest: Option<SnapshotManifest>,
-    /// Its start and its snapshots, lowest first. Empty only if it was never written to.
+    /// Its start and its snapshots, lowest first. Never empty.
     start_points: Vec<StartPoint>,
     /// Lowest position that it needs.
     pub(super) from: Position,
@@ -103,21 +104,6 @@ struct StartPoint {
 }
 
 impl ObjectHistory {
-    /// The history of an object of the runtime that was never written to, as if it had begun with the log.
-    pub(super) fn unwritten(kind: &str) -> Self {
-        let (stream, kind) = (StreamId::of_name(kind), kind.to_owned());
-        Self {
-            name: kind.clone(),
-            object: ObjectId { stream, kind },
-            newest: None,
-            start_points: vec![],
-            from: Position::FIRST,
-            is_for_decisions: false,
-            without_roll_back: Position::FIRST,
-            roll_back_until: None,
-        }
-    }
-
     /// True if another snapshot would release more records below `to`.
     pub(super) fn blocks_trim(&self, to: Position, end: Position) -> bool {
         let is_over = self.roll_back_until.is_some_and(|until| until < end);
@@ -318,8 +304,44 @@ impl RetentionPolicy {
             let held_by = lowest.filter(|need| need.from < to);
             let limit = held_by.as_ref().map_or(to, |need| need.from);
             let trimmed = self.log().trim(limit).await?;
+            self.save_unused(trimmed).await;
             Ok(TrimResult { trimmed, held_by })
         })
+    }
+
+    /// Writes empty snapshots of the runtime's objects that were never written to, if others were. They
+    /// have no creation to start from (O11): in a log that is `trimmed`, only a snapshot shows that they
+    /// are empty, whatever the sequencer knows. After a failure, the next trim tries again.
+    pub(super) async fn save_unused(&self, trimmed: Position) {
+        let log = self.log();
+        let save = async {
+            // Read first: a stream without positions has none below this.
+            let end = log
+                .end_of(&RUNTIME.map(StreamId::of_name))
+                .await
+                .map_err(PlayError::from)?;
+            let is_unused = |link: &StreamLink| link.backpointers == Backpointers::Known(vec![]);
+            if trimmed == Position::FIRST || end.streams.iter().all(is_unused) {
+                return Ok(());
+            }
+            for (name, link) in RUNTIME.into_iter().zip(&end.streams) {
+                let kind = self.runtime_kind(name);
+                let object = kind.named(link.stream);
+                if is_unused(link) && snapshot::manifests(log, &object).await?.is_empty() {
+                    let empty = (kind.fresh)(end.counter).snapshot();
+                    snapshot::write(log, object, end.counter, false, empty, None).await?;
+                }
+            }
+            Ok::<_, SnapshotError>(())
+        };
+        if let Err(error) = save.await {
+            tracing::info!(%error, "unused objects of the runtime have no snapshot yet");
+        }
+    }
+
+    pub(super) fn runtime_kind(&self, name: &str) -> ObjectKind {
+        let kind = self.objects().kind(name);
+        kind.expect("the runtime knows its own kinds")
     }
 }
 

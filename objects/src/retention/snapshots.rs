@@ -9,7 +9,7 @@ use milonga_host::Moment;
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, Span, Term};
 
-use super::needs::{ObjectHistory, RUNTIME};
+use super::needs::ObjectHistory;
 use super::size::estimate_bytes;
 use super::{MEMORY, RetentionError, RetentionPolicy, SnapshotInterval};
 use crate::any_object::{AnyObject, ObjectKind};
@@ -124,17 +124,10 @@ impl SnapshotWriter {
     /// are older than those written after them (R4).
     pub(super) async fn write_due(
         &mut self,
-        mut histories: Vec<ObjectHistory>,
+        histories: Vec<ObjectHistory>,
         to: Position,
         every: SnapshotInterval,
     ) -> Result<(), RetentionError> {
-        // They have no creation to start from (O11). After a trim, only a snapshot proves that they are empty.
-        for kind in RUNTIME {
-            let is_written = histories.iter().any(|it| it.object.kind == kind);
-            if to > Position::FIRST && !histories.is_empty() && !is_written {
-                histories.push(ObjectHistory::unwritten(kind));
-            }
-        }
         if std::mem::replace(&mut self.every, every) != every {
             self.examined.clear();
         }

@@ -112,6 +112,8 @@ async fn needed_records_are_not_trimmed() {
     // The remaining records of the directory begin behind its snapshot, which is needed all the
     // same.
     Map::open(&late, "n").await.unwrap();
+    cursors.snapshot().await.unwrap();
+    policy.snapshot().await.unwrap();
     let end = log.end().await.unwrap().counter;
     let kept = policy.trim(end).await.unwrap();
     assert_eq!(trimmed(&kept).1, "object directory");
