@@ -117,6 +117,8 @@ mod tests {
 
         assert_eq!(counter(&cluster).await.get().await.unwrap(), 10);
         assert_eq!(reader.get().await.unwrap(), 10);
+        // A process that only writes knows the new term, and has no round in it.
+        writer.log().append("unrelated").await.unwrap();
         assert_eq!(writer.add_and_get(100).await.unwrap(), 110);
     }
 
