@@ -1,80 +1,125 @@
 //! Loaded objects after an admin has declared positions lost.
 //!
-//! - O12 A copy that may have applied a lost record is loaded again, so that it equals the copies of
-//!   processes that start later. If the object has lost its snapshot and cannot be loaded, the copy
-//!   stays, and writes a new one.
+//! - O12 A copy that may have applied a lost record is loaded again before the next read or update, so
+//!   that it equals the copies of processes that start later. If the object cannot be loaded, the copy
+//!   stays. If the reason is a lost snapshot, it writes a new one.
+
+use std::time::Duration;
 
 use milonga_host::BoxFuture;
 use milonga_wire::{Layout, Position, Span};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::any_object::ObjectKind;
 use crate::codec::ObjectId;
 use crate::error::PlayError;
 use crate::objects::Objects;
 use crate::player::Player;
+use crate::snapshot;
 use crate::untyped_view::UntypedView;
 
+/// Attempts to save the last copy of an object, and the pause between them.
+const SAVES_MAX: u32 = 60;
+const SAVE_PAUSE: Duration = Duration::from_secs(5);
+
 impl Objects {
-    /// Brings the loaded objects in line with the losses that `layout` declares. If it fails, or is
-    /// dropped, the next call repeats the work.
-    pub(crate) async fn follow_losses(&self, layout: &Layout) -> Result<(), PlayError> {
-        let known = || {
-            self.replay_state()
-                .lost
-                .clone()
-                .filter(|it| *it != layout.lost)
+    /// Waits until the loaded objects reflect the losses that `layout` declares. A task does the work,
+    /// since callers may give up.
+    pub(crate) async fn follow_losses(&self, layout: &Layout) {
+        let reloaded = {
+            let mut state = self.losses();
+            if let Some(known) = state.lost.as_mut().filter(|known| **known != layout.lost) {
+                let new = layout.lost.iter().filter(|span| !known.contains(span));
+                let (new, reloaded) = (new.copied().collect(), CancellationToken::new());
+                known.clone_from(&layout.lost);
+                let work = self.clone().reload_over(new, reloaded.clone().drop_guard());
+                self.log().host().tasks.spawn(work);
+                state.reloaded = Some(reloaded);
+            }
+            state.reloaded.take_if(|reloaded| reloaded.is_cancelled());
+            state.reloaded.clone()
         };
-        if known().is_none() {
-            return Ok(());
+        if let Some(reloaded) = reloaded {
+            Box::pin(reloaded.cancelled()).await;
         }
-        // Each caller would load all objects on trial.
-        let _guard = self.losses_lock().lock().await;
-        let Some(known) = known() else {
-            return Ok(());
-        };
-        let new = layout.lost.iter().filter(|span| !known.contains(span));
-        self.reload_over(new.copied().collect()).await?;
-        self.replay_state().lost = Some(layout.lost.clone());
-        Ok(())
     }
 
-    fn reload_over(&self, lost: Vec<Span>) -> BoxFuture<'_, Result<(), PlayError>> {
+    /// Drops `reloaded` before it writes snapshots, since those wait for a round.
+    fn reload_over(self, lost: Vec<Span>, reloaded: DropGuard) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            for span in lost {
-                let objects: Vec<_> = self.replay_state().replayed_over(span).collect();
-                for object in objects {
-                    let Some(kind) = self.kind(&object.kind) else {
-                        continue;
-                    };
-                    if !self.can_load(&object, kind).await? {
-                        self.save_later(UntypedView::new(self, object.stream, kind));
-                    } else if let Some(copy) = self.replay_state().object_mut(&object) {
-                        copy.stop(PlayError::Lost(span.start));
-                    }
+            let Some(first) = lost.iter().map(|span| span.start).min() else {
+                return;
+            };
+            let end = lost.iter().map(|span| span.end).max().unwrap_or(first);
+            let loaded = self.replay_state().loaded_below(end);
+            let mut unchanged = vec![];
+            for (object, changed) in loaded {
+                let Some(kind) = self.kind(&object.kind) else {
+                    continue;
+                };
+                if changed < Some(first) || !matches!(self.can_load(&object, kind).await, Ok(true))
+                {
+                    unchanged.push((object, kind));
+                    continue;
+                }
+                if let Some(copy) = self.replay_state().object_mut(&object) {
+                    copy.stop(PlayError::Lost(first));
+                }
+                if let Err(error) = self.reload_stopped(Some(&object)).await {
+                    tracing::debug!(%error, "an object is loaded again by its next read");
                 }
             }
-            self.reload_stopped(None).await.map(drop)
+            drop(reloaded);
+            for (object, kind) in unchanged {
+                self.save_if_last(&object, kind).await;
+            }
         })
     }
 
+    /// Loads an object on trial. Returns false if it has no snapshot, and its updates are trimmed.
     async fn can_load(&self, object: &ObjectId, kind: ObjectKind) -> Result<bool, PlayError> {
         let log = self.log();
-        let mut trial = Player::new(log, self.registry(), Some(log.session()));
-        trial
-            .add_restored(object.stream, kind, Position(u64::MAX))
-            .await?;
-        trial.play_to_end().await?;
-        Ok(trial.replay_state.lock().stopped(object).is_none())
+        loop {
+            let before = snapshot::manifests(log, object).await?;
+            let mut trial = Player::new(log, self.registry(), Some(log.session()));
+            trial
+                .add_restored(object.stream, kind, Position(u64::MAX))
+                .await?;
+            trial.play_to_end().await?;
+            let stopped = trial.replay_state.lock().stopped(object).cloned();
+            match stopped {
+                None => return Ok(true),
+                Some(PlayError::Trimmed(_)) => {}
+                Some(error) => return Err(error),
+            }
+            // Unless a new snapshot and its trim have overtaken the trial (R2).
+            if snapshot::manifests(log, object)
+                .await?
+                .keys()
+                .eq(before.keys())
+            {
+                return Ok(false);
+            }
+        }
     }
 
-    /// In a task of its own, since a snapshot waits for the round that calls this.
-    fn save_later(&self, view: UntypedView) {
-        self.log().host().tasks.spawn(async move {
-            if let Err(error) = view.snapshot().await {
-                let kind = &view.object().kind;
-                tracing::warn!(%error, kind, "this process may have the last copy of an object, and could not save it");
-            }
-        });
+    async fn save_if_last(&self, object: &ObjectId, kind: ObjectKind) {
+        for _ in 0..SAVES_MAX {
+            let saved = match self.can_load(object, kind).await {
+                Ok(false) => UntypedView::new(self, object.stream, kind)
+                    .snapshot()
+                    .await
+                    .map(drop),
+                Err(error @ PlayError::Unavailable(_)) => Err(error.into()),
+                Ok(true) | Err(_) => return,
+            };
+            let is_running = self.replay_state().any_playable(object).is_ok();
+            let Some(error) = saved.err().filter(|_| is_running) else {
+                return;
+            };
+            tracing::warn!(%error, kind = kind.name, "this process may have the last copy of an object, and could not save it");
+            self.log().host().clock.sleep(SAVE_PAUSE).await;
+        }
     }
 }
 
@@ -84,9 +129,9 @@ mod tests {
     use milonga_wire::Role;
 
     use super::*;
+    use crate::Counter;
     use crate::retention::RetentionTask;
     use crate::testing::Cluster;
-    use crate::{Counter, snapshot};
 
     async fn counter(cluster: &Cluster) -> Counter {
         let objects = Objects::new(&cluster.client(Role::Control));
@@ -125,31 +170,52 @@ mod tests {
     /// O12. Found by review: the last copy was discarded.
     #[tokio::test(start_paused = true)]
     async fn a_copy_replaces_a_snapshot_that_is_declared_lost() {
+        for is_idle in [true, false] {
+            let cluster = Cluster::new(1, 1, 1);
+            let running = counter(&cluster).await;
+            let to = running.add(1).await.unwrap().next();
+            RetentionTask::new(running.objects())
+                .trim(to)
+                .await
+                .unwrap();
+            let manifests = async || {
+                snapshot::manifests(running.log(), running.named())
+                    .await
+                    .unwrap()
+            };
+            if !is_idle {
+                running.add_and_get(0).await.unwrap();
+            }
+
+            for manifest in manifests().await.into_keys() {
+                lose(&cluster, manifest).await;
+            }
+
+            assert_eq!(running.get().await.unwrap(), 1);
+            let saved = async { while manifests().await.is_empty() {} };
+            let (clock, deadline) = (
+                &running.log().host().clock,
+                running.log().options().deadline,
+            );
+            clock.within(deadline, saved).await.unwrap();
+            assert_eq!(counter(&cluster).await.get().await.unwrap(), 1);
+        }
+    }
+
+    /// Found by review: all objects of the process failed.
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_that_cannot_be_loaded_again_goes_on() {
         let cluster = Cluster::new(1, 1, 1);
         let running = counter(&cluster).await;
-        let to = running.add(1).await.unwrap().next();
-        RetentionTask::new(running.objects())
-            .trim(to)
-            .await
-            .unwrap();
-        let manifests = async || {
-            snapshot::manifests(running.log(), running.named())
-                .await
-                .unwrap()
-        };
-        assert_eq!(running.add_and_get(10).await.unwrap(), 11);
-
-        for manifest in manifests().await.into_keys() {
-            lose(&cluster, manifest).await;
-        }
-
+        let (lost, damaged) = (running.add(1).await, running.add(10).await);
         assert_eq!(running.get().await.unwrap(), 11);
-        let saved = async { while manifests().await.is_empty() {} };
-        let (clock, deadline) = (
-            &running.log().host().clock,
-            running.log().options().deadline,
-        );
-        clock.within(deadline, saved).await.unwrap();
-        assert_eq!(counter(&cluster).await.get().await.unwrap(), 11);
+        let damaged = damaged.unwrap();
+        cluster.damage("u-00", damaged.0);
+
+        lose(&cluster, lost.unwrap()).await;
+        assert_eq!(running.get().await.unwrap(), 11);
+
+        lose(&cluster, damaged).await;
+        assert_eq!(running.get().await.unwrap(), 0);
     }
 }

@@ -17,8 +17,9 @@ use std::time::Duration;
 use milonga_client::{End, Log};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment};
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -71,13 +72,22 @@ struct LoadedObjects {
     on_change: fn(&Objects, &BTreeSet<StreamId>),
     /// Locked while new objects catch up.
     loading: tokio::sync::Mutex<()>,
-    /// Locked while objects are loaded again after a loss. Lock order: after `round`, before `loading`.
-    losses: tokio::sync::Mutex<()>,
     /// Lock order: before `replay_state`.
     views: Mutex<ViewTable>,
     /// Cached values that are stored in the log. Never locked together with others.
     cache: Mutex<Cache>,
+    /// Never locked together with others.
+    losses: Mutex<KnownLosses>,
     metrics: TransactionMetrics,
+}
+
+/// The declared losses that the loaded objects reflect (O12).
+#[derive(Default)]
+pub(crate) struct KnownLosses {
+    /// `None` before the first object is loaded.
+    pub(crate) lost: Option<Vec<Span>>,
+    /// Cancelled once the objects are loaded again, if that is in progress.
+    pub(crate) reloaded: Option<CancellationToken>,
 }
 
 /// Progress of the rounds.
@@ -133,9 +143,9 @@ impl Objects {
             rounds: Mutex::default(),
             on_change,
             loading: tokio::sync::Mutex::default(),
-            losses: tokio::sync::Mutex::default(),
             views: Mutex::default(),
             cache: Mutex::default(),
+            losses: Mutex::default(),
             metrics: TransactionMetrics::new(),
         };
         Self {
@@ -163,8 +173,8 @@ impl Objects {
         &self.shared.registry
     }
 
-    pub(crate) fn losses_lock(&self) -> &tokio::sync::Mutex<()> {
-        &self.shared.losses
+    pub(crate) fn losses(&self) -> MutexGuard<'_, KnownLosses> {
+        self.shared.losses.lock()
     }
 
     pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -264,8 +274,7 @@ impl Objects {
     /// [`PlayError`]: records of other clients could not be read.
     pub(crate) async fn apply_own(&self, own: &OwnRecords<'_>) -> Result<(), PlayError> {
         let shared = &self.shared;
-        self.follow_losses(&shared.log.layout().await?.layout)
-            .await?;
+        self.follow_losses(&shared.log.layout().await?.layout).await;
         let mut player = shared.player.lock().await;
         let decided = shared.log.layout().await?;
         player.refresh_streams();
@@ -316,8 +325,7 @@ impl Objects {
             player.playback.queried_streams().unwrap_or_default()
         };
         let end = shared.log.end_of(&queried).await?;
-        self.follow_losses(&shared.log.layout().await?.layout)
-            .await?;
+        self.follow_losses(&shared.log.layout().await?.layout).await;
         if !shared.player.lock().await.playback.is_past(&end) {
             // A read would meet in-flight updates as holes, and delay the updates behind them.
             let limit = shared.log.options().hole_wait_max;
@@ -367,7 +375,7 @@ impl Objects {
         let shared = &self.shared;
         let before = shared.log.layout().await?;
         let lost = &before.layout.lost;
-        self.replay_state().lost.get_or_insert_with(|| lost.clone());
+        self.losses().lost.get_or_insert_with(|| lost.clone());
         let mut loader = Player::new(&shared.log, &shared.registry, Some(shared.log.session()));
         loader.add_newest(opened).await?;
         loader.play_to_end().await?;

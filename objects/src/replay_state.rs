@@ -8,7 +8,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_client::{Entry, EntryKind};
-use milonga_wire::{Position, Session, Span, Stamp, StreamId, StreamLink};
+use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink};
 
 use crate::Object;
 use crate::any_object::{AnyObject, TypedObject};
@@ -42,8 +42,6 @@ pub(crate) struct ReplayState {
     /// All records below it were replayed, except those that a later term wrote at positions that
     /// were issued before but never written.
     pub(crate) played: Position,
-    /// The declared losses that the objects reflect (O12); `None` before the first is loaded.
-    pub(crate) lost: Option<Vec<Span>>,
 }
 
 /// Input that is missing to apply the next record.
@@ -71,7 +69,6 @@ impl ReplayState {
             verdicts: PendingOutcomes::default(),
             applied: None,
             played: Position::FIRST,
-            lost: None,
         }
     }
 
@@ -255,17 +252,19 @@ impl ReplayState {
         }
     }
 
-    /// The objects that may have applied a record in `span`.
-    pub(crate) fn replayed_over(&self, span: Span) -> impl Iterator<Item = ObjectId> {
-        self.objects.iter().flat_map(move |(stream, objects)| {
-            let objects = objects.iter();
-            let over =
-                objects.filter(move |it| it.start() < span.end && it.changed() >= Some(span.start));
-            over.map(|it| ObjectId {
-                stream: *stream,
-                kind: it.kind().to_owned(),
-            })
-        })
+    /// The running objects whose replay began below `end`, each with the position of its last update.
+    pub(crate) fn loaded_below(&self, end: Position) -> Vec<(ObjectId, Option<Position>)> {
+        let mut loaded = vec![];
+        for (stream, objects) in &self.objects {
+            for object in objects
+                .iter()
+                .filter(|it| it.start() < end && it.stopped().is_none())
+            {
+                let (stream, kind) = (*stream, object.kind().to_owned());
+                loaded.push((ObjectId { stream, kind }, object.changed()));
+            }
+        }
+        loaded
     }
 
     /// Stops the objects that `entry` may change, since an input for it is not available.

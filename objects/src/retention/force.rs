@@ -112,8 +112,8 @@ impl RetentionPolicy {
                 let manifests = snapshot::manifests(log, view.object()).await?;
                 Ok::<_, PlayError>(manifests.into_keys().next_back())
             };
-            // The end is read first: updates that follow another client's reset lie above it.
-            let end = log.end().await.map_err(PlayError::from)?.counter;
+            // Read first: updates that follow another client's reset lie above it, in any term.
+            let as_of = log.watermark().await.map_err(PlayError::from)?;
             let before = newest_manifest().await?;
             match view.sync().await {
                 Ok(()) => continue,
@@ -125,7 +125,7 @@ impl RetentionPolicy {
                 view.object().clone(),
                 (kind.fresh)(Position::FIRST).snapshot(),
             );
-            let written = snapshot::write(log, object, end, false, empty, None).await;
+            let written = snapshot::write(log, object, as_of, false, empty, None).await;
             written.map_err(SnapshotError::from)?;
             lost.push(format!("milonga/{name}"));
         }

@@ -315,11 +315,10 @@ impl RetentionPolicy {
     pub(super) async fn save_unused(&self, trimmed: Position) {
         let log = self.log();
         let save = async {
-            // Read first: a stream without positions has none below this.
-            let end = log
-                .end_of(&RUNTIME.map(StreamId::of_name))
-                .await
-                .map_err(PlayError::from)?;
+            // A later term may issue positions again, but none below this.
+            let as_of = log.watermark().await.map_err(PlayError::from)?;
+            let end = log.end_of(&RUNTIME.map(StreamId::of_name)).await;
+            let end = end.map_err(PlayError::from)?;
             let is_unused = |link: &StreamLink| link.backpointers == Backpointers::Known(vec![]);
             if trimmed == Position::FIRST || end.streams.iter().all(is_unused) {
                 return Ok(());
@@ -328,8 +327,8 @@ impl RetentionPolicy {
                 let kind = self.runtime_kind(name);
                 let object = kind.named(link.stream);
                 if is_unused(link) && snapshot::manifests(log, &object).await?.is_empty() {
-                    let empty = (kind.fresh)(end.counter).snapshot();
-                    snapshot::write(log, object, end.counter, false, empty, None).await?;
+                    let empty = (kind.fresh)(as_of).snapshot();
+                    snapshot::write(log, object, as_of, false, empty, None).await?;
                 }
             }
             Ok::<_, SnapshotError>(())

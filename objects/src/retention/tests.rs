@@ -819,3 +819,19 @@ async fn a_trim_writes_one_snapshot_of_the_only_object_of_a_user() {
     let manifests = crate::snapshot::manifests(objects.log(), map.named()).await;
     assert_eq!(manifests.unwrap().len(), 1);
 }
+
+/// Found by review: it was as of the counter, and a new term issues unwritten positions again.
+#[tokio::test(start_paused = true)]
+async fn the_snapshot_of_an_unused_object_covers_no_unwritten_position() {
+    let cluster = Cluster::new(1, 1, 1);
+    let objects = Objects::new(&cluster.client(Role::Control));
+    let to = objects.log().append("unrelated").await.unwrap().next();
+    Map::open(&objects, "m").await.unwrap();
+    let unwritten = cluster.burn(10, &[]).first;
+
+    RetentionPolicy::of(&objects).trim(to).await.unwrap();
+
+    let manifests = snapshot::manifests(objects.log(), Cursors::of(&objects).named()).await;
+    let (_, manifest) = manifests.unwrap().pop_last().unwrap();
+    assert!(manifest.as_of <= unwritten);
+}
