@@ -217,7 +217,7 @@ fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> St
     let (what, from) = (&need.what, need.from);
     let why = match need.until {
         Some(until) => format!(
-            "{what} keeps positions from {from} on for a roll-back, until the log reaches {until}; once that has ended, a forced trim with snapshots may pass them"
+            "{what} keeps positions from {from} on for a roll-back, until the log reaches {until}; --snapshots --force passes them, but also deletes the records of Kafka there, and those that cursors have not read"
         ),
         None if what.starts_with("cursor ") => format!(
             "{what} needs positions from {from} on; move it with `milonga cursor set`, or delete it"
