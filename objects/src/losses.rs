@@ -1,7 +1,7 @@
 //! Loaded objects after an admin has declared positions lost.
 //!
 //! - O12 A copy that may have applied a lost record is loaded again before the next read or update, so
-//!   that it equals the copies of processes that start later. If the object cannot be loaded, the copy
+//!   that it equals the copies of processes that start later. While the object cannot be loaded, the copy
 //!   stays. If the reason is a lost snapshot, it writes a new one.
 
 use std::time::Duration;
@@ -52,28 +52,32 @@ impl Objects {
             };
             let end = lost.iter().map(|span| span.end).max().unwrap_or(first);
             let loaded = self.replay_state().loaded_below(end);
-            let mut unchanged = vec![];
+            let mut kept = vec![];
             for (object, changed) in loaded {
                 let Some(kind) = self.kind(&object.kind) else {
                     continue;
                 };
-                if changed < Some(first) || !matches!(self.can_load(&object, kind).await, Ok(true))
-                {
-                    unchanged.push((object, kind));
-                    continue;
-                }
-                if let Some(copy) = self.replay_state().object_mut(&object) {
-                    copy.stop(PlayError::Lost(first));
-                }
-                if let Err(error) = self.reload_stopped(Some(&object)).await {
-                    tracing::debug!(%error, "an object is loaded again by its next read");
+                let applied = (changed >= Some(first)).then_some(first);
+                if applied.is_some() && matches!(self.can_load(&object, kind).await, Ok(true)) {
+                    self.reload(&object, first).await;
+                } else {
+                    kept.push((object, kind, applied));
                 }
             }
             drop(reloaded);
-            for (object, kind) in unchanged {
-                self.save_if_last(&object, kind).await;
+            for (object, kind, applied) in kept {
+                self.reload_or_save(&object, kind, applied).await;
             }
         })
+    }
+
+    async fn reload(&self, object: &ObjectId, lost: Position) {
+        if let Some(copy) = self.replay_state().object_mut(object) {
+            copy.stop(PlayError::Lost(lost));
+        }
+        if let Err(error) = self.reload_stopped(Some(object)).await {
+            tracing::debug!(%error, "an object is loaded again by its next read");
+        }
     }
 
     /// Loads an object on trial. Returns false if it has no snapshot, and its updates are trimmed.
@@ -103,7 +107,8 @@ impl Objects {
         }
     }
 
-    async fn save_if_last(&self, object: &ObjectId, kind: ObjectKind) {
+    /// Saves a copy if it is the last one. Otherwise loads it again, if it may have `applied` a lost record.
+    async fn reload_or_save(&self, object: &ObjectId, kind: ObjectKind, applied: Option<Position>) {
         for _ in 0..SAVES_MAX {
             let saved = match self.can_load(object, kind).await {
                 Ok(false) => UntypedView::new(self, object.stream, kind)
@@ -111,13 +116,19 @@ impl Objects {
                     .await
                     .map(drop),
                 Err(error @ PlayError::Unavailable(_)) => Err(error.into()),
-                Ok(true) | Err(_) => return,
+                Ok(true) => {
+                    if let Some(lost) = applied {
+                        self.reload(object, lost).await;
+                    }
+                    return;
+                }
+                Err(_) => return,
             };
             let is_running = self.replay_state().any_playable(object).is_ok();
             let Some(error) = saved.err().filter(|_| is_running) else {
                 return;
             };
-            tracing::warn!(%error, kind = kind.name, "this process may have the last copy of an object, and could not save it");
+            tracing::warn!(%error, kind = kind.name, "an object could not be checked or saved after a loss; this process may have its last copy");
             self.log().host().clock.sleep(SAVE_PAUSE).await;
         }
     }
@@ -126,12 +137,12 @@ impl Objects {
 #[cfg(test)]
 mod tests {
     use milonga_client::control::{self, ChangeRequest};
-    use milonga_wire::Role;
+    use milonga_wire::{Refusal, Role};
 
     use super::*;
     use crate::Counter;
     use crate::retention::RetentionTask;
-    use crate::testing::Cluster;
+    use crate::testing::{Cluster, Fault, once};
 
     async fn counter(cluster: &Cluster) -> Counter {
         let objects = Objects::new(&cluster.client(Role::Control));
@@ -217,5 +228,22 @@ mod tests {
 
         lose(&cluster, damaged).await;
         assert_eq!(running.get().await.unwrap(), 0);
+    }
+
+    /// O12. Found by review: after one failed trial, the copy kept the update.
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_gives_up_a_lost_update_once_the_log_can_be_read() {
+        let cluster = Cluster::new(1, 1, 1);
+        let running = counter(&cluster).await;
+        let lost = running.add(1).await.unwrap();
+        assert_eq!(running.add_and_get(10).await.unwrap(), 11);
+        lose(&cluster, lost).await;
+        let refusal = Fault::Refuse(Refusal::malformed("not now"));
+        cluster.rule(once("u-00", "read", refusal));
+
+        let reloaded = async { while !matches!(running.get().await, Ok(10)) {} };
+
+        let clock = &running.log().host().clock;
+        clock.within(2 * SAVE_PAUSE, reloaded).await.unwrap();
     }
 }
