@@ -290,7 +290,8 @@ impl RetentionPolicy {
         Ok(objects)
     }
 
-    /// Trims up to `to`, but not beyond the lowest need (R1).
+    /// Trims up to `to`, but not beyond the lowest need (R1). The first trim of a log with objects appends
+    /// empty snapshots of the cursors and of this policy, if they are unused.
     ///
     /// # Errors
     /// [`RetentionError`].
