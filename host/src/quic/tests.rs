@@ -61,6 +61,29 @@ impl Cluster {
     fn node(&self, role: Role, name: &str) -> Node {
         Node::new(TransportOptions::default(), self.credentials(role, name))
     }
+
+    /// A server and a client on a network in memory. For tests with short timeouts, which a busy
+    /// machine would miss; needs a paused clock.
+    fn simulated(&self, options: &TransportOptions) -> (Node, Node, Arc<Ether>) {
+        let ether = Arc::new(Ether::default());
+        let clock = Clock::simulated(0, self.valid.from_ms + DAY_MS);
+        let node = |host: u8, role, name: &str| {
+            let address = SocketAddr::from(([10, 0, 0, host], 7_000));
+            let leaf = self.leaf(role, name);
+            let credentials = credentials(&leaf, &self.authority.certificate, &clock);
+            let tasks = Tasks::new();
+            let socket = Arc::new(Plug(address, ether.clone()));
+            let (options, random) = (options.clone(), Random::seeded(u64::from(host)));
+            let transport =
+                Transport::over_socket(socket, options, credentials, clock.clone(), random, &tasks);
+            Node {
+                transport: transport.unwrap(),
+                tasks,
+            }
+        };
+        let (server, client) = (node(1, Role::Server, "s"), node(2, Role::Writer, "w"));
+        (server, client, ether)
+    }
 }
 
 fn credentials(leaf: &CertificatePair, authorities: &str, clock: &Clock) -> Credentials {
@@ -309,13 +332,9 @@ async fn replies_may_overtake_each_other_and_requests_do_not() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_ends_at_its_deadline_and_the_connection_goes_on() {
-    let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let (server, client, _) = Cluster::new(1).simulated(&TransportOptions::default());
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = peer(&handle, None, None);
@@ -434,15 +453,13 @@ async fn a_slow_server_is_not_silent() {
 }
 
 /// FLOW-1.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_of_a_slow_server_is_held_back_instead_of_filling_memory() {
-    let cluster = Cluster::new(1);
-    let server = cluster.node(Role::Server, "s");
     let options = TransportOptions {
         call_bytes_max: 10_000,
         ..TransportOptions::default()
     };
-    let client = Node::new(options, cluster.credentials(Role::Writer, "w"));
+    let (server, client, _) = Cluster::new(1).simulated(&options);
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = Arc::new(peer(&handle, None, None));
@@ -766,15 +783,13 @@ async fn hostile_bytes_close_only_the_connection_of_their_sender() {
 }
 
 /// QUIC-2: connections are limited, so silent ones are closed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_that_asks_nothing_is_closed_and_others_go_on() {
-    let cluster = Cluster::new(1);
     let options = TransportOptions {
         handshake_within: Duration::from_millis(200),
         ..TransportOptions::default()
     };
-    let server = Node::new(options, cluster.credentials(Role::Server, "s"));
-    let client = cluster.node(Role::Reader, "r");
+    let (server, client, _) = Cluster::new(1).simulated(&options);
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     let address = handle.local_address();
@@ -800,15 +815,13 @@ async fn a_connection_that_asks_nothing_is_closed_and_others_go_on() {
 }
 
 /// QUIC-2: an incomplete frame holds memory, and must not hold it forever.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn half_a_frame_costs_its_connection_after_a_while() {
-    let cluster = Cluster::new(1);
     let options = TransportOptions {
         frame_within: Duration::from_millis(200),
         ..TransportOptions::default()
     };
-    let server = Node::new(options, cluster.credentials(Role::Server, "s"));
-    let client = cluster.node(Role::Reader, "r");
+    let (server, client, _) = Cluster::new(1).simulated(&options);
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     let whole = Frame::new(&probe(number(1)).head, number(1)).unwrap();
@@ -1022,20 +1035,23 @@ async fn a_request_over_the_frame_limit_is_not_sent() {
     client.probe(&to, number(1)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_closed_and_opened_again_when_needed() {
-    let cluster = Cluster::new(1);
-    let server = cluster.node(Role::Server, "s");
     let options = TransportOptions {
         close_idle_after: Duration::from_millis(20),
         ..TransportOptions::default()
     };
-    let client = Node::new(options, cluster.credentials(Role::Reader, "r"));
+    let (server, client, _) = Cluster::new(1).simulated(&options);
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     client.probe(&to, number(1)).await.unwrap();
     while handle.connections() > 0 {
-        tokio::task::yield_now().await;
+        client
+            .transport
+            .pool
+            .clock
+            .sleep(options.close_idle_after)
+            .await;
     }
     client.transport.pool.peers.lock().clear();
     client.probe(&to, number(2)).await.unwrap();
@@ -1103,34 +1119,19 @@ fn simulated(cluster: &Cluster) -> Vec<(SocketAddr, SocketAddr, usize)> {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let ether = Arc::new(Ether::default());
-        let clock = Clock::simulated(0, cluster.valid.from_ms + DAY_MS);
-        let node = |host: u8, role, name: &str| {
-            let address = SocketAddr::from(([10, 0, 0, host], 7_000));
-            let credentials = credentials(
-                &cluster.leaf(role, name),
-                &cluster.authority.certificate,
-                &clock,
-            );
-            let tasks = Tasks::new();
-            let socket = Arc::new(Plug(address, ether.clone()));
-            let options = TransportOptions::default();
-            let random = Random::seeded(u64::from(host));
-            let transport =
-                Transport::over_socket(socket, options, credentials, clock.clone(), random, &tasks);
-            Node {
-                transport: transport.unwrap(),
-                tasks,
-            }
-        };
-        let (server, client) = (node(1, Role::Server, "s"), node(2, Role::Writer, "w"));
+        let (server, client, ether) = cluster.simulated(&TransportOptions::default());
         let handle = server.serve(Arc::new(Echo)).await;
         let to = peer(&handle, Some("s"), Some(ServerKind::Sequencer));
         for n in 1..=5_u64 {
             let payload: Payload = vec![n as u8; 700 * n as usize].into();
             let response = client.probe(&to, payload.clone()).await.unwrap();
             assert_eq!(response.payload, payload);
-            clock.sleep(Duration::from_secs(n)).await;
+            client
+                .transport
+                .pool
+                .clock
+                .sleep(Duration::from_secs(n))
+                .await;
         }
         handle.drain(Duration::from_secs(5)).await;
         server.tasks.abort_all();
