@@ -398,6 +398,102 @@ fn batches_behind_a_damaged_one_are_found() {
     assert_eq!(store.durable().end, Position(16));
 }
 
+/// Restarts the store of `disk`, and checks that it reports a loss until that is accepted (FILE-7).
+fn reports_loss_once(disk: &MemoryDisk) {
+    tidy(&mut open(disk));
+    let mut store = open(disk);
+    assert!(store.durable().lacks, "no loss is reported");
+    store.commit(&[StorageChange::Probe]).unwrap();
+    store.accept_lacking().unwrap();
+    drop(store);
+    assert!(!open(disk).durable().lacks, "it is reported again");
+}
+
+/// RECOVERY-4. Regression: the position counted as never written, and became junk.
+#[test]
+fn a_record_with_a_damaged_head_is_reported_as_a_loss() {
+    let disk = disk(8);
+    for (position, mark) in [(0, 0xb1), (2, 0xb2)] {
+        let mut store = open(&disk);
+        store.commit(&[entry(position, mark, 40)]).unwrap();
+        store.commit(&[entry(position + 1, 1, 40)]).unwrap();
+        drop(store);
+        let is_written = |name: &String| disk.bytes(name).unwrap()[4_096] != 0;
+        let name = data_files(&disk).into_iter().rfind(is_written).unwrap();
+        disk.flip(&name, find(&disk, &name, &[mark; 40]) - 32, 1);
+
+        reports_loss_once(&disk);
+    }
+}
+
+/// FILE-8. Regression: after a restart the position was absent, and no longer known to be damaged.
+#[test]
+fn a_damaged_head_that_was_met_is_known_after_a_restart() {
+    let disk = disk(8);
+    let mut store = open(&disk);
+    store.commit(&[entry(0, 0xb1, 40)]).unwrap();
+    store.commit(&[entry(1, 1, 40)]).unwrap();
+    tidy(&mut store);
+    let name = data_files(&disk)[0].clone();
+    disk.flip(&name, find(&disk, &name, &[0xb1; 40]) - 32, 1);
+    assert_eq!(store.scrub(u64::MAX).damaged, 1);
+    tidy(&mut store);
+    disk.kill();
+    drop(store);
+
+    let mut store = open(&disk);
+
+    assert!(!store.durable().lacks);
+    assert!(store.read(Position(0)).is_err());
+    assert_eq!(store.slot(Position(0)), SlotContent::Damaged);
+    store.commit(&[entry(0, 1, 40)]).unwrap();
+    drop(store);
+    assert_eq!(open(&disk).slot(Position(0)), SlotContent::Data);
+}
+
+/// RECOVERY-4: any flipped bit is harmless, or costs a record that is named, or is reported.
+#[test]
+fn no_flipped_bit_makes_a_record_vanish() {
+    let whole = disk(8);
+    let mut store = open(&whole);
+    store.commit(&[entry(0, 1, 3)]).unwrap();
+    store.commit(&[entry(1, 2, 5), entry(2, 3, 8)]).unwrap();
+    store.commit(&[entry(3, 4, 8)]).unwrap();
+    store.commit(&[StorageChange::Probe]).unwrap();
+    let end = store.bytes();
+    drop(store);
+    let name = data_files(&whole)[0].clone();
+    for at in 4_096..end - 80 {
+        let disk = whole.snapshot();
+        disk.flip(&name, at, 1);
+        let store = open(&disk);
+        let has_vanished = (0..4).any(|at| store.slot(Position(at)) == SlotContent::Absent);
+        assert_eq!(store.durable().lacks, has_vanished, "at byte {at}");
+    }
+}
+
+/// RECOVERY-4, FILE-7: an accepted loss hides no later one in an older file than the newest.
+#[test]
+fn batches_missing_at_the_end_of_an_older_file_are_reported_as_a_loss() {
+    let disk = disk(12);
+    let mut store = open(&disk);
+    for position in 0..90 {
+        let mark = 0x80 + position as u8;
+        store.commit(&[entry(position, mark, 1_000)]).unwrap();
+        tidy(&mut store);
+    }
+    drop(store);
+    for name in &data_files(&disk)[..2] {
+        // Its second half was never copied.
+        let bytes = disk.bytes(name).unwrap();
+        for (at, byte) in bytes.iter().enumerate().skip(bytes.len() / 2) {
+            disk.flip(name, at as u64, *byte);
+        }
+
+        reports_loss_once(&disk);
+    }
+}
+
 /// TAIL-1. Regression: the sequencer began with the record before, and readers skipped this one.
 #[test]
 fn a_damaged_record_stays_in_the_tail_of_its_stream() {

@@ -29,6 +29,11 @@ fn dir_of(dev: &Dev, name: &str) -> PathBuf {
 
 /// Flips one bit of the record that begins with `text`, in the files of a unit.
 pub(crate) fn flip(dev: &Dev, unit: &str, text: &str) {
+    flip_before(dev, unit, text, 0);
+}
+
+/// Like [`flip`], `back` bytes before `text`: in the record's head.
+fn flip_before(dev: &Dev, unit: &str, text: &str, back: usize) {
     use std::os::unix::fs::FileExt;
     for entry in fs::read_dir(dir_of(dev, unit)).unwrap() {
         let path = entry.unwrap().path();
@@ -36,7 +41,7 @@ pub(crate) fn flip(dev: &Dev, unit: &str, text: &str) {
         let found = bytes
             .windows(text.len())
             .position(|window| window == text.as_bytes());
-        if let Some(at) = found {
+        if let Some(at) = found.map(|at| at - back) {
             let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
             file.write_at(&[bytes[at] ^ 4], at as u64).unwrap();
             file.sync_all().unwrap();
@@ -103,6 +108,25 @@ fn damage_under_a_running_unit_is_found_and_repaired() {
         (&found["checked"], &found["streams"]),
         (&300.into(), &1.into())
     );
+}
+
+/// RECOVERY-4. Regression: the record became junk, and the cluster's health was ok.
+#[test]
+fn a_record_whose_head_is_damaged_on_all_units_is_reported_as_lost() {
+    let mut dev = filled();
+    assert_eq!(dev.interrupt(), 0);
+    for unit in ["unit-1", "unit-2"] {
+        flip_before(&dev, unit, "line 150 ", 8);
+    }
+    dev.start_again();
+
+    let status = dev.run(&["cluster", "status", "-o", "json"]).json();
+    let issues = status["issues"].as_array().unwrap();
+    let lost = issues.iter().find(|issue| issue["code"] == "lost");
+    let lost = lost.unwrap_or_else(|| panic!("{status}")).to_string();
+    assert!(lost.contains("lost records in 150.."), "{lost}");
+    let read = dev.run(&["log", "read", "151..152", "--raw"]).done();
+    assert!(read.out.starts_with("line 151 "), "{read:?}");
 }
 
 /// K2: the directories of a stopped cluster are compared without changing a byte; those of a

@@ -517,7 +517,9 @@ async fn find_missing(
         for unit in &chain.units {
             let lacking = first_missing(log, old, term, *unit, stripes).await;
             first = first.max(lacking.unwrap_or_default());
-            end = end.max(last_reported_end(log, old, *unit).await);
+            if let Some(reported) = last_reported_end(log, old, *unit).await {
+                end = end.max(reported).max(sealed[unit].end);
+            }
         }
         // Units of older versions do not report their progress, and mean something else by
         // `synced`.
@@ -529,8 +531,8 @@ async fn find_missing(
     missing
 }
 
-/// The end that `unit` last reported to any layout server.
-async fn last_reported_end(log: &Log, old: &Layout, unit: Identity) -> Position {
+/// The end that `unit` last reported to any layout server, if it did.
+async fn last_reported_end(log: &Log, old: &Layout, unit: Identity) -> Option<Position> {
     let reported = join_all(old.layout_servers.iter().map(|server| async move {
         let request = LayoutRequest::Progress { unit };
         match log.calls.layout(server, old.term, request).await {
@@ -539,7 +541,7 @@ async fn last_reported_end(log: &Log, old: &Layout, unit: Identity) -> Position 
         }
     }));
     let ends = reported.await.into_iter().flatten().map(|it| it.end);
-    ends.max().unwrap_or_default()
+    ends.max()
 }
 
 /// Sends `request` to every layout server of `previous`. Returns as soon as a majority agrees.

@@ -314,7 +314,7 @@ impl Index {
     }
 
     /// Place of the record of `position`, even if hidden.
-    fn find(&self, position: Position) -> Option<RecordPlace> {
+    pub(super) fn find(&self, position: Position) -> Option<RecordPlace> {
         self.around(position).find_map(|(file, index)| {
             let slot = index.slots.find(position)?;
             Some(RecordPlace { file, slot })

@@ -289,6 +289,7 @@ impl<'a> Inspection<'a> {
                     end,
                     records,
                     damaged,
+                    ..
                 } => {
                     self.violation(name, *at, format!("damaged up to {end}"));
                     for (position, _) in damaged {

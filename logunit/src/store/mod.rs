@@ -15,6 +15,9 @@
 //! - FILE-3 A file is freed when all its positions are trimmed and a newer file has a batch.
 //! - FILE-4 The reserve consists of existing files: `room` stops deciding writes before they use
 //!   it.
+//! - FILE-8 A file in which a read meets damage is closed: after a restart its footer locates the
+//!   record, which a scan cannot if the head is damaged. The footer does not call it damaged, since
+//!   a read error may pass.
 //!
 //! The store does not compare terms, knows no chains, and never refuses a request for its content.
 //! That is up to `unit.rs`.
@@ -89,6 +92,8 @@ pub struct UnitStore {
     synced: bool,
     /// True if it once held more than it does now (FILE-7).
     lacks: bool,
+    /// Highest number of a data file that was missing or truncated at the start.
+    missing: u64,
     /// Progress saved outside the data files.
     known: SavedProgress,
     /// The first failure (FILE-1).
@@ -144,7 +149,10 @@ impl UnitStore {
         let space = Space::collect(&*disk, &options, &names, &mut found)
             .map_err(OpenError::io("prepare files"))?;
         let before = progress::load(&*disk, owner, &names)?;
-        let lacks = before.lacks || before.batch > found.last || found.missing > before.accepted;
+        let lacks = before.lacks
+            || before.batch > found.last
+            || found.missing > before.accepted
+            || found.hides_records;
         found.state.end = found.state.end.max(before.end);
         // Numbers above those of the missing batches, in case they come back.
         found.sequence = found.sequence.max(before.batch);
@@ -153,7 +161,7 @@ impl UnitStore {
             tracing::error!(
                 had,
                 has,
-                "data files are missing, truncated or old: the last batches are lost"
+                "records are lost: data files are missing, truncated, damaged or old"
             );
             progress::save(&*disk, owner, SavedProgress { lacks, ..before })
                 .map_err(OpenError::io("record the loss"))?;
@@ -173,6 +181,7 @@ impl UnitStore {
             sequence: found.sequence,
             synced: found.synced,
             lacks,
+            missing: found.missing,
             known: before,
             failed: None,
             space,
@@ -387,7 +396,15 @@ impl UnitStore {
         } else {
             &mut self.window
         };
-        file::read_record(&mut self.index, &self.files, window, position, whole)
+        let read = file::read_record(&mut self.index, &self.files, window, position, whole);
+        // FILE-8, unless the unit would be full without the rest of the file.
+        if let (Err(ReadError::Damaged(_)), Some(current)) = (&read, self.current)
+            && self.space.room(&self.options, 0) == FreeSpace::Plenty
+            && self.index.find(position).map(|place| place.file) == Some(current)
+        {
+            self.current = None;
+        }
+        read
     }
 
     /// Empties the directory and opens it with the new `identity`.
@@ -613,8 +630,7 @@ impl Storage for UnitStore {
     }
 
     fn accept_lacking(&mut self) -> Result<(), CommitError> {
-        let newest = self.files.last_key_value();
-        self.known.accepted = newest.map_or(0, |(number, _)| *number);
+        self.known.accepted = self.known.accepted.max(self.missing);
         self.set_lacks(false)
     }
 

@@ -6,12 +6,15 @@
 //!   sync the operating system may return bytes that are not on the disk.
 //! - RECOVERY-3 After possible remains of a torn batch nothing is written: the next batch goes to a
 //!   new file.
+//! - RECOVERY-4 Records whose positions a scan cannot tell are a loss (FILE-7): their heads are
+//!   damaged, or their batches are missing before the next file. A file with such heads is closed,
+//!   so that its footer prevents a second report.
 //!
 //! ```text
 //! data file                               source of its index
 //! footer verifies                         the footer
 //! no footer, not the newest               a scan, up to the first batch of the next file
-//! no footer, the newest with batches      a scan; the file is continued unless it is torn
+//! no footer, the newest with batches      a scan; the file is continued unless it is torn or lost heads
 //! no batch                                none: it is prepared as the next file
 //! header damaged, or of another file      none: it is ignored, and its content counts as missing
 //! ```
@@ -47,9 +50,11 @@ pub(super) struct RecoveredDirectory {
     /// Highest batch number found, including torn batches.
     pub(super) sequence: u64,
     pub(super) synced: bool,
-    /// Highest number of a data file that is missing or invalid though it held data; 0 if there is
-    /// none.
+    /// Highest number of a data file that held data and is missing, invalid or truncated; 0 if there
+    /// is none.
     pub(super) missing: u64,
+    /// True if a scan met damaged heads of records that may not be trimmed (RECOVERY-4).
+    pub(super) hides_records: bool,
     /// Highest number of a data file.
     pub(super) number: u64,
     /// Last positions of trimmed streams.
@@ -64,6 +69,8 @@ pub(super) struct FileContents {
     pub(super) last: Option<(u64, u32)>,
     /// True if something after the last batch verifies or cannot be read.
     pub(super) torn: bool,
+    /// True if heads of records may be damaged before the last batch.
+    hides_records: bool,
     /// Highest batch number found, including torn batches.
     pub(super) sequence_max: u64,
 }
@@ -101,6 +108,7 @@ pub(super) fn recover(
         sequence: 0,
         synced: true,
         missing: 0,
+        hides_records: false,
         number: numbers.last().copied().unwrap_or(0),
         trimmed_streams: TrimmedStreams::default(),
     };
@@ -127,6 +135,8 @@ pub(super) fn recover(
         .iter()
         .find(|(_, _, scanned)| scanned.summary.last > 0);
     let newest = newest.map(|(key, _, _)| key.number);
+    let states = scans.iter().map(|(_, _, scanned)| scanned.summary.state);
+    recovered.state = states.fold(StoreState::default(), StoreState::merge);
     for (key, file, scanned) in scans.into_iter().rev() {
         recovered.take(key, file, scanned, newest, access)?;
     }
@@ -188,6 +198,7 @@ fn contents(file: &dyn File, key: FileKey, before: u64) -> FileContents {
             footer: FooterState::Written,
             last: None,
             torn: false,
+            hides_records: false,
         };
     }
     let mut scanner = Scanner::new(file, key, before);
@@ -220,7 +231,7 @@ impl RecoveredDirectory {
                 rewrite(&*file, at, bytes).map_err(OpenError::io("write the last batch again"))?;
             }
             self.synced &= !scanned.torn;
-            self.current = (!scanned.torn).then_some(key.number);
+            self.current = (!scanned.torn && !scanned.hides_records).then_some(key.number);
         }
         self.add(key, file, scanned);
         Ok(())
@@ -232,7 +243,18 @@ impl RecoveredDirectory {
         let before = self.files.last_key_value().map(|(number, _)| *number);
         let contiguous = follows != before || summary.after == self.last;
         self.synced &= summary.whole && (contiguous || before.is_none());
-        self.state = self.state.merge(summary.state);
+        let trimmed = self.state.trimmed;
+        self.hides_records |= scanned.hides_records && summary.state.end > trimmed;
+        if let Some((number, previous)) = self.files.last_key_value()
+            && previous.footer == FooterState::Missing
+            && let Some(listed) = summary.listed.last()
+            && listed.number == *number
+            && summary.after > self.last
+            && listed.end > trimmed
+        {
+            tracing::warn!(file = number, "the last batches of a data file are missing");
+            self.missing = self.missing.max(*number);
+        }
         self.state.end = self.state.end.max(scanned.index.end);
         self.last = self.last.max(summary.last);
         let mut found = DataFile::new(key, file, summary);
@@ -277,6 +299,7 @@ impl FileContents {
             footer: FooterState::Missing,
             last: None,
             torn: false,
+            hides_records: false,
             sequence_max: 0,
         }
     }
@@ -302,9 +325,11 @@ impl FileContents {
                 end,
                 records,
                 damaged,
+                hides_records,
             } => {
                 tracing::warn!(from = at, to = end, "damaged batches");
                 summary.whole = false;
+                self.hides_records |= hides_records;
                 summary.data_end = *end;
                 self.put(records);
                 for (position, streams) in damaged {

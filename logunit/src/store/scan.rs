@@ -52,6 +52,8 @@ pub(super) enum ScanStep {
         records: Vec<ScannedRecord>,
         /// Records with a valid head and a damaged payload.
         damaged: Vec<DamagedRecord>,
+        /// True if it may have held other records, whose heads are damaged.
+        hides_records: bool,
     },
     /// No valid batch follows.
     End {
@@ -110,13 +112,7 @@ impl<'a> Scanner<'a> {
             return Some(ScanStep::End { torn: traces });
         };
         self.at = later;
-        let (records, damaged) = self.salvage(at, later);
-        Some(ScanStep::Damage {
-            at,
-            end: later,
-            records,
-            damaged,
-        })
+        Some(self.salvage(at, later))
     }
 
     /// Up to `len` bytes from `at`, fewer only at the end of the file.
@@ -222,17 +218,22 @@ impl<'a> Scanner<'a> {
         (None, traces)
     }
 
-    /// Valid records between `at` and `end` (SCAN-2), and the damaged ones.
-    fn salvage(&mut self, mut at: u64, end: u64) -> (Vec<ScannedRecord>, Vec<DamagedRecord>) {
+    /// What is left of the batches between `start` and `end` (SCAN-2).
+    fn salvage(&mut self, start: u64, end: u64) -> ScanStep {
         let (mut records, mut damaged) = (Vec::new(), Vec::new());
+        // Bytes of the first batch's head, and of records whose heads verify.
+        let mut identified = BATCH_HEAD as u64;
+        let mut at = start;
         while at < end {
             at = match self.record(at) {
                 Ok(found) => {
+                    identified += aligned(found.head.bytes());
                     let next = aligned(at + found.head.bytes());
                     records.push(found);
                     next
                 }
                 Err(Some(head)) => {
+                    identified += aligned(head.bytes());
                     if matches!(head.kind, RecordKind::Data(..)) {
                         // The checksum of the head covers them.
                         let bytes = self.bytes(at, head.payload_at() as usize);
@@ -244,7 +245,13 @@ impl<'a> Scanner<'a> {
                 Err(None) => at + ALIGN,
             };
         }
-        (records, damaged)
+        ScanStep::Damage {
+            at: start,
+            end,
+            records,
+            damaged,
+            hides_records: start + identified != end,
+        }
     }
 }
 
