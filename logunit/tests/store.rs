@@ -472,26 +472,75 @@ fn no_flipped_bit_makes_a_record_vanish() {
     }
 }
 
-/// RECOVERY-4, FILE-7: an accepted loss hides no later one in an older file than the newest.
+/// Zeroes the second half of a file, like a copy that was interrupted.
+fn cut(disk: &MemoryDisk, name: &str) {
+    let bytes = disk.bytes(name).unwrap();
+    for (at, byte) in bytes.iter().enumerate().skip(bytes.len() / 2) {
+        disk.flip(name, at as u64, *byte);
+    }
+}
+
+/// RECOVERY-4, FILE-7: an accepted loss hides none in another file. Some records lie below the end
+/// of their file, as copies do.
 #[test]
 fn batches_missing_at_the_end_of_an_older_file_are_reported_as_a_loss() {
     let disk = disk(12);
     let mut store = open(&disk);
-    for position in 0..90 {
-        let mark = 0x80 + position as u8;
-        store.commit(&[entry(position, mark, 1_000)]).unwrap();
+    for position in (0..40).chain((40..150).rev()) {
+        store.commit(&[entry(position, 1, 1_000)]).unwrap();
         tidy(&mut store);
     }
     drop(store);
-    for name in &data_files(&disk)[..2] {
-        // Its second half was never copied.
-        let bytes = disk.bytes(name).unwrap();
-        for (at, byte) in bytes.iter().enumerate().skip(bytes.len() / 2) {
-            disk.flip(name, at as u64, *byte);
-        }
+    disk.flip(&data_files(&disk)[3], 0, 1);
+    reports_loss_once(&disk);
+    for number in [1, 0] {
+        cut(&disk, &data_files(&disk)[number]);
 
         reports_loss_once(&disk);
     }
+}
+
+/// RECOVERY-4: the file after the truncated one held no record, and was freed.
+#[test]
+fn a_truncated_file_is_noticed_without_its_successor() {
+    let disk = disk(12);
+    let mut store = open(&disk);
+    for position in 0..20 {
+        store.commit(&[entry(position, 1, 1_000)]).unwrap();
+    }
+    for _ in 0..700 {
+        store.commit(&[StorageChange::Probe]).unwrap();
+    }
+    tidy(&mut store);
+    drop(store);
+    assert!(!data_files(&disk)[1].ends_with("02.data"));
+
+    cut(&disk, &data_files(&disk)[0]);
+
+    reports_loss_once(&disk);
+}
+
+/// RECOVERY-4: without space for another file or for the progress, the unit still takes a trim.
+#[test]
+fn a_damaged_head_does_not_stop_a_full_store() {
+    let disk = disk(3);
+    let mut store = open(&disk);
+    let mut position = 0;
+    while store.room() >= FreeSpace::Reserve {
+        store.commit(&[entry(position, 1, 1_000)]).unwrap();
+        position += 1;
+    }
+    store.commit(&[entry(position, 0xb1, 40)]).unwrap();
+    store.commit(&[StorageChange::Probe]).unwrap();
+    drop(store);
+    let name = data_files(&disk).pop().unwrap();
+    disk.flip(&name, find(&disk, &name, &[0xb1; 40]) - 32, 1);
+    disk.set_capacity(0);
+
+    let mut store = open(&disk);
+
+    assert!(store.durable().lacks);
+    store.commit(&[StorageChange::Trim(Position(50))]).unwrap();
 }
 
 /// TAIL-1. Regression: the sequencer began with the record before, and readers skipped this one.

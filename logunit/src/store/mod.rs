@@ -92,7 +92,7 @@ pub struct UnitStore {
     synced: bool,
     /// True if it once held more than it does now (FILE-7).
     lacks: bool,
-    /// Highest number of a data file that was missing or truncated at the start.
+    /// Data files that were missing or truncated at the start, by [`progress::file_bit`].
     missing: u64,
     /// Progress saved outside the data files.
     known: SavedProgress,
@@ -148,10 +148,11 @@ impl UnitStore {
         let mut found = recovery::recover(&*disk, owner, &names, AccessMode::Write)?;
         let space = Space::collect(&*disk, &options, &names, &mut found)
             .map_err(OpenError::io("prepare files"))?;
-        let before = progress::load(&*disk, owner, &names)?;
+        let mut before = progress::load(&*disk, owner, &names)?;
+        before.accepted &= found.missing;
         let lacks = before.lacks
             || before.batch > found.last
-            || found.missing > before.accepted
+            || found.missing != before.accepted
             || found.hides_records;
         found.state.end = found.state.end.max(before.end);
         // Numbers above those of the missing batches, in case they come back.
@@ -163,10 +164,12 @@ impl UnitStore {
                 has,
                 "records are lost: data files are missing, truncated, damaged or old"
             );
+            // On a full disk the next start finds the loss again.
             progress::save(&*disk, owner, SavedProgress { lacks, ..before })
+                .or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
                 .map_err(OpenError::io("record the loss"))?;
         }
-        Ok(Self {
+        let mut store = Self {
             scrub: ScrubProgress::default(),
             is_replaced: false,
             disk,
@@ -188,7 +191,18 @@ impl UnitStore {
             trimmed_streams: found.trimmed_streams,
             buffer: BatchBuffer::default(),
             window: ReadWindow::default(),
-        })
+        };
+        if found.hides_records {
+            store.close_damaged_file();
+        }
+        Ok(store)
+    }
+
+    /// Closes the current file (FILE-8), unless the unit would be full without the rest of it.
+    fn close_damaged_file(&mut self) {
+        if self.space.room(&self.options, 0) == FreeSpace::Plenty {
+            self.current = None;
+        }
     }
 
     fn set_lacks(&mut self, lacks: bool) -> Result<(), CommitError> {
@@ -397,12 +411,10 @@ impl UnitStore {
             &mut self.window
         };
         let read = file::read_record(&mut self.index, &self.files, window, position, whole);
-        // FILE-8, unless the unit would be full without the rest of the file.
-        if let (Err(ReadError::Damaged(_)), Some(current)) = (&read, self.current)
-            && self.space.room(&self.options, 0) == FreeSpace::Plenty
-            && self.index.find(position).map(|place| place.file) == Some(current)
+        if matches!(read, Err(ReadError::Damaged(_)))
+            && self.index.find(position).map(|place| place.file) == self.current
         {
-            self.current = None;
+            self.close_damaged_file();
         }
         read
     }
@@ -630,7 +642,7 @@ impl Storage for UnitStore {
     }
 
     fn accept_lacking(&mut self) -> Result<(), CommitError> {
-        self.known.accepted = self.known.accepted.max(self.missing);
+        self.known.accepted = self.missing;
         self.set_lacks(false)
     }
 

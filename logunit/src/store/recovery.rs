@@ -7,14 +7,14 @@
 //! - RECOVERY-3 After possible remains of a torn batch nothing is written: the next batch goes to a
 //!   new file.
 //! - RECOVERY-4 Records whose positions a scan cannot tell are a loss (FILE-7): their heads are
-//!   damaged, or their batches are missing before the next file. A file with such heads is closed,
-//!   so that its footer prevents a second report.
+//!   damaged, or their batches are missing before the next file. After such heads the current file
+//!   is closed (FILE-8): its footer prevents a second report.
 //!
 //! ```text
 //! data file                               source of its index
 //! footer verifies                         the footer
 //! no footer, not the newest               a scan, up to the first batch of the next file
-//! no footer, the newest with batches      a scan; the file is continued unless it is torn or lost heads
+//! no footer, the newest with batches      a scan; the file is continued unless it is torn
 //! no batch                                none: it is prepared as the next file
 //! header damaged, or of another file      none: it is ignored, and its content counts as missing
 //! ```
@@ -33,6 +33,7 @@ use super::format::{
     ALIGN, BadFile, FORMAT_VERSION, FileKey, Owner, PAGE, RecordKind, StoreState, read_file_header,
 };
 use super::index::{FileIndex, Index};
+use super::progress::file_bit;
 use super::scan::{ScanStep, ScannedRecord, Scanner, read};
 use super::trimmed_streams::{self, TrimmedStreams};
 
@@ -50,8 +51,7 @@ pub(super) struct RecoveredDirectory {
     /// Highest batch number found, including torn batches.
     pub(super) sequence: u64,
     pub(super) synced: bool,
-    /// Highest number of a data file that held data and is missing, invalid or truncated; 0 if there
-    /// is none.
+    /// Data files that held data and are missing, invalid or truncated, by [`file_bit`].
     pub(super) missing: u64,
     /// True if a scan met damaged heads of records that may not be trimmed (RECOVERY-4).
     pub(super) hides_records: bool,
@@ -118,7 +118,7 @@ pub(super) fn recover(
             candidates.push(candidate);
         } else {
             recovered.synced = false;
-            recovered.missing = recovered.missing.max(*number);
+            recovered.missing |= file_bit(*number);
         }
     }
     // Newest first: a file's batches end where those of the next one begin.
@@ -231,7 +231,7 @@ impl RecoveredDirectory {
                 rewrite(&*file, at, bytes).map_err(OpenError::io("write the last batch again"))?;
             }
             self.synced &= !scanned.torn;
-            self.current = (!scanned.torn && !scanned.hides_records).then_some(key.number);
+            self.current = (!scanned.torn).then_some(key.number);
         }
         self.add(key, file, scanned);
         Ok(())
@@ -253,7 +253,7 @@ impl RecoveredDirectory {
             && listed.end > trimmed
         {
             tracing::warn!(file = number, "the last batches of a data file are missing");
-            self.missing = self.missing.max(*number);
+            self.missing |= file_bit(*number);
         }
         self.state.end = self.state.end.max(scanned.index.end);
         self.last = self.last.max(summary.last);
@@ -263,22 +263,21 @@ impl RecoveredDirectory {
         self.index.load(key.number, scanned.index);
     }
 
-    /// Notes files that the newest one lists and that are missing, unless all their positions are
-    /// trimmed.
+    /// Notes files that the newest one lists and that are missing or end earlier, unless all their
+    /// positions are trimmed.
     fn note_missing_files(&mut self) {
         let Some((_, newest)) = self.files.last_key_value() else {
             return;
         };
         let trimmed = self.state.trimmed;
-        let missing = newest
-            .summary
-            .listed
-            .iter()
-            .filter(|listed| listed.end > trimmed && !self.files.contains_key(&listed.number));
+        let missing = newest.summary.listed.iter().filter(|listed| {
+            let found = self.index.file(listed.number);
+            listed.end > found.map_or(trimmed, |found| found.end.max(trimmed))
+        });
         for listed in missing {
-            tracing::warn!(file = listed.number, "a data file is missing");
+            tracing::warn!(file = listed.number, "a data file is missing or truncated");
             self.synced = false;
-            self.missing = self.missing.max(listed.number);
+            self.missing |= file_bit(listed.number);
         }
     }
 }
