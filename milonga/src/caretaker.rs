@@ -120,7 +120,7 @@ impl Caretaker {
         let waits =
             |failed: &FailedAttempt| failed.view == probe.fingerprint() && now < failed.until;
         if !probe.needs_new_term() {
-            if !probe.lacks_copy() {
+            if !probe.lacks_copy() && !probe.has_trimmed_segments {
                 self.failed = None;
             } else if !self.failed.as_ref().is_some_and(waits) {
                 control::replace_failed_units(&self.log);

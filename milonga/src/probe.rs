@@ -68,6 +68,8 @@ pub(crate) struct ClusterProbe {
     pub(crate) standbys: Vec<ProbedServer>,
     pub(crate) units: Vec<ProbedServer>,
     pub(crate) spares: Vec<ProbedServer>,
+    /// True if the layout has segments that healing would drop.
+    pub(crate) has_trimmed_segments: bool,
     /// Log units of the open segment.
     open: BTreeSet<Identity>,
 }
@@ -86,7 +88,13 @@ impl ClusterProbe {
             all(&existing, ServerKind::LogUnit),
             all(&layout.spares, ServerKind::LogUnit),
         );
+        let answers = units.iter().filter_map(ProbedServer::answer);
+        let trimmed = answers
+            .map(|answer| answer.trimmed)
+            .max()
+            .unwrap_or_default();
         Self {
+            has_trimmed_segments: control::trimmed_segments_end(layout, trimmed).is_some(),
             term: layout.term,
             layout_servers,
             sequencer,

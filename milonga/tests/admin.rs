@@ -187,6 +187,37 @@ fn open(made: &Value) -> Vec<Vec<String>> {
     chains.collect()
 }
 
+/// P10: a caretaker drops the segments of a removed chain after a trim, so a cluster can shrink.
+#[test]
+fn a_removed_chain_can_be_switched_off_once_it_is_trimmed() {
+    let mut shape = SHAPE;
+    (shape[1], shape[3]) = ("2", "1");
+    let mut bench = Bench::new(&shape);
+    bench.append(600);
+    bench.change(&["remove", "chain", "1"]);
+    bench.refuse(
+        4,
+        &["remove", "unit", "unit-2"],
+        &["until they are trimmed"],
+    );
+
+    bench.dev.run(&["log", "trim", "600"]).done();
+    let is_removed = || {
+        bench
+            .dev
+            .run(&["cluster", "status"])
+            .out
+            .contains("removed: unit-2")
+    };
+    assert!((0..1_000).any(|_| is_removed()), "{}", bench.status());
+
+    bench.dev.tell("stop", "unit-2", &["--kill"]).done();
+    let made = bench.change(&["remove", "unit", "unit-2"]);
+    assert!(made.to_string().contains("unit-2 stays out"), "{made}");
+    bench.dev.run(&["log", "trim", "603"]).done();
+    assert_eq!(bench.status()["health"], "ok");
+}
+
 /// 6.7: every change request, one after another on the same cluster.
 #[test]
 fn every_change_request_is_previewed_then_applied_without_loss() {

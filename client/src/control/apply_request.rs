@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Chain, DecidedLayout, Identity, Layout, ServerEntry};
+use milonga_wire::{Chain, DecidedLayout, Identity, Layout, ServerEntry, Term};
 
 use crate::control::drive::{make_layout, reconfigure};
 use crate::control::effect::{is_already_set, took_effect};
@@ -24,6 +24,7 @@ use crate::control::plan::{LayoutEdit, PlanError, closed_chains, is_closed_only}
 use crate::control::preview::{ChangePreview, ServerDescriptions, positions_in, preview};
 use crate::control::request::{ChangeRequest, ChangeRequestError};
 use crate::control::translate::translate;
+use crate::control::trimmed_segments::drop_trimmed_segments;
 use crate::log::Log;
 
 /// Attempts while other clients change the layout first.
@@ -201,7 +202,11 @@ async fn all_answer(log: &Log, layout: &Layout, change: &LayoutEdit) -> bool {
 pub fn heal_all<'a>(log: &'a Log, why: &'a str) -> BoxFuture<'a, Result<(), ChangeRequestError>> {
     Box::pin(async move {
         for _ in 0..DRAIN_STEPS {
-            let healed = heal(log, why).await?.is_some();
+            let term = log.newest_layout().await?.layout.term;
+            let healed = match heal(log, why).await {
+                Err(_) if has_ended(log, term).await => true,
+                healed => healed?.is_some(),
+            };
             let newest = log.newest_layout().await?;
             if healed || !is_fully_replicated(&newest.layout) && return_removed_now(log).await {
                 continue;
@@ -211,6 +216,12 @@ pub fn heal_all<'a>(log: &'a Log, why: &'a str) -> BoxFuture<'a, Result<(), Chan
         }
         Err(ChangeRequestError::Superseded(DRAIN_STEPS))
     })
+}
+
+/// True if a later term than `term` was decided: a copy that it interrupted continues there.
+async fn has_ended(log: &Log, term: Term) -> bool {
+    let newest = log.newest_layout().await;
+    newest.is_ok_and(|newest| newest.layout.term > term)
 }
 
 /// Recovers, on every unit, what it lacks of the closed segments and another unit holds. A new term
@@ -447,7 +458,7 @@ fn next_step(
             let span = stripes.span;
             return Err(ChangeRequestError::Precondition(format!(
                 "positions {span} would be left with {others} copies, and no unit can take another; \
-                 expected a unit that holds nothing of them; try `milonga cluster add spare ADDRESS`"
+                 expected a unit that holds nothing of them; try `milonga cluster add spare ADDRESS`, or wait until they are trimmed"
             )));
         }
     }
@@ -463,12 +474,15 @@ async fn drain(
     unit: &str,
     why: &str,
 ) -> Result<Arc<DecidedLayout>, ChangeRequestError> {
-    let newest = log.newest_layout().await?;
+    let mut newest = log.newest_layout().await?;
     let change = translate(log, &newest.layout, request).await?;
+    if let Some(decided) = drop_trimmed_segments(log, &newest.layout).await? {
+        newest = decided;
+    }
     preview_change(log, &newest.layout, request, &change).await?;
     let leaving = change.leave;
     let target = drain_target(&newest.layout, &leaving);
-    for _ in 0..DRAIN_STEPS {
+    'steps: for _ in 0..DRAIN_STEPS {
         let newest = log.newest_layout().await?;
         let layout = &newest.layout;
         let descriptions = describe_servers(log, layout, &LayoutEdit::default()).await;
@@ -477,7 +491,11 @@ async fn drain(
             DrainStep::Copy(gaps) => {
                 let mut list = vec![];
                 for gap in gaps {
-                    copy_gap(log, &newest, &gap, CopyScope::All).await?;
+                    let copied = copy_gap(log, &newest, &gap, CopyScope::All).await;
+                    if copied.is_err() && has_ended(log, layout.term).await {
+                        continue 'steps;
+                    }
+                    copied?;
                     list.push((gap.segment, gap.chain, gap.unit.identity));
                 }
                 LayoutEdit {

@@ -55,9 +55,13 @@ fn serves(layout: &Layout, unit: &Identity) -> bool {
 pub(super) fn took_effect(change: &LayoutEdit, old: &Layout, new: &Layout) -> bool {
     let is_spare = |unit: &Identity| new.spares.iter().any(|one| one.identity == *unit);
     // A unit that served may stay listed for closed segments; a unit of closed segments only must
-    // not be listed any more.
+    // not be listed any more. One that another client removed for a failure would return.
     let is_dropped = |unit: &Identity| {
-        !serves(new, unit) && !is_spare(unit) && (serves(old, unit) || new.unit(*unit).is_none())
+        let may_return = new.removed.iter().any(|one| one.identity == *unit);
+        !serves(new, unit)
+            && !is_spare(unit)
+            && (change.may_return || !may_return)
+            && (serves(old, unit) || new.unit(*unit).is_none())
     };
     let mut leaving = change.leave.iter().chain(change.replace.keys());
     let has_place = |unit: &ServerEntry| {

@@ -29,6 +29,7 @@ use crate::control::health::{describe_writable, is_empty};
 use crate::control::plan::{LayoutEdit, closed_chains, is_closed_only};
 use crate::control::seal::can_be_sealed;
 use crate::control::stream_tails::{reaches_below, read_stream_tails, send_streams};
+use crate::control::trimmed_segments::drop_trimmed_segments;
 use crate::log::Log;
 
 /// Most positions that one step of a copy covers.
@@ -183,8 +184,9 @@ pub fn needs_healing(layout: &Layout) -> bool {
         || find_unit_to_free(layout, &BTreeSet::new()).is_some()
 }
 
-/// Restores full replication as far as units are available: at most one term for the spares, the
-/// copies, and one term to list them. Returns `None` if there was nothing to do.
+/// Restores full replication as far as units are available: at most one term for the spares, one to
+/// drop trimmed segments, the copies, and one term to list them. Returns `None` if there was nothing
+/// to do.
 ///
 /// # Errors
 /// [`ChangeError`]. Finished copies stay.
@@ -220,6 +222,10 @@ pub(super) async fn heal_scope(
         let decided = make_layout(log, newest.layout.term, &spares, why).await?;
         newest = (*decided).clone();
         healed = (count_open_units(&newest.layout) > before).then_some(decided);
+    }
+    if let Some(decided) = drop_trimmed_segments(log, &newest.layout).await? {
+        newest = (*decided).clone();
+        healed = Some(decided);
     }
     let layout = &newest.layout;
     let failed = find_unnoticed_failures(log, layout).await;

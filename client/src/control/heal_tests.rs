@@ -149,6 +149,97 @@ async fn a_spare_replaces_a_dead_unit_of_closed_ranges_if_no_other_unit_can() {
     assert_eq!(records(&log).await, numbers(10));
 }
 
+/// A log of ten records, the second in `stream` and on the chain that is removed after them.
+async fn with_removed_chain(stream: StreamId) -> (Cluster, Log) {
+    let cluster = Cluster::new(2, 2, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 1).await;
+    log.append_to(vec![1], &[stream]).await.unwrap();
+    fill_up(&log, 2, 10).await;
+    let remove = ChangeRequest::RemoveChains { chains: vec![1] };
+    apply_request(&log, &remove, "a test").await.unwrap();
+    (cluster, log)
+}
+
+/// P10. Regression: without a spare, the units of a removed chain could never leave.
+#[tokio::test(start_paused = true)]
+async fn the_units_of_a_removed_chain_leave_once_it_is_trimmed() {
+    let old = StreamId::of_name("old");
+    let (cluster, log) = with_removed_chain(old).await;
+    log.trim(Position(9)).await.unwrap();
+    assert_eq!(heal(&log, "a test").await.unwrap(), None);
+
+    log.trim(Position(10)).await.unwrap();
+    heal(&log, "a test").await.unwrap().unwrap();
+
+    assert_eq!(lookup::names(&cluster.layout().units), ["u-00", "u-01"]);
+    assert_eq!(heal(&log, "again").await.unwrap(), None);
+    dead(&cluster, "u-10");
+    dead(&cluster, "u-11");
+    let unit = "u-10".to_owned();
+    let remove = ChangeRequest::Drain { unit };
+    apply_request(&log, &remove, "a test").await.unwrap();
+    assert_eq!(lookup::names(&cluster.layout().removed), ["u-11"]);
+    let end = log.end_of(&[old]).await.unwrap();
+    let last = &end.streams[0].backpointers;
+    assert_eq!(*last, Backpointers::Known(vec![Position(1)]), "H39");
+    let read = log.read(Position(1)).await.unwrap();
+    assert_eq!(read.kind, crate::EntryKind::Trimmed);
+}
+
+/// Without a caretaker, `remove unit` drops the trimmed segments itself.
+#[tokio::test(start_paused = true)]
+async fn a_unit_of_trimmed_segments_is_removed_without_a_spare() {
+    let (cluster, log) = with_removed_chain(StreamId::of_name("old")).await;
+    log.trim(Position(10)).await.unwrap();
+
+    let unit = "u-10".to_owned();
+    let remove = ChangeRequest::Drain { unit };
+    apply_request(&log, &remove, "a test").await.unwrap();
+
+    assert_eq!(lookup::names(&cluster.layout().units), ["u-00", "u-01"]);
+    assert_eq!(lookup::names(&cluster.layout().removed), ["u-11"]);
+}
+
+/// A caretaker may begin a term at any time, for example to drop trimmed segments.
+#[tokio::test(start_paused = true)]
+async fn a_term_during_a_copy_fails_no_command() {
+    let unit = "u-01".to_owned();
+    for request in [ChangeRequest::Drain { unit }, ChangeRequest::Heal] {
+        let cluster = Cluster::new(1, 2, 1);
+        let (log, _) = with_spare(&cluster).await;
+        fill_up(&log, 0, 10).await;
+        if request == ChangeRequest::Heal {
+            dead(&cluster, "u-01");
+            reconfigure(&log, "a test", None).await.unwrap();
+        }
+        let gate = Gate::new();
+        cluster.rule(once("s-0", "copy", Fault::Hold(gate.clone())));
+
+        let (made, ()) = tokio::join!(apply_request(&log, &request, "a test"), async {
+            gate.arrived().await;
+            cluster.next_term().await;
+            gate.open();
+        });
+
+        made.unwrap();
+        assert_eq!(of_closed(&cluster, 0), ["u-00", "s-0"]);
+    }
+}
+
+/// P10: a silent unit may be the only one that knows a stream.
+#[tokio::test(start_paused = true)]
+async fn trimmed_segments_stay_while_their_units_are_down() {
+    let (cluster, log) = with_removed_chain(StreamId::of_name("old")).await;
+    log.trim(Position(10)).await.unwrap();
+    dead(&cluster, "u-10");
+    dead(&cluster, "u-11");
+
+    assert_eq!(heal(&log, "a test").await.unwrap(), None);
+
+    assert_eq!(of_closed(&cluster, 1), ["u-10", "u-11"]);
+}
+
 /// P8: a spare that holds anything can no longer join the open segment, which needs it.
 #[tokio::test(start_paused = true)]
 async fn a_spare_waits_for_an_open_chain_that_is_short() {

@@ -112,6 +112,12 @@ impl<'a> ServerLookup<'a> {
         })
     }
 
+    /// Like [`ServerLookup::unit`], or a removed unit that would return otherwise.
+    pub(super) fn leaving_unit(&self, named: &str) -> Result<&'a ServerEntry, ChangeRequestError> {
+        let removed = || find_server(&self.layout.removed, named);
+        self.unit(named).or_else(|error| removed().ok_or(error))
+    }
+
     /// The chain of the open segment that lists `unit`.
     pub(super) fn chain_of(&self, unit: &ServerEntry) -> Option<(usize, &'a [Identity])> {
         let chains = self.layout.open_segment().chains.iter().enumerate();

@@ -390,6 +390,10 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
     let error = reset_removed_unit(&log, &late.address, false).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("--append"), "{error}");
+    let unit = "u-02".to_owned();
+    let error = apply_request(&log, &ChangeRequest::Drain { unit }, "a test").await;
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("log lacks, at 6..10"), "{error}");
 
     for again in [4, 0] {
         let appended = reappend_records(&log, &late.address).await.unwrap();

@@ -12,8 +12,9 @@
 //!   `translate.rs` computes the change, `preview.rs` (pure) shows it, `apply_request.rs` makes it,
 //!   `effect.rs` (pure) tells whether it was made.
 //! - Data: `stream_tails.rs` passes on where streams end, `heal.rs` copies closed segments to new
-//!   units, `repair.rs` replaces damaged records, `maintenance.rs` heals and returns removed units
-//!   in the background, `backup.rs` restores a log, `mirror.rs` copies one to another cluster.
+//!   units, `trimmed_segments.rs` drops those that are trimmed, `repair.rs` replaces damaged records,
+//!   `maintenance.rs` heals and returns removed units in the background, `backup.rs` restores a log,
+//!   `mirror.rs` copies one to another cluster.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
 //!
@@ -48,6 +49,7 @@ mod summary;
 mod supervisor;
 mod survey;
 mod translate;
+mod trimmed_segments;
 
 pub use apply_request::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use backup::{RestoreError, SavedLog, init_from_backup, is_placeholder, pending_restore};
@@ -68,6 +70,7 @@ pub use stream_names::{name_streams, stream_names};
 pub use stream_tails::{streams, streams_below};
 pub(crate) use supervisor::supervise;
 pub use supervisor::{changes, maintain, replace_failed_units};
+pub use trimmed_segments::trimmed_segments_end;
 
 pub use crate::cluster::phases::ChangeTimings;
 pub use preview::{ChangePreview, CopyCount, NeededCopy, RequiredServer};

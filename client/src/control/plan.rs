@@ -23,6 +23,8 @@
 //!   it proves nothing, and a copy would not replace it.
 //! - P9 No change request removes a unit that answers in favour of units with damaged records: it
 //!   may hold the last good copy.
+//! - P10 Trimmed segments go to the chains of the open segment only if all their units have the
+//!   trim point, and have learnt the trimmed streams without a restart since (H39).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,6 +100,9 @@ pub struct LayoutEdit {
     pub end: Option<Position>,
     /// Spans in which silent units are no longer waited for (P7).
     pub lost: Vec<Span>,
+    /// The end of the trimmed segments. Set it once the units of the open segment have learnt the
+    /// streams below it (P10).
+    pub drop_below: Option<Position>,
     /// New addresses of servers.
     pub relocate: BTreeMap<Identity, Address>,
 }
@@ -300,10 +305,9 @@ fn removed_units(
         let mut new = change.arrivals().chain(spares);
         named.contains(&unit.identity) || new.any(|new| new.address == unit.address)
     };
-    let present = old.units.iter().chain(&old.spares);
-    let may_return = present.filter(|unit| !is_dismissed(unit));
-    let mut removed: Vec<ServerEntry> = old.removed.iter().chain(may_return).cloned().collect();
-    removed.retain(|unit| !is_back(unit));
+    let all = old.removed.iter().chain(&old.units).chain(&old.spares);
+    let may_return = all.filter(|unit| !is_dismissed(unit) && !is_back(unit));
+    let mut removed: Vec<ServerEntry> = may_return.cloned().collect();
     removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
     removed
 }
@@ -502,7 +506,9 @@ fn plan_segments(
     let ready: Vec<Identity> = spares.iter().filter(is_ready).copied().collect();
     let mut loses_open_data = false;
     let (mut segments, mut given_up): (Vec<Segment>, Vec<Span>) = (vec![], vec![]);
-    for before in &old.segments {
+    segments.extend(trimmed_segment(old, change, seals, open));
+    let kept_from = segments.first().and_then(|trimmed| trimmed.end);
+    for before in old.segments.iter().filter(|it| Some(it.start) >= kept_from) {
         let span = Span::new(before.start, before.end.unwrap_or(start));
         if span.is_empty() {
             // P4. An empty segment needs no complete unit, but one that did not answer may hold
@@ -570,6 +576,28 @@ fn plan_segments(
         return Err(PlanError::TooManySegments);
     }
     Ok((segments, given_up))
+}
+
+/// The segment that replaces all trimmed ones, if P10 allows it.
+fn trimmed_segment(
+    old: &Layout,
+    change: &LayoutEdit,
+    seals: &SealAnswers,
+    open: &[Chain],
+) -> Option<Segment> {
+    let end = change.drop_below?;
+    let is_prepared = |unit: &Identity| {
+        let sealed = &seals.units[unit];
+        sealed.trimmed >= end && complete_from(old, sealed).is_some()
+    };
+    let is_boundary = old.segments.iter().any(|it| it.end == Some(end));
+    let is_same = open == old.open_segment().chains;
+    let mut units = open.iter().flat_map(|chain| &chain.units);
+    (is_boundary && is_same && units.all(is_prepared)).then(|| Segment {
+        start: Position::FIRST,
+        end: Some(end),
+        ..old.open_segment().clone()
+    })
 }
 
 /// Cuts `span` of `before` where a declared loss begins or ends. A cut moves no position.

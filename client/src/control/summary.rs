@@ -51,11 +51,19 @@ fn units(old: &Layout, new: &Layout) -> Vec<String> {
     let closed_only: Vec<String> = closed_only.map(|unit| unit.name.to_string()).collect();
     let all = |layout: &Layout| [layout.units.clone(), layout.spares.clone()].concat();
     let ready = names_missing(&new.spares, &all(old));
+    // A unit that returns has a new identity.
+    let is_known = |unit: &&ServerEntry| {
+        let mut known = new.all_servers().chain(&new.removed);
+        known.any(|known| known.address == unit.address || known.identity == unit.identity)
+    };
+    let dismissed = old.removed.iter().filter(|unit| !is_known(unit));
+    let dismissed: Vec<String> = dismissed.map(|unit| unit.name.to_string()).collect();
     [
         phrase(&names_missing(&new.units, &old.units), "added"),
         phrase(&names_missing(&old.units, &all(new)), "removed"),
         phrase(&ready, "stands ready"),
         phrase(&names_missing(&old.spares, &all(new)), "removed"),
+        phrase(&dismissed, "stays out"),
         phrase(&closed_only, "kept for what is closed only"),
     ]
     .into_iter()

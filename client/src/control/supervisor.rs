@@ -105,8 +105,7 @@ pub fn maintain(log: &Log) {
 }
 
 /// [`maintain`], although the layout lists every unit: for callers that found a unit down
-/// which only closed segments need. Its failure starts no term by itself, and leaves its data
-/// under-replicated.
+/// which only closed segments need, or trimmed segments. Neither starts a term by itself.
 pub fn replace_failed_units(log: &Log) {
     if !log.caller().may(Role::Control) || log.shared.maintaining.swap(true, Ordering::Relaxed) {
         return;

@@ -5,6 +5,7 @@
 //! `apply_request.rs` makes it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
 use milonga_wire::{Address, Identity, Layout, ServerEntry, ServerKind, ServerName, Spread};
@@ -16,10 +17,13 @@ use crate::control::lookup::{
 use crate::control::plan::LayoutEdit;
 use crate::control::request::ChangeRequest;
 use crate::control::request::ChangeRequestError::{self, Invalid, NotFound, Precondition};
+use crate::control::sole_copies::find_sole_copies;
 use crate::log::Log;
 
 /// Maximum units of a chain: more would only add cost.
 const REPLICAS_MAX: u16 = 16;
+/// Time for the comparison of a removed unit with the log.
+const COMPARE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Builds the change that `request` asks for under `layout`; for [`ChangeRequest::Drain`] and [`ChangeRequest::Heal`] it
 /// is the first step.
@@ -59,7 +63,7 @@ pub(super) async fn translate(
             change.leave.insert(removable_unit(servers, unit)?.identity);
         }
         ChangeRequest::Drain { unit } => {
-            change.leave.insert(servers.unit(unit)?.identity);
+            change.leave.insert(servers.leaving_unit(unit)?.identity);
         }
         ChangeRequest::AddChain { units } => {
             change.chains = vec![servers.find_chain(units, &[]).await?];
@@ -110,7 +114,29 @@ pub(super) async fn translate(
         ChangeRequest::TrustRestarted(trusted) => change.trust_restarted = Some(*trusted),
         ChangeRequest::Spread(rule) => change.spread = Some(spread(servers, *rule).await?),
     }
+    check_sole_copies(log, layout, &change).await?;
     Ok(change)
+}
+
+/// Refuses to forget a removed unit that holds records which the log lacks, unless that is forced.
+async fn check_sole_copies(
+    log: &Log,
+    layout: &Layout,
+    change: &LayoutEdit,
+) -> Result<(), ChangeRequestError> {
+    let is_forgotten = |unit: &ServerEntry| {
+        change.leave.contains(&unit.identity) && !change.force.contains(&unit.identity)
+    };
+    if !layout.removed.iter().any(is_forgotten) {
+        return Ok(());
+    }
+    let mut found = find_sole_copies(log, COMPARE_WITHIN).await.into_iter();
+    match found.find(|(unit, _)| is_forgotten(unit)) {
+        None => Ok(()),
+        Some((ServerEntry { name, address, .. }, at)) => Err(Precondition(format!(
+            "{name} holds records that the log lacks, at {at}; run `milonga cluster reset-unit {address} --append` first"
+        ))),
+    }
 }
 
 fn stripe_width(width: u32) -> Result<u32, ChangeRequestError> {
@@ -191,7 +217,7 @@ fn removable_unit<'a>(
     servers: &ServerLookup<'a>,
     unit: &str,
 ) -> Result<&'a ServerEntry, ChangeRequestError> {
-    let leaving = servers.unit(unit)?;
+    let leaving = servers.leaving_unit(unit)?;
     match servers.chain_of(leaving) {
         Some((number, [_])) => Err(Precondition(format!(
             "{unit} is the only unit of chain {number}; expected another beside it; \
@@ -223,12 +249,12 @@ fn evict(
     if force {
         // Together: if two of three units are lost, removing one alone would wait for the other.
         for unit in unit.split(',') {
-            change.leave.insert(servers.unit(unit)?.identity);
+            change.leave.insert(servers.leaving_unit(unit)?.identity);
         }
         change.force.clone_from(&change.leave);
         return Ok(());
     }
-    let leaving = servers.unit(unit)?;
+    let leaving = servers.leaving_unit(unit)?;
     // P3 protects what a spare does not hold.
     if let Some((number, [_])) = servers.chain_of(leaving)
         && servers.layout.spares.is_empty()

@@ -48,7 +48,7 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
   milonga cluster remove chain 1
 
 A unit is not removed if it may hold the only copy of some entries. Records of a removed chain stay
-on its units; new ones go to the other chains.")]
+on its units, which become spares once those are trimmed; new ones go to the other chains.")]
     Remove {
         part: ClusterPart,
         /// Name or address; for a chain its number, from 0, in the order of `cluster status`.

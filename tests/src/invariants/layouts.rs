@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::{DecidedLayout, Identity, Layout, Position, Term};
 
-/// Checks the layouts of consecutive terms.
-pub fn check(history: &[DecidedLayout]) -> Vec<String> {
+/// Checks the layouts of consecutive terms. Positions below `trimmed`, the highest trim requested,
+/// may move in the terms that drop trimmed segments (P10).
+pub fn check(history: &[DecidedLayout], trimmed: Position) -> Vec<String> {
     let mut violations = vec![];
     let mut left: BTreeMap<Identity, Term> = BTreeMap::new();
     for pair in history.windows(2) {
@@ -31,7 +32,9 @@ pub fn check(history: &[DecidedLayout]) -> Vec<String> {
                 "I12: the open segment of term {term} starts below the one before"
             ));
         }
-        violations.extend(moved(old, new).map(|position| {
+        let drops = new.origin.why == "old segments are trimmed";
+        let moved = moved(old, new).filter(|position| !drops || *position >= trimmed);
+        violations.extend(moved.map(|position| {
             format!("I12: in term {term} no unit that held position {position} is listed for it")
         }));
         let listed = listed(new);
@@ -76,6 +79,10 @@ mod tests {
     };
 
     use super::*;
+
+    fn check(history: &[DecidedLayout]) -> Vec<String> {
+        super::check(history, Position(1))
+    }
 
     fn server(number: u8) -> ServerEntry {
         ServerEntry {
@@ -152,7 +159,10 @@ mod tests {
         let turned = decided(1, &[(0, &[&[2], &[1]]), (2, &[&[1]])]);
         assert_eq!(check(&[two.clone(), turned]).len(), 2);
         let one = decided(1, &[(0, &[&[1]]), (4, &[&[1]])]);
-        assert_eq!(check(&[two, one]).len(), 2 + 2 - 2);
+        assert_eq!(check(&[two.clone(), one]).len(), 2 + 2 - 2);
+        let mut dropped = decided(1, &[(0, &[&[3]]), (2, &[&[3]])]);
+        dropped.layout.origin.why = "old segments are trimmed".to_owned();
+        assert_eq!(check(&[two, dropped]).len(), 1, "position 1 is not trimmed");
     }
 
     /// H7, H14.

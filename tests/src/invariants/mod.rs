@@ -16,8 +16,8 @@
 //!   quiet cluster).
 //! - I11 No server refuses a request as one that no correct client sends (`sim/network.rs` sees
 //!   every reply).
-//! - I12 Every change of layout leaves each position at least one unit that held it ([`layouts`],
-//!   which reads the decided layouts).
+//! - I12 Every change of layout leaves each untrimmed position at least one unit that held it
+//!   ([`layouts`], which reads the decided layouts).
 //! - I13 A unit that left every chain does not return with its old identity ([`layouts`]).
 //! - I14 Every unit listed for a closed range holds all of it (`scenarios/inspection.rs`, in a
 //!   quiet and healed cluster; P6).

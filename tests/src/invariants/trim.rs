@@ -7,16 +7,18 @@ use milonga_wire::Position;
 
 use crate::history::{Call, Completion, Observation, Operation};
 
+/// The highest trim that was requested before `moment`.
+pub fn asked_before(history: &[Operation], moment: u64) -> Position {
+    let trims = history.iter().filter(|operation| operation.asked < moment);
+    let points = trims.filter_map(|operation| match operation.call {
+        Call::Trim { to } => Some(to),
+        Call::Append { .. } | Call::Read { .. } | Call::ReadStream { .. } | Call::End => None,
+    });
+    points.max().unwrap_or_default()
+}
+
 /// Finds positions removed without a trim, trims without an effect, and trims that went too far.
 pub fn check(history: &[Operation]) -> Vec<String> {
-    let asked_before = |moment: u64| -> Position {
-        let trims = history.iter().filter(|operation| operation.asked < moment);
-        let points = trims.filter_map(|operation| match operation.call {
-            Call::Trim { to } => Some(to),
-            Call::Append { .. } | Call::Read { .. } | Call::ReadStream { .. } | Call::End => None,
-        });
-        points.max().unwrap_or_default()
-    };
     let mut violations = vec![];
     let mut done: Vec<(u64, Position)> = vec![];
     for operation in history {
@@ -24,7 +26,7 @@ pub fn check(history: &[Operation]) -> Vec<String> {
             continue;
         };
         done.push((told, point));
-        let most = asked_before(told);
+        let most = asked_before(history, told);
         if point > most {
             violations.push(format!(
                 "I7: a trim achieved {point}, where {most} was the most asked for"
@@ -34,7 +36,7 @@ pub fn check(history: &[Operation]) -> Vec<String> {
     for read in history {
         let achieved = done.iter().filter(|(told, _)| *told < read.asked);
         let achieved = achieved.map(|(_, point)| *point).max().unwrap_or_default();
-        let most = asked_before(read.told_at());
+        let most = asked_before(history, read.told_at());
         for (position, seen) in read.seen() {
             if *seen == Observation::Trimmed && *position >= most {
                 violations.push(format!(

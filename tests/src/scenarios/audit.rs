@@ -113,7 +113,8 @@ async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) 
         {
             let term = newest.layout.term;
             let history = records::history(log.host(), world, &cluster.layout, term).await;
-            for violation in invariants::layouts::check(&history) {
+            let trimmed = invariants::trim::asked_before(&workload.history.operations(), u64::MAX);
+            for violation in invariants::layouts::check(&history, trimmed) {
                 world.violation(violation);
             }
         }

@@ -647,4 +647,18 @@ fn impossible_layouts_are_refused() {
     let far = seals(&[(11, 1, 1 << 20)], None);
     let more = changed(&long, &LayoutEdit::default(), &far);
     assert!(matches!(more, Err(PlanError::TooManySegments)), "{more:?}");
+
+    // P10: the error advises a trim. That helps once the unit has it, unless the unit restarted.
+    let drop = LayoutEdit {
+        drop_below: Some(Position(4_000)),
+        ..LayoutEdit::default()
+    };
+    for (incarnation, trimmed, left) in [(1, 4_000, Some(98)), (1, 3_999, None), (2, 4_000, None)] {
+        let mut far = seals(&[(11, incarnation, 1 << 20)], None);
+        for sealed in far.units.values_mut() {
+            sealed.trimmed = Position(trimmed);
+        }
+        let next = changed(&long, &drop, &far).ok();
+        assert_eq!(next.map(|next| next.segments.len()), left);
+    }
 }
