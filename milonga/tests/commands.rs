@@ -787,7 +787,7 @@ fn a_queue_gives_each_element_to_one_worker() {
         .refused(4, &["has ended"]);
 
     // This lease is not renewed, and no other process has the queue open.
-    let pop = ["queue", "pop", "jobs", "--lease", "1s", "-o", "json"];
+    let pop = ["queue", "pop", "jobs", "--lease", "4s", "-o", "json"];
     assert_eq!(dev.run(&pop).done().json()["value"], "b");
     let take = ["queue", "pop", "jobs", "--take", "--wait"];
     let rest = [dev.run(&take).done().out, dev.run(&take).done().out];

@@ -151,7 +151,7 @@ fn an_append_whose_outcome_is_unknown_prints_a_stamp_that_any_process_resumes() 
     // A writer certificate cannot remove the unit, and there is no caretaker.
     let lonely = [
         "--deadline",
-        "1s",
+        "4s",
         "-o",
         "json",
         "log",

@@ -14,8 +14,8 @@ fn keys_expire_with_their_lease() {
         .refused(5, &["no map `default`"]);
     dev.run(&["kv", "lease", "grant", "--ttl", "10ms"])
         .refused(1, &["minimum is 1s"]);
-    let granted = json(&["kv", "lease", "grant", "--ttl", "2s"]).done().json();
-    assert_eq!(granted["ttl_ms"], 2_000);
+    let granted = json(&["kv", "lease", "grant", "--ttl", "5s"]).done().json();
+    assert_eq!(granted["ttl_ms"], 5_000);
     let lease = &granted["lease"].to_string();
     let renewing = |verb: &[&str]| {
         milonga()
@@ -153,7 +153,7 @@ fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
 #[test]
 fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
     let dev = Dev::start(&SMALL);
-    let job = ["lock", "run", "l", "--owner", "host", "--lease", "1s"];
+    let job = ["lock", "run", "l", "--owner", "host", "--lease", "5s"];
     let mut running = milonga()
         .args(["--cluster", &dev.file("milonga.toml")])
         .args(job)

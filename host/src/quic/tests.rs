@@ -430,19 +430,17 @@ async fn a_silent_connection_is_closed_long_before_deadlines() {
 }
 
 /// QUIC-4: a slow server still acknowledges what it receives.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_server_is_not_silent() {
-    let cluster = Cluster::new(1);
-    let server = cluster.node(Role::Server, "s");
     let options = TransportOptions {
         pending_silence_max: SILENCE_CHECK_EVERY * 2,
         ..TransportOptions::default()
     };
-    let client = Node::new(options, cluster.credentials(Role::Reader, "r"));
+    let (server, client, _) = Cluster::new(1).simulated(&options);
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = peer(&handle, None, None);
-    let clock = Clock::real();
+    let clock = &client.transport.pool.clock;
     let (response, ()) = tokio::join!(client.probe(&to, number(0)), async {
         let (_, request, respond) = held.next().await;
         clock.sleep(SILENCE_CHECK_EVERY * 8).await;
