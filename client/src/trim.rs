@@ -5,9 +5,12 @@
 
 use milonga_host::BoxFuture;
 use milonga_wire::{
-    ConfirmedEnd, Layout, Position, Refusal, ServerEntry, Span, UnitReply, UnitRequest,
+    ConfirmedEnd, Layout, Position, Refusal, Role, ServerEntry, Span, UnitReply, UnitRequest,
+    WriteKind,
 };
 
+use crate::chain::closed_end;
+use crate::chain::key::by_chain;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
@@ -129,6 +132,18 @@ impl Log {
             }
             let span = Span::new(watermark, to);
             let entries = self.read_some(span).await?;
+            // Positions that are declared lost read as junk before any is written.
+            if let Some(lost) = layout.lost_around(watermark)
+                && self.caller().may(Role::Control)
+            {
+                let read = Span::new(watermark, watermark.plus(entries.len() as u64));
+                for (chain, spans) in by_chain(layout, &[read.intersect(lost)]).values() {
+                    let chain = self.chain(layout, chain);
+                    chain
+                        .recover(spans, WriteKind::Copy, closed_end(layout))
+                        .await?;
+                }
+            }
             if self.watermark_in(layout).await? <= watermark {
                 let why = || match entries.iter().find(|it| it.kind == EntryKind::Unknown) {
                     Some(Entry { position, .. }) => format!(

@@ -556,7 +556,7 @@ fn lost_positions(found: &[Span], probe: &ClusterProbe) -> Option<ClusterIssue> 
             "lost",
             "the log",
             format!("lost records in {}", spans.join(", ")),
-            format!("those that no unit has read as junk; `milonga log trim {end}` clears this issue, once the records below are not needed"),
+            format!("no unit has them; `milonga log trim {end} --snapshots` clears this issue, once the records below are not needed"),
         )
     })
 }

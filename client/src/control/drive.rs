@@ -14,7 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, Host, Moment, join_all};
 use milonga_wire::{
     Acceptance, DecidedLayout, Identity, Layout, LayoutOrigin, LayoutReply, LayoutRequest,
-    Position, Rank, Refusal, SealReply, ServerEntry, ServerKind, ServerName, Span, Stripes, Term,
+    Position, Rank, Refusal, SealReply, ServerEntry, ServerKind, ServerName, Stripes, Term,
     UnitReply, UnitRequest,
 };
 
@@ -23,6 +23,7 @@ use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
 use crate::control::error::{ChangeError, TRIES, is_over};
 use crate::control::finish::activate;
+use crate::control::lost::find_missing;
 use crate::control::plan::{
     LayoutEdit, PlanError, SealAnswers, closed_chains, complete_from, continues_on_trust,
     is_closed_only, next,
@@ -396,7 +397,7 @@ fn seal_and_plan<'a>(
             }
         }
         let full_copies = find_full_copies(log, old, term, change, &units, &damaged).await;
-        let missing = find_missing(log, old, term, &units).await;
+        let (missing, reported_end) = find_missing(log, old, term, &units).await;
         // Only the old sequencer's counter counts; a standby's is of an earlier term. The first
         // sequencer that answers issues positions next.
         let wanted = change.sequencer.as_ref();
@@ -421,15 +422,17 @@ fn seal_and_plan<'a>(
             }
         }
         let first = first.ok_or(ChangeError::NoSequencer(silent))?;
-        let finds_lost = (!missing.is_empty()).then(|| summary::FOUND_LOST.to_owned());
         let seals = SealAnswers {
             units,
             counter,
             full_copies,
             damaged,
             missing,
+            reported_end,
         };
         let mut layout = next(old, change, &seals, &first, LayoutOrigin::default())?;
+        let finds_lost = !seals.missing.is_empty() && layout.lost != old.lost;
+        let finds_lost = finds_lost.then(|| summary::FOUND_LOST.to_owned());
         let trusts = continues_on_trust(old, change, &seals).then(|| summary::ON_TRUST.to_owned());
         let changed = [finds_lost, trusts, Some(summary::summarize(old, &layout))];
         let changed: Vec<String> = changed.into_iter().flatten().collect();
@@ -497,51 +500,6 @@ async fn first_missing(
         UnitReply::Watermark(watermark) => Some(watermark),
         _ => None,
     }
-}
-
-/// Finds the chains whose units have all lost data, and the range that may be lost.
-async fn find_missing(
-    log: &Log,
-    old: &Layout,
-    term: Term,
-    sealed: &BTreeMap<Identity, SealReply>,
-) -> BTreeMap<(Position, usize), Span> {
-    let has_lost = |unit: &Identity| sealed.get(unit).is_some_and(|sealed| !sealed.synced);
-    let mut missing = BTreeMap::new();
-    for (chain, stripes) in old.chains() {
-        if !chain.units.iter().all(has_lost) {
-            continue;
-        }
-        let start = stripes.span.start;
-        let (mut first, mut end) = (start, start);
-        for unit in &chain.units {
-            let lacking = first_missing(log, old, term, *unit, stripes).await;
-            first = first.max(lacking.unwrap_or_default());
-            if let Some(reported) = last_reported_end(log, old, *unit).await {
-                end = end.max(reported).max(sealed[unit].end);
-            }
-        }
-        // Units of older versions do not report their progress, and mean something else by
-        // `synced`.
-        if end > start {
-            let name = (start, usize::from(stripes.index));
-            missing.insert(name, Span::new(first, end.max(first)));
-        }
-    }
-    missing
-}
-
-/// The end that `unit` last reported to any layout server, if it did.
-async fn last_reported_end(log: &Log, old: &Layout, unit: Identity) -> Option<Position> {
-    let reported = join_all(old.layout_servers.iter().map(|server| async move {
-        let request = LayoutRequest::Progress { unit };
-        match log.calls.layout(server, old.term, request).await {
-            Ok(LayoutReply::Progress(reported)) => reported,
-            Ok(_) | Err(_) => None,
-        }
-    }));
-    let ends = reported.await.into_iter().flatten().map(|it| it.end);
-    ends.max()
 }
 
 /// Sends `request` to every layout server of `previous`. Returns as soon as a majority agrees.

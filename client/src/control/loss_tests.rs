@@ -354,6 +354,75 @@ async fn the_only_survivor_of_a_full_restart_continues_if_an_admin_forces_it() {
     assert_eq!(log.append("on").await.unwrap(), Position(100));
 }
 
+/// Restarts a chain of two with ten records. Each unit has lost some positions, and says so.
+async fn restarted_without(lost: [&[u64]; 2]) -> (Cluster, Log) {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    for (unit, lost) in cluster.layout().units.iter().zip(lost) {
+        let (batch, end) = (10, Position(10));
+        let (name, unit) = (unit.name.as_str(), unit.identity);
+        let progress = milonga_wire::UnitProgress { unit, batch, end };
+        log.report(milonga_wire::HealthReport::Progress(progress))
+            .await;
+        cluster.restart_unit(name);
+        cluster.lose_sync(name);
+        lost.iter().for_each(|at| cluster.put(name, *at, None));
+    }
+    (cluster, log)
+}
+
+/// Regression: everything from the first gap on was reported as lost, even if no record was.
+#[tokio::test(start_paused = true)]
+async fn only_positions_that_all_units_lack_are_found_lost() {
+    let span = |start, end| Span::new(Position(start), Position(end));
+    let cases: [([&[u64]; 2], Vec<Span>); 2] = [
+        ([&[1, 2], &[4, 9]], vec![]),
+        ([&[1, 2, 8, 9], &[2, 3, 9]], vec![span(2, 3), span(9, 10)]),
+    ];
+    for (lost, expected) in cases {
+        let (cluster, log) = restarted_without(lost).await;
+
+        reconfigure(&log, "a test", None).await.unwrap();
+
+        assert_eq!(cluster.layout().lost, expected);
+        assert_eq!(found_lost(&log).await, expected);
+    }
+}
+
+/// Regression: the trim that `cluster status` advises failed until a repair had written the junk.
+#[tokio::test(start_paused = true)]
+async fn a_trim_passes_lost_positions_that_no_client_has_filled() {
+    let (cluster, log) = restarted_without([&[2], &[2]]).await;
+    reconfigure(&log, "a test", None).await.unwrap();
+    log.pause(Duration::from_secs(1)).await;
+    for unit in ["u-00", "u-01"] {
+        cluster.put(unit, 2, None);
+    }
+
+    let trimmer = cluster.client(Role::Control);
+    assert_eq!(trimmer.trim(Position(5)).await.unwrap(), Position(5));
+}
+
+/// Regression: the last dead unit of a removed and trimmed chain could not leave without a spare.
+#[tokio::test(start_paused = true)]
+async fn a_trimmed_chain_is_given_up_without_a_spare() {
+    let cluster = Cluster::new(2, 1, 1);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    let remove = ChangeRequest::RemoveChains { chains: vec![1] };
+    apply_request(&log, &remove, "a test").await.unwrap();
+    log.trim(Position(10)).await.unwrap();
+    dead(&cluster, "u-10");
+
+    let (unit, force) = ("u-10".to_owned(), true);
+    let evict = ChangeRequest::Evict { unit, force };
+    apply_request(&log, &evict, "a test").await.unwrap();
+
+    assert_eq!(cluster.layout().units.len(), 1);
+    assert_eq!(cluster.layout().lost, []);
+}
+
 /// Two of three units return with older directories, which cannot be detected. The third returns late,
 /// with the only copy of 6..10.
 async fn late_unit() -> (Cluster, Log, ServerEntry) {

@@ -144,10 +144,11 @@ pub struct SealAnswers {
     pub full_copies: BTreeSet<(Position, usize, Identity)>,
     /// Units with damaged records.
     pub damaged: BTreeSet<Identity>,
-    /// Chains whose units have all lost data: the segment's start, the chain's number. The span
-    /// begins at the first missing position and ends at the highest end that the layout servers
-    /// heard of.
-    pub missing: BTreeMap<(Position, usize), Span>,
+    /// Chains whose units have all lost data: the segment's start, the chain's number; with the
+    /// positions that none of them holds, also above their ends.
+    pub missing: BTreeMap<(Position, usize), Vec<Span>>,
+    /// The highest end of those units that the layout servers heard of.
+    pub reported_end: Position,
 }
 
 /// The reason why no next layout can be planned.
@@ -331,10 +332,9 @@ fn open_start(
     let trims = seals.units.values().map(|sealed| sealed.trimmed);
     let held = ends.into_iter().chain(trims);
     let open = old.open_segment().start;
-    let lost = seals.missing.values().map(|missing| missing.end);
     let known = held
         .chain(seals.counter)
-        .chain(lost)
+        .chain([seals.reported_end])
         .chain(change.open_at)
         .fold(open, Position::max);
     let why = match (change.end, seals.counter) {
@@ -531,10 +531,17 @@ fn plan_segments(
             for number in 0..before.chains.len() {
                 let rest = remaining_units(old, change, seals, &part, number)?;
                 loses_open_data |= rest.loses_data && before.end.is_none();
+                let kept = Span::new(trimmed, Position(u64::MAX));
                 if rest.loses_data {
-                    given_up.extend(positions_of(&segment, number, trimmed));
-                } else if let Some(missing) = seals.missing.get(&(before.start, number)) {
-                    given_up.extend(positions_of(&segment, number, trimmed.max(missing.start)));
+                    given_up.extend(positions_of(&segment, number, kept));
+                }
+                for missing in seals
+                    .missing
+                    .get(&(before.start, number))
+                    .into_iter()
+                    .flatten()
+                {
+                    given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
                 }
                 segment.chains[number] = Chain {
                     units: rest.units,
@@ -542,6 +549,10 @@ fn plan_segments(
                     parallel: before.is_parallel(),
                 };
                 list_full_copies(change, seals, &mut segment, before.start, number);
+            }
+            if is_abandoned(&segment, seals, open) {
+                segment.stripe_width = old.open_segment().stripe_width;
+                segment.chains = open.to_vec();
             }
             assign_lost_chains(&mut segment, open, &ready)?;
             match segments.last_mut() {
@@ -632,6 +643,16 @@ fn list_full_copies(
     }
 }
 
+/// True if a chain of the closed `segment` was given up, its other units all serve in `open`, and those
+/// have trimmed it. Then the open chains can take all of it, without a spare.
+fn is_abandoned(segment: &Segment, seals: &SealAnswers, open: &[Chain]) -> bool {
+    let serving = || open.iter().flat_map(|chain| &chain.units);
+    let mut listed = segment.chains.iter().flat_map(|chain| &chain.units);
+    segment.chains.iter().any(|chain| chain.units.is_empty())
+        && listed.all(|unit| serving().any(|other| other == unit))
+        && serving().all(|unit| seals.units[unit].trimmed >= segment.span().end)
+}
+
 /// P7: gives chains without units to units of the open segment, or to a spare. They hold nothing of
 /// them, and fill them with junk.
 fn assign_lost_chains(
@@ -679,14 +700,16 @@ fn assign_lost_chains(
     Ok(())
 }
 
-/// The positions of one chain of a closed segment from `trimmed` on, as one span if there would be
-/// too many.
-fn positions_of(segment: &Segment, number: usize, trimmed: Position) -> Vec<Span> {
-    let kept = Span::new(trimmed, Position(u64::MAX)).intersect(segment.span());
+/// The positions of one chain of a closed segment in `within`, as one span if there would be too
+/// many.
+fn positions_of(segment: &Segment, number: usize, within: Span) -> Vec<Span> {
+    let kept = within.intersect(segment.span());
     if kept.is_empty() {
         return vec![];
     }
     let runs = segment.stripes(number).runs_from(kept.start);
+    let runs = runs.map(|run| run.intersect(kept));
+    let runs = runs.take_while(|run| !run.is_empty());
     let runs: Vec<Span> = runs.take(RUNS_MAX + 1).collect();
     if runs.len() > RUNS_MAX {
         vec![kept]

@@ -190,7 +190,7 @@ fn expected_seals(
         counter: counter.map(|description| description.end),
         full_copies,
         damaged,
-        missing: BTreeMap::new(),
+        ..SealAnswers::default()
     }
 }
 

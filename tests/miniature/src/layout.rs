@@ -140,7 +140,12 @@ impl LayoutServer {
                 self.reports.push(report);
                 LayoutReply::Noted
             }
-            LayoutRequest::Progress { .. } => LayoutReply::Progress(None),
+            LayoutRequest::Progress { unit } => {
+                LayoutReply::Progress(self.reports.iter().rev().find_map(|report| match report {
+                    HealthReport::Progress(progress) if progress.unit == unit => Some(*progress),
+                    _ => None,
+                }))
+            }
             LayoutRequest::NameStreams { .. } => LayoutReply::Noted,
             LayoutRequest::StreamNames { .. } => LayoutReply::StreamNames(vec![]),
             LayoutRequest::ProbeSuspect { .. } | LayoutRequest::Withdrawn(_) => {

@@ -59,9 +59,7 @@ fn seals(units: &[(u8, u64, u64)], counter: Option<u64>) -> SealAnswers {
             .map(|(n, incarnation, end)| sealed(*n, *incarnation, *end))
             .collect(),
         counter: counter.map(Position),
-        full_copies: BTreeSet::new(),
-        damaged: BTreeSet::new(),
-        missing: BTreeMap::new(),
+        ..SealAnswers::default()
     }
 }
 
@@ -191,7 +189,9 @@ fn a_restarted_unit_alone_is_no_survivor_and_two_are() {
 fn what_every_unit_of_a_chain_has_lost_is_recorded() {
     let mut both = seals(&[(10, 2, 7), (11, 2, 7)], None);
     let missing = Span::new(Position(5), Position(9));
-    both.missing.insert((Position(0), 0), missing);
+    let unheld = Span::new(Position(5), Position(u64::MAX));
+    both.missing.insert((Position(0), 0), vec![unheld]);
+    both.reported_end = Position(9);
     let next = plan(&old(), &both).unwrap();
     assert_eq!(next.lost, [missing]);
     assert_eq!(next.open_segment().start, Position(9));
