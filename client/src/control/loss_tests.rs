@@ -354,13 +354,13 @@ async fn the_only_survivor_of_a_full_restart_continues_if_an_admin_forces_it() {
     assert_eq!(log.append("on").await.unwrap(), Position(100));
 }
 
-/// Restarts a chain of two with ten records. Each unit has lost some positions, and says so.
-async fn restarted_without(lost: [&[u64]; 2]) -> (Cluster, Log) {
+/// Restarts a chain of two with `count` records. Each unit has lost some positions, and says so.
+async fn restarted_without(count: u8, lost: [&[u64]; 2]) -> (Cluster, Log) {
     let cluster = Cluster::new(1, 2, 4);
     let log = cluster.client(Role::Admin);
-    fill_up(&log, 10).await;
+    fill_up(&log, count).await;
     for (unit, lost) in cluster.layout().units.iter().zip(lost) {
-        let (batch, end) = (10, Position(10));
+        let (batch, end) = (10, Position(count.into()));
         let (name, unit) = (unit.name.as_str(), unit.identity);
         let progress = milonga_wire::UnitProgress { unit, batch, end };
         log.report(milonga_wire::HealthReport::Progress(progress))
@@ -381,7 +381,7 @@ async fn only_positions_that_all_units_lack_are_found_lost() {
         ([&[1, 2, 8, 9], &[2, 3, 9]], vec![span(2, 3), span(9, 10)]),
     ];
     for (lost, expected) in cases {
-        let (cluster, log) = restarted_without(lost).await;
+        let (cluster, log) = restarted_without(10, lost).await;
 
         reconfigure(&log, "a test", None).await.unwrap();
 
@@ -390,10 +390,23 @@ async fn only_positions_that_all_units_lack_are_found_lost() {
     }
 }
 
+/// A layout has room for few lost spans, and a term that needs more could never begin.
+#[tokio::test(start_paused = true)]
+async fn many_lost_spans_are_covered_by_one() {
+    let lost: Vec<u64> = (0..70).map(|number| 2 * number).collect();
+    let (cluster, log) = restarted_without(150, [&lost, &lost]).await;
+
+    reconfigure(&log, "a test", None).await.unwrap();
+
+    let all = Span::new(Position::FIRST, Position(150));
+    assert_eq!(cluster.layout().lost, [all]);
+    assert!(log.read(Position(1)).await.unwrap().payload().is_some());
+}
+
 /// Regression: the trim that `cluster status` advises failed until a repair had written the junk.
 #[tokio::test(start_paused = true)]
 async fn a_trim_passes_lost_positions_that_no_client_has_filled() {
-    let (cluster, log) = restarted_without([&[2], &[2]]).await;
+    let (cluster, log) = restarted_without(10, [&[2], &[2]]).await;
     reconfigure(&log, "a test", None).await.unwrap();
     log.pause(Duration::from_secs(1)).await;
     for unit in ["u-00", "u-01"] {

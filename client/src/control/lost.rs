@@ -16,7 +16,8 @@ use crate::control::seal::describe_listed;
 use crate::control::summary::FOUND_LOST;
 use crate::log::Log;
 
-/// Most separate spans that are found lost in one chain; more are covered by one.
+/// Most separate spans that are found lost at once, since a layout holds few. Beyond that, one span
+/// covers those of a chain.
 const MISSING_MAX: usize = 64;
 const UNBOUNDED: Position = Position(u64::MAX);
 
@@ -45,7 +46,8 @@ pub(super) async fn find_missing(
                 end = end.max(reported).max(unit.end);
             }
         }
-        if unheld.len() > MISSING_MAX {
+        let before: usize = missing.values().map(Vec::len).sum();
+        if unheld.len() > 1 && before + unheld.len() > MISSING_MAX {
             unheld = vec![Span::new(unheld[0].start, unheld[unheld.len() - 1].end)];
         }
         if end > stripes.span.start {

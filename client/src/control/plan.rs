@@ -24,7 +24,8 @@
 //! - P9 No change request removes a unit that answers in favour of units with damaged records: it
 //!   may hold the last good copy.
 //! - P10 Trimmed segments go to the chains of the open segment only if all their units have the
-//!   trim point, and have learnt the trimmed streams without a restart since (H39).
+//!   trim point, and have learnt the trimmed streams without a restart since (H39); or if an admin
+//!   gives up all other units that knew those streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -535,12 +536,8 @@ fn plan_segments(
                 if rest.loses_data {
                     given_up.extend(positions_of(&segment, number, kept));
                 }
-                for missing in seals
-                    .missing
-                    .get(&(before.start, number))
-                    .into_iter()
-                    .flatten()
-                {
+                let missing = seals.missing.get(&(before.start, number));
+                for missing in missing.into_iter().flatten() {
                     given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
                 }
                 segment.chains[number] = Chain {

@@ -162,7 +162,7 @@ impl UnitStore {
             tracing::error!(
                 had,
                 has,
-                "records are lost: data files are missing, truncated, damaged or old"
+                "this unit lacks records that it held: data files are missing, truncated, damaged or old"
             );
             // On a full disk the next start finds the loss again.
             progress::save(&*disk, owner, SavedProgress { lacks, ..before })
