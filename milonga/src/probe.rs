@@ -60,6 +60,11 @@ impl ProbedServer {
     }
 }
 
+fn highest_trim_point(units: &[ProbedServer]) -> Option<Position> {
+    let answers = units.iter().filter_map(ProbedServer::answer);
+    answers.map(|answer| answer.trimmed).max()
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterProbe {
     pub(crate) term: Term,
@@ -88,11 +93,7 @@ impl ClusterProbe {
             all(&existing, ServerKind::LogUnit),
             all(&layout.spares, ServerKind::LogUnit),
         );
-        let answers = units.iter().filter_map(ProbedServer::answer);
-        let trimmed = answers
-            .map(|answer| answer.trimmed)
-            .max()
-            .unwrap_or_default();
+        let trimmed = highest_trim_point(&units).unwrap_or_default();
         Self {
             has_trimmed_segments: control::trimmed_segments_end(layout, trimmed).is_some(),
             term: layout.term,
@@ -159,8 +160,7 @@ impl ClusterProbe {
 
     /// The highest trim point of the log units.
     pub(crate) fn trimmed(&self) -> Option<Position> {
-        let answers = self.units.iter().filter_map(ProbedServer::answer);
-        answers.map(|answer| answer.trimmed).max()
+        highest_trim_point(&self.units)
     }
 
     /// A log unit of the open segment with a failed disk.

@@ -245,6 +245,7 @@ impl RecoveredDirectory {
         self.synced &= summary.whole && (contiguous || before.is_none());
         let trimmed = self.state.trimmed;
         self.hides_records |= scanned.hides_records && summary.state.end > trimmed;
+        // Batch numbers reveal a truncation even if the missing records lay below the file's end.
         if let Some((number, previous)) = self.files.last_key_value()
             && previous.footer == FooterState::Missing
             && let Some(listed) = summary.listed.last()

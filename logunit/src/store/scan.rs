@@ -218,7 +218,7 @@ impl<'a> Scanner<'a> {
         (None, traces)
     }
 
-    /// What is left of the batches between `start` and `end` (SCAN-2).
+    /// Salvages the records of the damaged batches between `start` and `end` (SCAN-2).
     fn salvage(&mut self, start: u64, end: u64) -> ScanStep {
         let (mut records, mut damaged) = (Vec::new(), Vec::new());
         // Bytes of the first batch's head, and of records whose heads verify.
