@@ -397,7 +397,7 @@ fn seal_and_plan<'a>(
             }
         }
         let full_copies = find_full_copies(log, old, term, change, &units, &damaged).await;
-        let (missing, reported_end) = find_missing(log, old, term, &units).await;
+        let (missing, reported_end) = find_missing(log, old, term, &units).await?;
         // Only the old sequencer's counter counts; a standby's is of an earlier term. The first
         // sequencer that answers issues positions next.
         let wanted = change.sequencer.as_ref();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span};
+use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span, UnitRequest};
 
 use super::apply_request::renumber_chains;
 use super::maintenance::maintain;
@@ -388,6 +388,75 @@ async fn only_positions_that_all_units_lack_are_found_lost() {
         assert_eq!(cluster.layout().lost, expected);
         assert_eq!(found_lost(&log).await, expected);
     }
+}
+
+/// Restarts `unit` without the positions `lost`, and begins a term in which nothing is copied.
+async fn restart_before_any_copy(cluster: &Cluster, log: &Log, unit: &str, lost: &[u64]) {
+    cluster.rule(|_, request| {
+        let is_search = matches!(request, Request::Unit(UnitRequest::Watermark { .. }));
+        is_search.then_some(Fault::Down)
+    });
+    cluster.restart_unit(unit);
+    if !lost.is_empty() {
+        cluster.lose_sync(unit);
+    }
+    lost.iter().for_each(|at| cluster.put(unit, *at, None));
+    reconfigure(log, "a test", None).await.unwrap();
+}
+
+/// Regression: they became junk without a report. The layout servers know no progress here.
+#[tokio::test(start_paused = true)]
+async fn records_that_the_units_lose_in_separate_restarts_are_found_lost() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+
+    restart_before_any_copy(&cluster, &log, "u-00", &[2, 3, 5]).await;
+    assert_eq!(cluster.layout().lost, []);
+    restart_before_any_copy(&cluster, &log, "u-01", &[3, 4]).await;
+
+    assert_eq!(found_lost(&log).await, [Span::one(Position(3))]);
+    assert_eq!(log.append("on").await.unwrap(), Position(10));
+}
+
+/// A hole is no loss while no unit reports one, or while a unit knows that it is a hole.
+#[tokio::test(start_paused = true)]
+async fn holes_that_outlast_a_term_are_not_found_lost() {
+    let restarts: [[(&str, &[u64]); 2]; 2] = [
+        [("u-00", &[]), ("u-01", &[])],
+        [("u-00", &[]), ("u-00", &[5])],
+    ];
+    for restarts in restarts {
+        let cluster = Cluster::new(1, 2, 4);
+        let log = cluster.client(Role::Admin);
+        fill_up(&log, 10).await;
+        for unit in ["u-00", "u-01"] {
+            cluster.put(unit, 3, None);
+        }
+
+        for (unit, lost) in restarts {
+            restart_before_any_copy(&cluster, &log, unit, lost).await;
+        }
+
+        assert_eq!(cluster.slot("u-01", 3), None);
+        assert_eq!(cluster.layout().lost, []);
+    }
+}
+
+/// Regression: a unit that missed one question counted as having lost everything.
+#[tokio::test(start_paused = true)]
+async fn no_loss_is_declared_without_the_answer_of_every_unit() {
+    let (cluster, log) = restarted_without(10, [&[1], &[4]]).await;
+    cluster.rule(|_, request| {
+        let is_question = matches!(request, Request::Unit(UnitRequest::Lacking { .. }));
+        is_question.then_some(Fault::Down)
+    });
+    reconfigure(&log, "a test", None).await.unwrap_err();
+
+    cluster.heal();
+    reconfigure(&log, "a test", None).await.unwrap();
+
+    assert_eq!(cluster.layout().lost, []);
 }
 
 /// A layout has room for few lost spans, and a term that needs more could never begin.

@@ -6,12 +6,15 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{
     Identity, Layout, LayoutReply, LayoutRequest, Position, ReadAnswer, SealReply, SequencerReply,
-    SequencerRequest, ServerKind, Span, Stripes, Term, TokenHolder, UnitReply, UnitRequest,
+    SequencerRequest, ServerEntry, ServerKind, Span, Stripes, Term, TokenHolder, UnitReply,
+    UnitRequest,
 };
 
 use crate::chain::spans;
-use crate::cluster::calls::unexpected;
+use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
+use crate::control::health::reads_newest_layouts;
+use crate::control::plan::{PlanError, complete_from};
 use crate::control::seal::describe_listed;
 use crate::control::summary::FOUND_LOST;
 use crate::log::Log;
@@ -21,29 +24,35 @@ use crate::log::Log;
 const MISSING_MAX: usize = 64;
 const UNBOUNDED: Position = Position(u64::MAX);
 
-/// For each chain whose units have all lost data, the positions that none of them holds; and the
-/// highest end that those units reported. The units are sealed in `term`.
+/// For each chain that may have lost records, the positions that none of its units holds; and the
+/// highest end that units of such an open chain reported. The units are sealed in `term`.
+///
+/// # Errors
+/// [`PlanError::Missing`]: without a unit's answer, a loss would be either missed or invented.
 pub(super) async fn find_missing(
     log: &Log,
     old: &Layout,
     term: Term,
     sealed: &BTreeMap<Identity, SealReply>,
-) -> (BTreeMap<(Position, usize), Vec<Span>>, Position) {
-    let has_lost = |unit: &Identity| sealed.get(unit).is_some_and(|sealed| !sealed.synced);
+) -> Result<(BTreeMap<(Position, usize), Vec<Span>>, Position), PlanError> {
     let (mut missing, mut highest) = (BTreeMap::new(), Position::FIRST);
     for (chain, stripes) in old.chains() {
-        if !chain.units.iter().all(has_lost) {
+        let units: Option<Vec<&SealReply>> = chain.units.iter().map(|it| sealed.get(it)).collect();
+        let Some(units) = units.filter(|units| may_have_lost(old, stripes, units)) else {
             continue;
-        }
+        };
         let (mut unheld, mut end) = (vec![stripes.span], Position::FIRST);
-        for unit in chain.units.iter().map(|unit| &sealed[unit]) {
-            if let Some(unknown) = unknown_spans(log, old, term, unit, stripes).await {
-                unheld = spans::intersect(&unheld, &unknown);
-            }
-            // Units of older versions do not report their progress, and mean something else by
-            // `synced`.
-            if let Some(reported) = last_reported_end(log, old, unit.identity).await {
-                end = end.max(reported).max(unit.end);
+        for unit in units {
+            let listed = old.unit(unit.identity).expect("chains have listed units");
+            let silent = |_| PlanError::Missing(vec![listed.name.to_string()]);
+            let described = describe_listed(log, listed, ServerKind::LogUnit).await;
+            let (present, description) = described.map_err(silent)?;
+            let unknown = unknown_spans(log, &present, term, unit, stripes).await;
+            unheld = spans::intersect(&unheld, &unknown.map_err(silent)?);
+            // Older versions mean something else by `synced`.
+            if !unit.synced && reads_newest_layouts(&description.version) {
+                let reported = last_reported_end(log, old, unit.identity).await;
+                end = end.max(reported.unwrap_or_default()).max(unit.end);
             }
         }
         let before: usize = missing.values().map(Vec::len).sum();
@@ -52,35 +61,50 @@ pub(super) async fn find_missing(
         }
         if end > stripes.span.start {
             missing.insert((stripes.span.start, usize::from(stripes.index)), unheld);
-            highest = highest.max(end);
+            if stripes.span.start == old.open_segment().start {
+                highest = highest.max(end);
+            }
         }
     }
-    (missing, highest)
+    Ok((missing, highest))
+}
+
+/// True if positions of `stripes` that all `units` lack may have held records.
+///
+/// In the open segment they are holes, unless all units report a loss. In a closed segment one report
+/// is enough, if no unit is complete: the others may have reported theirs in earlier terms, and not
+/// recovered yet. Holes there that no client has filled yet look the same, and count as lost.
+fn may_have_lost(old: &Layout, stripes: Stripes, units: &[&SealReply]) -> bool {
+    let start = stripes.span.start;
+    if start == old.open_segment().start {
+        return units.iter().all(|unit| !unit.synced);
+    }
+    let is_complete = |unit: &&SealReply| complete_from(old, unit).is_some_and(|it| it <= start);
+    units.iter().any(|unit| !unit.synced) && !units.iter().any(is_complete)
 }
 
 /// The positions of `stripes` of which a sealed unit has no trace, as far as one answer goes, and all
-/// positions after those.
+/// positions after those, up to the start of its membership.
 async fn unknown_spans(
     log: &Log,
-    old: &Layout,
+    unit: &ServerEntry,
     term: Term,
     sealed: &SealReply,
     stripes: Stripes,
-) -> Option<Vec<Span>> {
-    let present = describe_listed(log, old.unit(sealed.identity)?, ServerKind::LogUnit).await;
+) -> Result<Vec<Span>, ServerFailure> {
     let request = UnitRequest::Lacking {
         stripes,
         from: stripes.span.start,
         count_max: SPANS_MAX as u32,
     };
-    let answer = log.calls.unit(&present.ok()?.0, term, request).await;
-    let Ok(UnitReply::Lacking { spans, next }) = answer else {
-        return None;
+    let UnitReply::Lacking { spans, next } = log.calls.unit(unit, term, request).await? else {
+        return Err(unexpected(&unit.name));
     };
     let is_unknown = |answer: &&ReadAnswer| matches!(answer, ReadAnswer::Unknown(_));
     let unknown = spans.iter().filter(is_unknown).map(ReadAnswer::span);
-    let rest = Span::new(next.unwrap_or(sealed.end), UNBOUNDED);
-    Some(spans::union([&unknown.chain([rest]).collect()]))
+    let known_from = sealed.member_from.unwrap_or(UNBOUNDED);
+    let rest = Span::new(next.unwrap_or(sealed.end), known_from);
+    Ok(spans::union([&unknown.chain([rest]).collect()]))
 }
 
 /// The end that `unit` last reported to any layout server, if it did.

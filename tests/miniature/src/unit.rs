@@ -131,6 +131,7 @@ impl Unit {
                 self.parallel = false;
                 self.announced = Some((term, start));
                 self.member_from.get_or_insert(start);
+                self.synced = true;
                 UnitReply::Announced
             }
             UnitRequest::Watermark { stripes } => {
