@@ -242,7 +242,7 @@ pub struct NetworkResponse {
 pub trait Service: Send + Sync + 'static {
     /// Takes one request. The answer goes to `respond`, now or later, from any task; without one,
     /// the caller waits for its deadline. Called in the order of the stream (N3), so it must not
-    /// block for longer than a disk commit.
+    /// block: callers would find the server silent (QUIC-4).
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder);
 }
 

@@ -1,10 +1,12 @@
 //! Shell of the layout server: handles requests and makes changes durable before it answers.
 //!
 //! Requests are served one at a time, under one lock: a change waits for the disk, and later
-//! requests wait with it. Layouts change rarely, and nothing else touches the disk. Only failure
-//! confirmations are answered later, outside the lock, by `probe.rs`.
+//! requests wait with it, in a queue. The change runs on another thread, or callers would take a
+//! server with a slow disk for a silent one (QUIC-4). Only failure confirmations are answered later,
+//! outside the lock, by `probe.rs`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use milonga_wire::{
     ServerName, Term, admit,
 };
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 use crate::acceptor::{Acceptor, AcceptorStep, DurableChange};
 use crate::lease::EndLeases;
@@ -59,6 +61,18 @@ pub struct LayoutService {
     progressed: Notify,
     /// Locked while the progress is written: each write uses the same temporary file.
     flushing: Mutex<()>,
+    /// Changes, and the requests behind them. The transport limits their number (FLOW-2).
+    queue: mpsc::UnboundedSender<QueuedRequest>,
+    /// Requests in the queue, including the one that is being served.
+    queued: AtomicUsize,
+}
+
+/// An admitted request.
+struct QueuedRequest {
+    caller: Caller,
+    term: Term,
+    request: Request,
+    respond: Responder,
 }
 
 struct VotingState {
@@ -98,6 +112,7 @@ impl LayoutService {
         let newest = acceptor.newest().map(|newest| newest.layout.term);
         tracing::info!(name = %config.name, %identity, ?newest, "layout server started");
         let leases = EndLeases::recover(found.has_leased, host.clock.now());
+        let (queue, requests) = mpsc::unbounded_channel();
         let server = Arc::new_cyclic(|server| Self {
             cluster,
             name: config.name.clone(),
@@ -119,7 +134,10 @@ impl LayoutService {
             disk,
             progressed: Notify::new(),
             flushing: Mutex::default(),
+            queue,
+            queued: AtomicUsize::new(0),
         });
+        host.tasks.spawn(Arc::clone(&server).run_queue(requests));
         host.tasks.spawn(Arc::clone(&server).run_progress_saves());
         Ok(server)
     }
@@ -391,37 +409,58 @@ impl VotingState {
 }
 
 impl LayoutService {
-    fn respond(&self, caller: &Caller, term: Term, request: LayoutRequest, respond: Responder) {
-        match self.answer(caller, term, request) {
-            Ok(PendingAnswer::Now(reply)) => respond.send(Ok(Reply::Layout(reply))),
-            Ok(PendingAnswer::AfterProbe(suspect)) => {
-                self.prober.answer_after_probe(suspect, term, respond);
+    /// Serves a request at once, or queues it if it writes, or would wait for a write.
+    fn dispatch(&self, caller: &Caller, term: Term, request: Request, respond: Responder) {
+        let is_busy = self.queued.load(Ordering::Relaxed) > 0;
+        let must_wait = match disk_use(&request) {
+            DiskUse::Write => true,
+            DiskUse::AfterWrites => is_busy,
+            DiskUse::None => false,
+        };
+        if !must_wait {
+            return self.respond(caller, term, request, respond);
+        }
+        self.queued.fetch_add(1, Ordering::Relaxed);
+        // Fails only once the server has ended.
+        let _ = self.queue.send(QueuedRequest {
+            caller: caller.clone(),
+            term,
+            request,
+            respond,
+        });
+    }
+
+    async fn run_queue(self: Arc<Self>, mut requests: mpsc::UnboundedReceiver<QueuedRequest>) {
+        while let Some(next) = requests.recv().await {
+            let (server, disk_use) = (Arc::clone(&self), disk_use(&next.request));
+            let serve = move || server.respond(&next.caller, next.term, next.request, next.respond);
+            match disk_use {
+                DiskUse::Write => run_blocking(&self.clock, serve).await,
+                DiskUse::AfterWrites | DiskUse::None => serve(),
             }
-            Ok(PendingAnswer::After(wait, request)) => {
-                let (server, clock) = (Weak::clone(&self.server), self.clock.clone());
-                let caller = caller.clone();
-                self.tasks.spawn(async move {
-                    clock.sleep(wait).await;
-                    if let Some(server) = server.upgrade() {
-                        server.respond(&caller, term, request, respond);
-                    }
-                });
-            }
-            Err(refusal) => respond.send(Err(refusal)),
+            self.queued.fetch_sub(1, Ordering::Relaxed);
         }
     }
-}
 
-impl Service for LayoutService {
-    fn serve(&self, caller: &Caller, request: net::NetworkRequest, respond: Responder) {
-        let head = request.head;
-        if let Err(refusal) = admit(caller, &head, self.cluster, self.identity, None) {
-            return respond.send(Err(refusal));
-        }
-        let reply = match head.request {
-            Request::Layout(request) => {
-                return self.respond(caller, head.term, request, respond);
-            }
+    fn respond(&self, caller: &Caller, term: Term, request: Request, respond: Responder) {
+        let reply = match request {
+            Request::Layout(request) => match self.answer(caller, term, request) {
+                Ok(PendingAnswer::Now(reply)) => Ok(Reply::Layout(reply)),
+                Ok(PendingAnswer::AfterProbe(suspect)) => {
+                    return self.prober.answer_after_probe(suspect, term, respond);
+                }
+                Ok(PendingAnswer::After(wait, request)) => {
+                    let (server, clock) = (Weak::clone(&self.server), self.clock.clone());
+                    let caller = caller.clone();
+                    return self.tasks.spawn(async move {
+                        clock.sleep(wait).await;
+                        if let Some(server) = server.upgrade() {
+                            server.dispatch(&caller, term, Request::Layout(request), respond);
+                        }
+                    });
+                }
+                Err(refusal) => Err(refusal),
+            },
             Request::Describe => Ok(Reply::Described(self.describe().into())),
             Request::Metrics => Ok(Reply::Metrics(BTreeMap::from([(
                 CLOCK_MS.to_owned(),
@@ -432,6 +471,33 @@ impl Service for LayoutService {
             Request::Sequencer(_) => Err(Refusal::wrong_kind("sequencer")),
         };
         respond.send(reply);
+    }
+}
+
+impl Service for LayoutService {
+    fn serve(&self, caller: &Caller, request: net::NetworkRequest, respond: Responder) {
+        let head = request.head;
+        match admit(caller, &head, self.cluster, self.identity, None) {
+            Ok(()) => self.dispatch(caller, head.term, head.request, respond),
+            Err(refusal) => respond.send(Err(refusal)),
+        }
+    }
+}
+
+/// The dependence of a request on the disk.
+enum DiskUse {
+    /// It may write.
+    Write,
+    /// It needs a lock that writes hold.
+    AfterWrites,
+    None,
+}
+
+fn disk_use(request: &Request) -> DiskUse {
+    match request {
+        Request::Layout(request) if request.writes() => DiskUse::Write,
+        Request::Layout(LayoutRequest::Report(_) | LayoutRequest::Progress { .. }) => DiskUse::None,
+        _ => DiskUse::AfterWrites,
     }
 }
 

@@ -28,7 +28,10 @@ impl Network for NoNetwork {
 }
 
 fn start(disk: Arc<Handle>, seed: u64) -> Arc<LayoutService> {
-    start_on(Arc::new(NoNetwork), disk, seed).0
+    let (server, tasks) = start_on(Arc::new(NoNetwork), disk, seed);
+    // They end with the test's runtime.
+    std::mem::forget(tasks);
+    server
 }
 
 fn start_on(net: Arc<dyn Network>, disk: Arc<Handle>, seed: u64) -> (Arc<LayoutService>, Tasks) {
@@ -47,13 +50,13 @@ fn start_on(net: Arc<dyn Network>, disk: Arc<Handle>, seed: u64) -> (Arc<LayoutS
     (server, host.tasks)
 }
 
-fn asked_by(
+async fn asked_by(
     role: Role,
     server: &LayoutService,
     term: u64,
     request: Request,
 ) -> Result<Reply, Refusal> {
-    sent_by(role, server, term, request).try_recv().unwrap()
+    sent_by(role, server, term, request).await.unwrap()
 }
 
 fn sent_by(
@@ -80,8 +83,12 @@ fn sent_by(
     receive
 }
 
-fn ask(server: &LayoutService, term: u64, request: LayoutRequest) -> Result<LayoutReply, Refusal> {
-    match asked_by(Role::Admin, server, term, Request::Layout(request))? {
+async fn ask(
+    server: &LayoutService,
+    term: u64,
+    request: LayoutRequest,
+) -> Result<LayoutReply, Refusal> {
+    match asked_by(Role::Admin, server, term, Request::Layout(request)).await? {
         Reply::Layout(reply) => Ok(reply),
         other => panic!("{other:?}"),
     }
@@ -94,16 +101,16 @@ fn names(server: &LayoutService, term: u64, change: &str) -> Layout {
     layout
 }
 
-fn initialise(server: &LayoutService) {
+async fn initialise(server: &LayoutService) {
     let layout = Box::new(names(server, 0, "init"));
-    let reply = ask(server, 0, LayoutRequest::Genesis { layout });
+    let reply = ask(server, 0, LayoutRequest::Genesis { layout }).await;
     assert_eq!(reply, Ok(LayoutReply::Initialised));
 }
 
-fn propose(server: &LayoutService, number: u64) -> Result<LayoutReply, Refusal> {
+async fn propose(server: &LayoutService, number: u64) -> Result<LayoutReply, Refusal> {
     let layout = Box::new(names(server, 1, "a"));
     let rank = rank(number);
-    ask(server, 1, LayoutRequest::Propose { rank, layout })
+    ask(server, 1, LayoutRequest::Propose { rank, layout }).await
 }
 
 /// Paxos Made Simple, "Implementing a State Machine": an answered vote survives a crash right after
@@ -112,28 +119,32 @@ fn propose(server: &LayoutService, number: u64) -> Result<LayoutReply, Refusal> 
 async fn a_vote_that_was_answered_survives_a_crash() {
     let disk = Handle::new();
     let server = start(Arc::clone(&disk), 1);
-    initialise(&server);
-    ask(&server, 1, LayoutRequest::Prepare { rank: rank(5) }).unwrap();
+    initialise(&server).await;
+    ask(&server, 1, LayoutRequest::Prepare { rank: rank(5) })
+        .await
+        .unwrap();
     let before = disk.0.crashed(false);
-    propose(&server, 5).unwrap();
+    propose(&server, 5).await.unwrap();
 
     let promised = start(before, 2);
     assert_eq!(
-        ask(&promised, 1, LayoutRequest::Prepare { rank: rank(4) }),
+        ask(&promised, 1, LayoutRequest::Prepare { rank: rank(4) }).await,
         Err(Refusal::Outranked { promised: rank(5) })
     );
 
     let accepted = start(disk.0.crashed(false), 3);
     assert_eq!(accepted.identity, server.identity);
     assert_ne!(accepted.incarnation, server.incarnation);
-    let reply = ask(&accepted, 1, LayoutRequest::Prepare { rank: rank(6) }).unwrap();
+    let reply = ask(&accepted, 1, LayoutRequest::Prepare { rank: rank(6) })
+        .await
+        .unwrap();
     let LayoutReply::Promised(promise) = reply else {
         panic!("{reply:?}");
     };
     let layout = Box::new(names(&server, 1, "a"));
     assert_eq!(promise.accepted, Some((rank(5), layout)));
     assert!(matches!(
-        ask(&accepted, 0, LayoutRequest::Confirm),
+        ask(&accepted, 0, LayoutRequest::Confirm).await,
         Err(Refusal::StaleTerm { .. })
     ));
 }
@@ -143,23 +154,23 @@ async fn a_vote_that_was_answered_survives_a_crash() {
 async fn a_decision_that_was_answered_survives_a_crash() {
     let disk = Handle::new();
     let server = start(Arc::clone(&disk), 1);
-    initialise(&server);
+    initialise(&server).await;
     let mut decision = decided(names(&server, 1, "a"));
     decision.acceptances[0].server = server.identity;
     let learn = LayoutRequest::Learn {
         decided: Box::new(decision.clone()),
     };
-    ask(&server, 1, learn).unwrap();
+    ask(&server, 1, learn).await.unwrap();
 
     let again = start(disk.0.crashed(false), 2);
 
     let decided = Some(Box::new(decision));
     assert_eq!(
-        ask(&again, 1, LayoutRequest::At),
+        ask(&again, 1, LayoutRequest::At).await,
         Ok(LayoutReply::At { decided })
     );
     assert_eq!(
-        ask(&again, 1, LayoutRequest::Confirm),
+        ask(&again, 1, LayoutRequest::Confirm).await,
         Ok(LayoutReply::Confirmed { term: Term(1) })
     );
 }
@@ -170,24 +181,49 @@ async fn a_decision_that_was_answered_survives_a_crash() {
 async fn after_a_failed_disk_it_never_votes_or_confirms_again() {
     let disk = Handle::new();
     let server = start(Arc::clone(&disk), 1);
-    initialise(&server);
+    initialise(&server).await;
     disk.0.fail_sync_after(0);
 
     let failed = |reply| matches!(reply, Err(Refusal::DiskFailed { .. }));
-    assert!(failed(propose(&server, 5)));
-    assert!(failed(propose(&server, 6)));
-    assert!(failed(ask(&server, 0, LayoutRequest::Confirm)));
+    assert!(failed(propose(&server, 5).await));
+    assert!(failed(propose(&server, 6).await));
+    assert!(failed(ask(&server, 0, LayoutRequest::Confirm).await));
     let prepare = LayoutRequest::Prepare { rank: rank(7) };
-    assert!(failed(ask(&server, 1, prepare)));
+    assert!(failed(ask(&server, 1, prepare).await));
     assert!(server.ready().is_err());
-    let newest = ask(&server, 0, LayoutRequest::Newest).unwrap();
+    let newest = ask(&server, 0, LayoutRequest::Newest).await.unwrap();
     assert!(matches!(
         newest,
         LayoutReply::Newest { decided: Some(_), progress } if progress.accepted.is_none()
     ));
 
     let again = start(disk.0.crashed(true), 2);
-    assert!(ask(&again, 0, LayoutRequest::Confirm).is_ok());
+    assert!(ask(&again, 0, LayoutRequest::Confirm).await.is_ok());
+}
+
+/// Regression: the server's only thread waited for the disk, so its callers found it silent. With syncs
+/// of 150 ms, a layout change sealed the cluster and never finished.
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
+    let disk = Handle::new();
+    let server = start(Arc::clone(&disk), 1);
+    initialise(&server).await;
+    let send = |term, request| sent_by(Role::Control, &server, term, Request::Layout(request));
+    let (rank, layout) = (rank(5), Box::new(names(&server, 1, "a")));
+
+    let stall = disk.0.stall();
+    let mut accepted = send(1, LayoutRequest::Propose { rank, layout });
+    tokio::task::yield_now().await;
+    let mut confirmed = send(0, LayoutRequest::Confirm);
+    let unit = Identity([9; 16]);
+    let progress = send(0, LayoutRequest::Progress { unit }).await;
+
+    assert!(progress.unwrap().is_ok());
+    assert!(accepted.try_recv().is_err() && confirmed.try_recv().is_err());
+    drop(stall);
+    assert!(accepted.await.unwrap().is_ok());
+    let confirmed = confirmed.await.unwrap();
+    assert!(matches!(confirmed, Err(Refusal::StaleTerm { .. })));
 }
 
 /// A7: a promise waits for the end of the lease, so that its proposer seals nothing before, and so does
@@ -196,10 +232,10 @@ async fn after_a_failed_disk_it_never_votes_or_confirms_again() {
 async fn a_leased_term_is_followed_by_no_other_until_the_lease_has_ended() {
     let disk = Handle::new();
     let (server, _tasks) = start_on(Arc::new(NoNetwork), Arc::clone(&disk), 1);
-    initialise(&server);
+    initialise(&server).await;
     let (lease, term) = (LayoutRequest::Lease { ms: 400 }, Term(0));
     assert_eq!(
-        ask(&server, 0, lease.clone()),
+        ask(&server, 0, lease.clone()).await,
         Ok(LayoutReply::Leased { term })
     );
     let (again, _other_tasks) = start_on(Arc::new(NoNetwork), disk.0.crashed(false), 2);
@@ -214,7 +250,7 @@ async fn a_leased_term_is_followed_by_no_other_until_the_lease_has_ended() {
         let mut accepted = sent_by(Role::Control, &server, 1, propose);
         assert!(promised.try_recv().is_err() && accepted.try_recv().is_err());
         let confirmed = Ok(LayoutReply::Confirmed { term });
-        assert_eq!(ask(&server, 0, lease.clone()), confirmed);
+        assert_eq!(ask(&server, 0, lease.clone()).await, confirmed);
         assert!(promised.await.unwrap().is_ok());
         let reply = Reply::Layout(LayoutReply::Accepted { rank });
         assert_eq!(accepted.await.unwrap(), Ok(reply));
@@ -228,14 +264,14 @@ async fn a_leased_term_is_followed_by_no_other_until_the_lease_has_ended() {
 async fn a_full_disk_refuses_votes_until_there_is_room() {
     let disk = Handle::new();
     let server = start(Arc::clone(&disk), 1);
-    initialise(&server);
+    initialise(&server).await;
     disk.0.set_full(true);
-    assert_eq!(propose(&server, 5), Err(Refusal::DiskFull));
-    assert!(ask(&server, 0, LayoutRequest::Confirm).is_ok());
+    assert_eq!(propose(&server, 5).await, Err(Refusal::DiskFull));
+    assert!(ask(&server, 0, LayoutRequest::Confirm).await.is_ok());
     assert_eq!(server.describe().state, "full");
     disk.0.set_full(false);
     assert_eq!(server.describe().state, "serving");
-    assert!(propose(&server, 6).is_ok());
+    assert!(propose(&server, 6).await.is_ok());
     assert!(server.ready().is_ok());
 }
 
@@ -244,21 +280,21 @@ async fn a_full_disk_refuses_votes_until_there_is_room() {
 async fn the_progress_of_a_unit_is_saved_and_returned() {
     let disk = Handle::new();
     let server = start(Arc::clone(&disk), 1);
-    initialise(&server);
+    initialise(&server).await;
     let progress = UnitProgress {
         unit: Identity([9; 16]),
         batch: 7,
         end: Position(5),
     };
     let report = LayoutRequest::Report(HealthReport::Progress(progress));
-    assert_eq!(ask(&server, 0, report), Ok(LayoutReply::Noted));
+    assert_eq!(ask(&server, 0, report).await, Ok(LayoutReply::Noted));
     server.flush_progress();
     let again = start(disk.0.crashed(false), 2);
     let asked = LayoutRequest::Progress {
         unit: progress.unit,
     };
     assert_eq!(
-        ask(&again, 0, asked),
+        ask(&again, 0, asked).await,
         Ok(LayoutReply::Progress(Some(progress)))
     );
 }
@@ -271,30 +307,36 @@ async fn names_of_streams_survive_a_crash() {
     let request = LayoutRequest::NameStreams {
         names: names.clone(),
     };
-    assert_eq!(ask(&server, 0, request), Ok(LayoutReply::Noted));
+    assert_eq!(ask(&server, 0, request).await, Ok(LayoutReply::Noted));
 
     let again = start(disk.0.crashed(false), 2);
     let after = String::new();
     let asked = LayoutRequest::StreamNames { after };
-    assert_eq!(ask(&again, 0, asked), Ok(LayoutReply::StreamNames(names)));
+    assert_eq!(
+        ask(&again, 0, asked).await,
+        Ok(LayoutReply::StreamNames(names))
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_server_describes_itself_and_why_it_is_not_ready() {
     let server = start(Handle::new(), 1);
     assert!(server.ready().unwrap_err().contains("blank"));
-    let describe = || match asked_by(Role::Reader, &server, 0, Request::Describe).unwrap() {
+    let describe = async || match asked_by(Role::Reader, &server, 0, Request::Describe)
+        .await
+        .unwrap()
+    {
         Reply::Described(description) => description,
         other => panic!("{other:?}"),
     };
-    assert!(describe().blank);
-    assert_eq!(describe().state, "blank");
+    assert!(describe().await.blank);
+    assert_eq!(describe().await.state, "blank");
 
-    initialise(&server);
+    initialise(&server).await;
 
-    assert!(!describe().blank);
+    assert!(!describe().await.blank);
     assert_eq!(
-        (describe().kind, describe().term),
+        (describe().await.kind, describe().await.term),
         (ServerKind::Layout, Term(0))
     );
     assert_eq!(server.ready(), Ok(()));
@@ -308,11 +350,11 @@ async fn a_request_for_another_kind_of_server_or_role_is_refused() {
     let prepare = Request::Layout(LayoutRequest::Prepare { rank: rank(1) });
 
     assert!(matches!(
-        asked_by(Role::Admin, &server, 0, probe),
+        asked_by(Role::Admin, &server, 0, probe).await,
         Err(Refusal::WrongKind { .. })
     ));
     assert!(matches!(
-        asked_by(Role::Writer, &server, 1, prepare),
+        asked_by(Role::Writer, &server, 1, prepare).await,
         Err(Refusal::WrongRole { .. })
     ));
 }
@@ -326,7 +368,7 @@ async fn reports_reach_the_caretaker_with_the_name_of_their_sender() {
     };
     let request = Request::Layout(LayoutRequest::Report(report.clone()));
 
-    let reply = asked_by(Role::Writer, &server, 0, request);
+    let reply = asked_by(Role::Writer, &server, 0, request).await;
 
     assert_eq!(reply, Ok(Reply::Layout(LayoutReply::Noted)));
     let taken = server.reports().take();
@@ -443,7 +485,7 @@ async fn a_failure_confirmation_comes_from_a_probe_that_began_after_the_request(
         Err(End::Refused(failed)),
     ]);
     let (server, _tasks) = start_on(net.clone(), Handle::new(), 1);
-    initialise(&server);
+    initialise(&server).await;
     let unit = names(&server, 0, "init").units[0].clone();
     *net.there.lock() = unit.identity;
     let ask = || {
@@ -490,7 +532,7 @@ async fn a_probe_that_breaks_is_tried_again_while_there_is_time() {
     let probed = Reply::Sequencer(SequencerReply::Probed { serving: false });
     let net = Gated::new(&[Err(End::Breaks), Ok(probed)]);
     let (server, _tasks) = start_on(net.clone(), Handle::new(), 1);
-    initialise(&server);
+    initialise(&server).await;
     let sequencer = names(&server, 0, "init").sequencer;
     let ask = || {
         sent_by(
@@ -506,7 +548,7 @@ async fn a_probe_that_breaks_is_tried_again_while_there_is_time() {
 
     let net = Gated::new(&vec![Err(End::Breaks); 100]);
     let (server, _tasks) = start_on(net.clone(), Handle::new(), 1);
-    initialise(&server);
+    initialise(&server).await;
     net.open.add_permits(100);
     let ask = || {
         sent_by(
@@ -570,7 +612,7 @@ async fn a_distant_suspect_gets_a_longer_timeout() {
             round_trip,
         });
         let (server, _tasks) = start_on(net, Handle::new(), 1);
-        initialise(&server);
+        initialise(&server).await;
         let sequencer = names(&server, 0, "init").sequencer;
         let question = probe_request(&sequencer, ServerKind::Sequencer);
         let reply = sent_by(Role::Control, &server, 0, question).await.unwrap();
@@ -582,25 +624,25 @@ async fn a_distant_suspect_gets_a_longer_timeout() {
 #[tokio::test(start_paused = true)]
 async fn no_packet_goes_to_an_unlisted_server() {
     let server = start(Handle::new(), 1);
-    initialise(&server);
+    initialise(&server).await;
     let unit = names(&server, 0, "init").units[0].clone();
     let elsewhere = milonga_wire::ServerEntry {
         address: "192.0.2.1:53".parse().unwrap(),
         ..unit.clone()
     };
-    let ask = |role, of, kind| asked_by(role, &server, 0, probe_request(of, kind));
+    let ask = async |role, of, kind| asked_by(role, &server, 0, probe_request(of, kind)).await;
 
     for (of, kind) in [
         (&elsewhere, ServerKind::LogUnit),
         (&unit, ServerKind::Layout),
     ] {
         assert!(matches!(
-            ask(Role::Control, of, kind),
+            ask(Role::Control, of, kind).await,
             Err(Refusal::Malformed { .. })
         ));
     }
     assert!(matches!(
-        ask(Role::Writer, &unit, ServerKind::LogUnit),
+        ask(Role::Writer, &unit, ServerKind::LogUnit).await,
         Err(Refusal::WrongRole { .. })
     ));
 }

@@ -63,6 +63,11 @@ impl Memory {
         self.state().syncs_left = Some(count);
     }
 
+    /// Blocks every operation until the result is dropped.
+    pub(crate) fn stall(&self) -> impl Sized {
+        self.state()
+    }
+
     pub(crate) fn set_full(&self, is_full: bool) {
         self.state().full = is_full;
     }

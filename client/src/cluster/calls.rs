@@ -19,6 +19,10 @@ use crate::cluster::read_size::ReadSizes;
 /// Least round trip time to the sequencer at which a client does extra work to save one.
 pub(crate) const FAR: Duration = Duration::from_millis(5);
 
+/// A layout server's write may take this many times a call's timeout. It has two syncs, and a vote that
+/// times out leaves the cluster sealed. A server that is down fails sooner (QUIC-4).
+const WRITE_TIMEOUT_TIMES: u32 = 4;
+
 /// The error of one call.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ServerFailure {
@@ -294,6 +298,10 @@ impl Calls {
         payload: Payload,
     ) -> impl Future<Output = Result<(Reply, Payload), ServerFailure>> + Send + 'a {
         let what = request.verb();
+        let within = match &request {
+            Request::Layout(request) if request.writes() => self.within * WRITE_TIMEOUT_TIMES,
+            _ => self.within,
+        };
         let request = match self.trace {
             Some(trace) => request.traced(trace),
             None => request,
@@ -306,7 +314,7 @@ impl Calls {
             request,
         };
         let request = milonga_host::net::NetworkRequest { head, payload };
-        let mut called = self.host.net.call(peer, request, self.within);
+        let mut called = self.host.net.call(peer, request, within);
         if let Some(trace) = self.trace {
             let span =
                 tracing::info_span!(target: "milonga::trace", "call", %trace, server = %peer, what);

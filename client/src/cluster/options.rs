@@ -8,7 +8,8 @@ pub struct Options {
     /// Deadline of an operation, retries included. A request in flight at that time gets a little
     /// longer.
     pub deadline: Duration,
-    /// Timeout of one call to one server, after which the operation retries.
+    /// Timeout of one call to one server, after which the operation retries. A layout server's vote
+    /// may take four times as long.
     pub call: Duration,
     /// Minimum time for which a reader leaves a hole to its writer.
     pub hole_wait_min: Duration,

@@ -153,6 +153,18 @@ pub enum LayoutRequest {
 }
 
 impl LayoutRequest {
+    /// True if the server may write to its disk before it answers.
+    pub fn writes(&self) -> bool {
+        matches!(
+            self,
+            Self::Prepare { .. }
+                | Self::Propose { .. }
+                | Self::Learn { .. }
+                | Self::Genesis { .. }
+                | Self::NameStreams { .. }
+        )
+    }
+
     /// Verb for messages and metrics.
     pub fn verb(&self) -> &'static str {
         match self {
