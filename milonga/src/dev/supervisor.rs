@@ -270,8 +270,17 @@ impl DevSupervisor {
     }
 
     pub(super) async fn stop_all(&mut self) -> Outcome {
-        let live = std::mem::take(&mut self.live).into_values();
-        join_all(live.map(|live| live.stop(false, &self.clock))).await;
+        // Layout servers stop last: log units report their final progress to them.
+        let live = std::mem::take(&mut self.live).into_iter();
+        let is_layout = |name: &str| {
+            self.planned(name)
+                .is_ok_and(|it| it.role == ServerRole::Layout)
+        };
+        let (last, first): (Vec<_>, Vec<_>) = live.partition(|(name, _)| is_layout(name));
+        for servers in [first, last] {
+            let servers = servers.into_iter();
+            join_all(servers.map(|(_, live)| live.stop(false, &self.clock))).await;
+        }
         self.list()
     }
 
