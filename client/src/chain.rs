@@ -41,6 +41,8 @@ use crate::cluster::retry::Interruption;
 
 /// Approximate bytes of slice headers in one write, far below the limit of a frame's header.
 const PUSH_HEADS_MAX: usize = 1 << 20;
+/// Bytes of records that a recovery reads from one unit, plus one reply, before it writes them.
+const RECOVER_BYTES_MAX: usize = 16 << 20;
 
 /// Checks whether a write with this error has stored nothing on its unit: it was refused, or not
 /// sent. A failed disk proves nothing, since the write may be found after a restart (H30).
@@ -88,6 +90,15 @@ pub(crate) enum WriteResult {
     Complete,
     /// Another entry holds `position`. No record of the slice is in the log.
     Taken { position: Position },
+}
+
+/// The positions of a recovery for which no unit had an entry.
+#[derive(Debug, Default)]
+pub(crate) struct UnheldPositions {
+    /// Those that are damaged on a unit, and stay so.
+    pub(crate) lost: Vec<Span>,
+    /// The number of the others, which hold junk now.
+    pub(crate) filled: u64,
 }
 
 /// The error of a write that was not acknowledged.
@@ -203,13 +214,24 @@ impl<'a> ChainClient<'a> {
         unit: &ServerEntry,
         spans: &[Span],
     ) -> Result<Vec<UnitContent>, Interruption> {
+        Ok(self.read_prefix(unit, spans, usize::MAX).await?.0)
+    }
+
+    /// Reads `spans` from `unit`, in order, until the records exceed `bytes_max`. Also returns the
+    /// first position that was not read, if any.
+    pub(crate) async fn read_prefix(
+        &self,
+        unit: &ServerEntry,
+        spans: &[Span],
+        bytes_max: usize,
+    ) -> Result<(Vec<UnitContent>, Option<Position>), Interruption> {
         let mut rest: VecDeque<Span> = spans
             .iter()
             .copied()
             .filter(|span| !span.is_empty())
             .collect();
-        let mut found = vec![];
-        while !rest.is_empty() {
+        let (mut found, mut bytes) = (vec![], 0);
+        while !rest.is_empty() && bytes <= bytes_max {
             let asked = rest.iter().copied().take(SPANS_MAX).collect();
             let part = self.read(unit, asked, READ_BYTES_MAX).await?;
             if part.is_empty() {
@@ -217,10 +239,13 @@ impl<'a> ChainClient<'a> {
             }
             for slice in &part {
                 advance(&mut rest, slice.span());
+                if let UnitContent::Data(_, payload) = slice {
+                    bytes += payload.len();
+                }
             }
             found.extend(part);
         }
-        Ok(found)
+        Ok((found, rest.front().map(|span| span.start)))
     }
 
     /// Reads `spans` from `unit`, as far as one reply goes. The reply must be in order, hold whole
@@ -384,7 +409,7 @@ impl<'a> ChainClient<'a> {
         kind: WriteKind,
         end: ConfirmedEnd,
     ) -> Result<(), Interruption> {
-        match self.recover_all(spans, kind, end).await?.first() {
+        match self.recover_all(spans, kind, end).await?.lost.first() {
             None => Ok(()),
             Some(lost) => Err(Interruption::Unknown {
                 unit: "every unit of the chain".to_owned(),
@@ -399,39 +424,59 @@ impl<'a> ChainClient<'a> {
         spans: &'b [Span],
         kind: WriteKind,
         end: ConfirmedEnd,
-    ) -> BoxFuture<'b, Result<Vec<Span>, Interruption>> {
+    ) -> BoxFuture<'b, Result<UnheldPositions, Interruption>> {
         Box::pin(async move {
-            let mut held: Vec<UnitContent> = vec![];
-            let mut missing: Vec<Span> = spans.to_vec();
-            let mut damaged: BTreeSet<Position> = BTreeSet::new();
-            for unit in self.units() {
-                let mut lacking: Vec<Span> = vec![];
-                for found in self.read_all(unit, &missing).await? {
-                    if found.is_final() {
-                        held.push(found);
-                        continue;
-                    }
-                    if matches!(found, UnitContent::Damaged(_)) {
-                        damaged.extend(found.span().positions());
-                    }
-                    spans::push(&mut lacking, found.span());
-                }
-                missing = lacking;
+            let (mut rest, mut unheld) = (spans.to_vec(), UnheldPositions::default());
+            while let Some(next) = self.recover_prefix(&rest, kind, end, &mut unheld).await? {
+                rest = spans::without(&rest, Span::new(Position::FIRST, next));
             }
-            let (mut lost, mut empty) = (vec![], vec![]);
-            for position in missing.into_iter().flat_map(Span::positions) {
-                let is_lost =
-                    damaged.contains(&position) && self.layout.lost_around(position).is_none();
-                let spans = if is_lost { &mut lost } else { &mut empty };
-                spans::push(spans, Span::one(position));
-            }
-            let junk = |span| UnitContent::Junk(span, self.layout.term);
-            held.extend(empty.into_iter().map(junk));
-            for unit in self.units() {
-                self.push(unit, kind, &held, end).await?;
-            }
-            Ok(lost)
+            Ok(unheld)
         })
+    }
+
+    /// Recovers as much of `spans` as [`RECOVER_BYTES_MAX`] allows. Returns the position at which to
+    /// continue, if any.
+    async fn recover_prefix(
+        &self,
+        spans: &[Span],
+        kind: WriteKind,
+        end: ConfirmedEnd,
+        unheld: &mut UnheldPositions,
+    ) -> Result<Option<Position>, Interruption> {
+        let (mut held, mut next) = (vec![], None);
+        let mut missing: Vec<Span> = spans.to_vec();
+        let mut damaged: BTreeSet<Position> = BTreeSet::new();
+        for unit in self.units() {
+            let (answers, unread) = self.read_prefix(unit, &missing, RECOVER_BYTES_MAX).await?;
+            // Each unit is asked only for a part of what the one before has answered.
+            next = unread.or(next);
+            missing = vec![];
+            for found in answers {
+                if found.is_final() {
+                    held.push(found);
+                    continue;
+                }
+                if matches!(found, UnitContent::Damaged(_)) {
+                    damaged.extend(found.span().positions());
+                }
+                spans::push(&mut missing, found.span());
+            }
+        }
+        let mut empty = vec![];
+        for position in missing.into_iter().flat_map(Span::positions) {
+            if damaged.contains(&position) && self.layout.lost_around(position).is_none() {
+                spans::push(&mut unheld.lost, Span::one(position));
+            } else {
+                spans::push(&mut empty, Span::one(position));
+                unheld.filled += 1;
+            }
+        }
+        let junk = |span| UnitContent::Junk(span, self.layout.term);
+        held.extend(empty.into_iter().map(junk));
+        for unit in self.units() {
+            self.push(unit, kind, &held, end).await?;
+        }
+        Ok(next)
     }
 
     /// The positions of `stripes` that `unit` does not know, from `from` on, as far as one answer
@@ -608,7 +653,7 @@ impl<'a> ChainClient<'a> {
     fn diverged(&self, unit: &ServerEntry, position: Position) -> Interruption {
         let (head, unit) = (&self.head().name, &unit.name);
         Interruption::Diverged(format!(
-            "position {position} differs between {head} and {unit}; {head} has the valid entry; replace {unit}"
+            "position {position} differs between {head} and {unit}; keep a copy of both directories, then replace {unit}"
         ))
     }
 }

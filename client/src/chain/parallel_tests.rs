@@ -136,8 +136,7 @@ async fn units_that_differ_are_named() {
         log.append("of another").await.unwrap();
         cluster.put(other, 1, cluster.slot(other, 0));
         let error = log.append("mine").await.unwrap_err().to_string();
-        let named =
-            format!("position 1 differs between u-00 and {named}; u-00 has the valid entry");
+        let named = format!("position 1 differs between u-00 and {named}; keep a copy");
         assert!(error.contains(&named), "{error}");
     }
 }

@@ -23,7 +23,7 @@ use crate::control::servers;
 use crate::control::stream_tails::{add_tails, distrust_below, read_stream_tails, tail_below};
 use crate::log::Log;
 
-/// Positions that one step of a recovery covers: at most 256 MiB of records, held in memory.
+/// Positions that one step of a recovery covers.
 const RECOVER_POSITIONS: u64 = 256;
 /// Puts a decided layout into effect. Units in `down` are not asked if only closed segments need
 /// them.

@@ -12,17 +12,17 @@
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
-use milonga_wire::limits::SPANS_MAX;
-use milonga_wire::{Layout, Position, Refusal, Role, ServerName, Span, Stripes, Term, WriteKind};
+use milonga_wire::{
+    Layout, Refusal, Role, ServerEntry, ServerName, Span, Stripes, Term, WriteKind,
+};
 
 use crate::chain::closed_end;
-use crate::chain::key::by_chain;
 use crate::chain::spans;
 use crate::cluster::layouts::LayoutsError;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::drive::make_layout;
 use crate::control::error::ChangeError;
-use crate::control::plan::LayoutEdit;
+use crate::control::plan::{LayoutEdit, closed_chains};
 use crate::log::Log;
 
 /// Positions that one step of a repair covers.
@@ -36,6 +36,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct RepairResult {
     /// Positions that the unit had lost, and now holds as its peers do.
     pub restored: u64,
+    /// Positions for which no unit had an entry: holes, or records that are declared lost. They hold
+    /// junk now.
+    pub filled: u64,
     /// Positions that every unit listed for them lost. Another repair changes nothing: an admin
     /// declares them lost.
     pub lost: Vec<Span>,
@@ -85,93 +88,97 @@ pub fn repair<'a>(
         if !log.caller().may(Role::Control) {
             return Err(RepairError::WrongRole(log.caller().role));
         }
-        let mut before = 0;
+        let mut repaired = RepairResult::default();
         for _ in 1..TRIES {
-            match repair_once(log, unit, &mut before).await {
+            match repair_once(log, unit, &mut repaired).await {
                 Err(RepairError::Unit(Unavailable::Refused(_, Refusal::StaleTerm { .. }))) => {
                     log.pause(PAUSE).await;
                 }
-                done => return done,
+                done => return done.map(|()| repaired),
             }
         }
-        repair_once(log, unit, &mut before).await
+        repair_once(log, unit, &mut repaired).await?;
+        Ok(repaired)
     })
 }
 
-/// Tries once, under the newest layout. `before` counts the positions repaired by earlier attempts,
-/// and by this one if it fails.
+/// Tries once, under the newest layout, and adds to the counts of earlier attempts in `repaired`.
 async fn repair_once(
     log: &Log,
     unit: &ServerName,
-    before: &mut u64,
-) -> Result<RepairResult, RepairError> {
+    repaired: &mut RepairResult,
+) -> Result<(), RepairError> {
     let mut decided = log.shared.layouts.read().await?.decided;
-    let mut spans = find_damage(log, &decided.layout, unit).await?;
-    let start = decided.layout.open_segment().start;
-    if spans.iter().any(|span| span.end > start) {
+    if is_open_segment_damaged(log, &decided.layout, unit).await? {
         // Then the open segment has no writers any more. Another client's term serves as well.
         let why = "an entry of the open segment is damaged";
         let term = decided.layout.term;
         let later = make_layout(log, term, &LayoutEdit::default(), why).await?;
         decided = (*later).clone();
-        spans = find_damage(log, &decided.layout, unit).await?;
     }
     let layout = &decided.layout;
-    let mut repaired = RepairResult {
-        restored: *before,
-        term: layout.term,
-        ..RepairResult::default()
-    };
-    let start = layout.open_segment().start;
-    let closed = Span::new(Position::FIRST, start);
-    let end = closed_end(layout);
-    for step in (spans.iter()).flat_map(|span| spans::cut(span.intersect(closed), STEP_POSITIONS)) {
-        for (chain, spans) in by_chain(layout, &[step]).values() {
-            let lost = log
-                .chain(layout, chain)
-                .recover_all(spans, WriteKind::Copy, end)
-                .await?;
-            let count: u64 = spans.iter().map(|span| span.len()).sum();
-            let lost_count: u64 = lost.iter().map(|span| span.len()).sum();
-            repaired.restored += count - lost_count;
-            *before = repaired.restored;
-            lost.into_iter()
-                .for_each(|span| spans::push(&mut repaired.lost, span));
-        }
-    }
-    metrics::counter!("milonga_client_repaired_positions_total").increment(repaired.restored);
-    Ok(repaired)
-}
-
-/// Asks the unit for damaged and unknown positions in all its ranges. Their number is bounded: the
-/// next repair finds the others.
-async fn find_damage(
-    log: &Log,
-    layout: &Layout,
-    unit: &ServerName,
-) -> Result<Vec<Span>, RepairError> {
-    let named = layout.units.iter().find(|server| server.name == *unit);
-    let server = named.ok_or_else(|| RepairError::NotListed(unit.clone()))?;
-    let mut spans = vec![];
-    let listed = layout
-        .chains()
-        .filter(|(chain, _)| chain.units.contains(&server.identity));
-    for (chain, stripes) in listed {
+    (repaired.term, repaired.lost) = (layout.term, vec![]);
+    let (server, end) = (find_unit(layout, unit)?, closed_end(layout));
+    let listed = closed_chains(layout).filter(|(_, it, _)| it.units.contains(&server.identity));
+    for (_, chain, stripes) in listed {
         let chain = log.chain(layout, chain);
         let mut from = Some(stripes.span.start);
-        while let Some(at) = from.filter(|_| spans.len() < SPANS_MAX) {
-            let (more, next) = chain.lacking(server, stripes, at).await?;
-            spans.extend(more.into_iter().filter(|span| was_asked_for(span, stripes)));
+        while let Some(at) = from {
+            let (damaged, next) = chain.lacking(server, stripes, at).await?;
+            let damaged = damaged.into_iter().filter(|it| was_asked_for(it, stripes));
+            for step in damaged.flat_map(|span| spans::cut(span, STEP_POSITIONS)) {
+                let unheld = chain.recover_all(&[step], WriteKind::Copy, end).await?;
+                let lost: u64 = unheld.lost.iter().map(|span| span.len()).sum();
+                let restored = step.len() - lost - unheld.filled;
+                metrics::counter!("milonga_client_repaired_positions_total").increment(restored);
+                repaired.restored += restored;
+                repaired.filled += unheld.filled;
+                for span in unheld.lost {
+                    spans::push(&mut repaired.lost, span);
+                }
+            }
             from = next;
         }
     }
-    Ok(spans)
+    Ok(())
+}
+
+fn find_unit<'a>(layout: &'a Layout, unit: &ServerName) -> Result<&'a ServerEntry, RepairError> {
+    let named = layout.units.iter().find(|server| server.name == *unit);
+    named.ok_or_else(|| RepairError::NotListed(unit.clone()))
+}
+
+/// True if the unit reports a damaged or unknown position in the open segment.
+async fn is_open_segment_damaged(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerName,
+) -> Result<bool, RepairError> {
+    let (server, open) = (find_unit(layout, unit)?, layout.open_segment());
+    let mut chains = open.chains.iter();
+    let Some(number) = chains.position(|chain| chain.units.contains(&server.identity)) else {
+        return Ok(false);
+    };
+    let (chain, stripes) = (
+        log.chain(layout, &open.chains[number]),
+        open.stripes(number),
+    );
+    let mut from = Some(open.start);
+    while let Some(at) = from {
+        let (damaged, next) = chain.lacking(server, stripes, at).await?;
+        if damaged.iter().any(|span| was_asked_for(span, stripes)) {
+            return Ok(true);
+        }
+        from = next;
+    }
+    Ok(false)
 }
 
 /// True if `span` lies in the range that the unit was asked about.
 fn was_asked_for(span: &Span, stripes: Stripes) -> bool {
     let whole = stripes.run_from(span.start);
     whole.is_some_and(|run| run.start == span.start && (span.end <= run.end || stripes.chains == 1))
+        && span.end <= stripes.span.end
 }
 
 #[cfg(test)]

@@ -26,10 +26,11 @@ impl Log {
         let chain = self.chain(layout, chain);
         let asked = [slice];
         let asked = &asked;
-        let reads = chain.units().map(|unit| chain.read_all(unit, asked));
+        // Nothing behind a unit's first record matters.
+        let reads = chain.units().map(|unit| chain.read_prefix(unit, asked, 0));
         let mut end = slice.end;
         for found in join_all(reads).await {
-            for found in found.ok()? {
+            for found in found.ok()?.0 {
                 if found.is_final() {
                     end = end.min(found.span().start);
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_wire::limits::{BACKPOINTERS, WINDOW_POSITIONS};
+use milonga_wire::limits::{BACKPOINTERS, SPANS_MAX, WINDOW_POSITIONS};
 use milonga_wire::{
     Backpointers, BatchSlice, EntryHead, FillOutcome, FillRequest, Identity, Incarnation, Payload,
     Position, PositionHolder, ReadAnswer, Refusal, SealReply, ServerEntry, Span, StreamId, Stripes,
@@ -310,7 +310,7 @@ impl Unit {
         self.check_term(term)?;
         let known = self.announced.map_or(Position::FIRST, |(_, start)| start);
         let end = stripes.span.end.min(self.end().max(known));
-        let lacks = Span::new(from.max(self.trimmed), end)
+        let mut lacks = Span::new(from.max(self.trimmed), end)
             .positions()
             .filter(|position| {
                 stripes.contains(*position)
@@ -324,8 +324,9 @@ impl Unit {
                 ReadAnswer::Unknown(Span::one(position))
             }
         };
-        let spans = lacks.map(answer).collect();
-        Ok(UnitReply::Lacking { spans, next: None })
+        let spans = lacks.by_ref().take(SPANS_MAX).map(answer).collect();
+        let next = lacks.next();
+        Ok(UnitReply::Lacking { spans, next })
     }
 
     /// It is another unit from now on.

@@ -1,8 +1,10 @@
 //! Damaged records on a cluster in memory: found by reads, replaced from peers, named if lost.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use milonga_wire::{HealthReport, Request, UnitRequest, WriteKind};
+use milonga_wire::limits::SPANS_MAX;
+use milonga_wire::{HealthReport, Position, Request, UnitRequest, WriteKind};
 
 use super::*;
 use crate::EntryKind;
@@ -37,6 +39,7 @@ async fn what_a_closed_range_lost_on_one_unit_comes_back_without_a_term() {
         let repaired = repair(&log, &unit(name)).await.unwrap();
         let expected = RepairResult {
             restored: 3,
+            filled: 0,
             lost: vec![],
             term,
         };
@@ -99,6 +102,66 @@ async fn what_every_unit_lost_is_named_and_the_rest_is_repaired() {
     assert!(cluster.seen("u-", "read") < 20, "no retry loop");
     assert!(cluster.slot("u-00", 2).is_none(), "nothing takes its place");
     assert!(cluster.slot("u-00", 5).is_some() && cluster.slot("u-01", 7).is_some());
+}
+
+/// Regression: they were counted as restored.
+#[tokio::test(start_paused = true)]
+async fn positions_that_no_unit_holds_are_counted_as_filled() {
+    let cluster = Cluster::new(1, 2, 1);
+    let log = filled(&cluster, 6).await;
+    for name in ["u-00", "u-01"] {
+        cluster.restart_unit(name);
+    }
+    cluster.next_term().await;
+    for (name, position) in [("u-00", 1), ("u-01", 1), ("u-00", 2), ("u-00", 3)] {
+        cluster.put(name, position, None);
+    }
+
+    let repaired = repair(&log, &unit("u-00")).await.unwrap();
+
+    assert_eq!((repaired.restored, repaired.filled), (2, 1));
+}
+
+/// Regression: a repair ended after one answer's worth of spans, and reported success.
+#[tokio::test(start_paused = true)]
+async fn a_repair_covers_more_spans_than_one_answer_holds() {
+    let cluster = Cluster::new(1, 2, 1);
+    let log = cluster.client(Role::Control);
+    let count = SPANS_MAX as u64 + 2;
+    let records = vec![bytes::Bytes::from("x"); 2 * count as usize];
+    log.append_batch(&records, &[]).await.unwrap();
+    cluster.next_term().await;
+    (0..count).for_each(|number| cluster.damage("u-00", 2 * number));
+
+    let repaired = repair(&log, &unit("u-00")).await.unwrap();
+
+    assert_eq!(repaired.restored, count);
+}
+
+/// Regression: all records of a range were read before the first was written, however large.
+#[tokio::test(start_paused = true)]
+async fn large_records_are_recovered_in_several_steps() {
+    let cluster = Cluster::new(1, 2, 64);
+    let log = cluster.client(Role::Control);
+    for number in 0..40 {
+        log.append(vec![number; 1 << 20]).await.unwrap();
+    }
+    cluster.next_term().await;
+    log.newest_layout().await.unwrap();
+    (0..40).for_each(|position| cluster.damage("u-00", position));
+    let seen = AtomicUsize::new(0);
+    // The source stops answering once the first copy is written.
+    cluster.rule(move |_, request| {
+        let before = seen.fetch_add(is_copy(request).into(), Ordering::Relaxed);
+        (before > 0 && request.verb() == "read").then_some(Fault::Down)
+    });
+    let all = Span::new(Position::FIRST, Position(40));
+
+    assert!(!log.recover_span(all).await);
+    assert!(cluster.slot("u-00", 0).is_some() && cluster.slot("u-00", 39).is_none());
+    cluster.heal();
+    assert!(log.recover_span(all).await);
+    assert!((0..40).all(|at| cluster.slot("u-00", at) == cluster.slot("u-01", at)));
 }
 
 /// H16: a silent unit that is listed for the range may hold what the others lost.
