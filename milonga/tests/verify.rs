@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::support::{Dev, Ran, SMALL, run};
 use serde_json::Value;
@@ -171,6 +172,85 @@ fn a_stopped_cluster_is_verified_and_repaired_after_its_next_start() {
     assert!(read.out.starts_with("line 40 "), "{read:?}");
     assert_eq!(dev.interrupt(), 0);
     offline(&dirs).done();
+}
+
+/// Replaces the directory `to` of a cluster by a copy of `from`.
+fn copy_over(dev: &Dev, from: &str, to: &str) {
+    let _ = fs::remove_dir_all(dev.file(to));
+    let paths = [dev.file(from), dev.file(to)];
+    let copied = Command::new("cp").arg("-r").args(paths).status();
+    assert!(copied.unwrap().success());
+}
+
+/// A stopped cluster with 301 records. `old-1` and `old-2` are its units before the last one.
+fn with_old_copies() -> Dev {
+    let mut dev = filled();
+    assert_eq!(dev.interrupt(), 0);
+    copy_over(&dev, "unit-1", "old-1");
+    copy_over(&dev, "unit-2", "old-2");
+    dev.start_again();
+    dev.run(&["log", "append", "the last"]).done();
+    assert_eq!(dev.interrupt(), 0);
+    dev
+}
+
+/// U13. Regression: an old first unit was a violation, with the advice to replace the other one; and
+/// if all were old, nothing was reported.
+#[test]
+fn old_directories_of_a_stopped_cluster_are_reported_as_damaged() {
+    let dev = with_old_copies();
+    for (number, lost) in [(1, 0), (2, 1)] {
+        copy_over(&dev, &format!("old-{number}"), &format!("unit-{number}"));
+
+        let ran = offline(&dirs(&dev));
+
+        assert_eq!(ran.code, 10, "{ran:?}");
+        let found: Value = serde_json::from_str(ran.out.lines().next().unwrap()).unwrap();
+        assert_eq!(found["violations"], Value::Array(vec![]));
+        assert_eq!(damaged(&found), [("unit-1", 1), ("unit-2", 1)][..number]);
+        assert_eq!(found["lost"].as_array().unwrap().len(), lost);
+    }
+}
+
+/// The advice for `lost`: a newer directory that turns up later has its records appended again.
+#[test]
+fn lost_records_are_appended_again_from_a_newer_directory() {
+    let mut dev = with_old_copies();
+    copy_over(&dev, "unit-2", "new-2");
+    copy_over(&dev, "old-1", "unit-1");
+    copy_over(&dev, "old-2", "unit-2");
+    dev.start_again();
+    dev.run(&["cluster", "repair"]).done();
+
+    let remove = ["cluster", "remove", "unit", "unit-2", "--now"];
+    dev.run(&remove).done();
+    dev.tell("stop", "unit-2", &[]).done();
+    copy_over(&dev, "new-2", "unit-2");
+    dev.tell("restart", "unit-2", &[]).done();
+    let address = dev.address("unit-2");
+    dev.run(&["cluster", "reset-unit", &address, "--append"])
+        .done();
+
+    let read = dev.run(&["log", "read", "301..", "--raw"]).done();
+    assert_eq!(read.out, "the last\n");
+}
+
+/// Regression: records that a new unit had copied, before it was listed for them, were a violation.
+#[test]
+fn a_cluster_that_was_stopped_while_it_healed_has_no_violation() {
+    let mut dev = Dev::start(&[&SMALL[..9], &["1"]].concat());
+    dev.run(&["log", "append", "--stream", "s", "one"]).done();
+    dev.run(&["cluster", "replace", "unit-1", "unit-3", "--wait"])
+        .done();
+    assert_eq!(dev.interrupt(), 0);
+    let files = contents(&[dev.file("layout-1")]).into_keys();
+    let is_layout = |path: &PathBuf| path.to_string_lossy().contains("/decided-");
+    // Back to term 1, in which the unit joined.
+    for later in files.filter(is_layout).skip(2) {
+        fs::remove_file(later).unwrap();
+    }
+
+    offline(&dirs(&dev)).done();
 }
 
 /// Regression: the cursor passed the record, and the command succeeded.

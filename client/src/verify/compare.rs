@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use milonga_wire::{Backpointers, EntryHead, Position, Span, Stamp, StreamLink, Term};
+use milonga_wire::{Backpointers, Chain, EntryHead, Position, Span, Stamp, StreamLink, Term};
 use serde::Serialize;
 
 /// Violations listed one by one; more are only counted.
@@ -79,7 +79,7 @@ pub enum ChainAnswer {
     Whole,
     /// Trimmed on at least one unit.
     Trimmed,
-    /// Only on the first units of the chain: in flight, or left so by a writer that died.
+    /// Only on some units of the chain: in flight, or left so by a writer that died.
     Incomplete,
     /// On no unit: issued, but not written yet, or never.
     Hole,
@@ -102,9 +102,9 @@ impl ChainAnswer {
     }
 }
 
-/// Combines the answers of a chain, head first. Without `order`, a unit may lack an entry that
-/// another holds.
-pub fn judge(answers: &[UnitAnswer], order: bool) -> ChainAnswer {
+/// Combines the answers of the units of `chain`, head first. Without a chain, they are any units, and
+/// each may lack what another holds.
+pub fn judge(answers: &[UnitAnswer], chain: Option<&Chain>) -> ChainAnswer {
     let mut held = answers
         .iter()
         .enumerate()
@@ -120,10 +120,11 @@ pub fn judge(answers: &[UnitAnswer], order: bool) -> ChainAnswer {
     }
     let last = held.next_back().or(first).map(|(at, _)| at);
     let unwritten = answers.iter().position(|it| *it == UnitAnswer::Unwritten);
+    let is_ordered = chain.is_some_and(|chain| !chain.parallel);
     match (last, unwritten) {
         (Some(_), None) => ChainAnswer::Whole,
-        (Some(_), Some(_)) if !order => ChainAnswer::Whole,
-        (Some(last), Some(lacks)) if lacks < last => ChainAnswer::Lacks(lacks, last),
+        (Some(_), Some(_)) if chain.is_none() => ChainAnswer::Whole,
+        (Some(last), Some(lacks)) if is_ordered && lacks < last => ChainAnswer::Lacks(lacks, last),
         (Some(_), Some(_)) => ChainAnswer::Incomplete,
         (None, _) if answers.iter().any(|answer| is_unknown(*answer)) => ChainAnswer::Unknown,
         (None, _) => ChainAnswer::Hole,
@@ -370,10 +371,20 @@ mod tests {
             (vec![Trimmed, Unwritten], ChainAnswer::Trimmed),
         ];
         for (answers, held) in cases {
-            assert_eq!(judge(&answers, true), held, "{answers:?}");
+            assert_eq!(
+                judge(&answers, Some(&Chain::new(vec![]))),
+                held,
+                "{answers:?}"
+            );
         }
-        assert_eq!(judge(&[Unwritten, a], false), ChainAnswer::Whole);
-        assert_eq!(judge(&[Unwritten, a, b], false), ChainAnswer::Differs(1, 2));
+        let parallel = Chain {
+            parallel: true,
+            ..Chain::new(vec![])
+        };
+        let in_flight = judge(&[Unwritten, a], Some(&parallel));
+        assert_eq!(in_flight, ChainAnswer::Incomplete);
+        assert_eq!(judge(&[Unwritten, a], None), ChainAnswer::Whole);
+        assert_eq!(judge(&[Unwritten, a, b], None), ChainAnswer::Differs(1, 2));
     }
 
     /// Findings name the unit, and adjacent positions form one span.
@@ -383,11 +394,16 @@ mod tests {
         let units = ["u-1", "u-2"];
         for position in [3, 4, 5, 9] {
             let answers = [data(1), UnitAnswer::Damaged];
-            let held = judge(&answers, true);
+            let held = judge(&answers, Some(&Chain::new(vec![])));
             findings.note(Position(position), &units, &answers, held);
         }
         let answers = [data(1), data(2)];
-        findings.note(Position(10), &units, &answers, judge(&answers, true));
+        findings.note(
+            Position(10),
+            &units,
+            &answers,
+            judge(&answers, Some(&Chain::new(vec![]))),
+        );
         findings.trims(&[("u-1", Position(2)), ("u-2", Position(0))], Position(20));
 
         let span = |start, end| Span::new(Position(start), Position(end));

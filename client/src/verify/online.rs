@@ -101,7 +101,7 @@ struct OnlineVerification {
 
 /// The answers of one chain for some spans.
 struct ChainAnswers {
-    parallel: bool,
+    chain: Chain,
     units: Vec<ServerEntry>,
     answers: Vec<VecDeque<(Span, UnitAnswer)>>,
     links: BTreeMap<Position, Vec<StreamLink>>,
@@ -127,7 +127,7 @@ struct UnitAnswers {
 struct PositionAnswers<'a> {
     position: Position,
     units: &'a [ServerEntry],
-    parallel: bool,
+    chain: &'a Chain,
     answers: &'a [UnitAnswer],
     links: Option<&'a Vec<StreamLink>>,
 }
@@ -317,7 +317,7 @@ impl OnlineVerification {
             }
         });
         let mut part = ChainAnswers {
-            parallel: chain.chain.parallel,
+            chain: chain.chain.clone(),
             answers: vec![],
             links: BTreeMap::new(),
             units: vec![],
@@ -550,7 +550,7 @@ impl WindowAnswers {
                 each(&PositionAnswers {
                     position,
                     units: &part.units,
-                    parallel: part.parallel,
+                    chain: &part.chain,
                     answers: &answers,
                     links: part.links.get(&position),
                 });
@@ -560,12 +560,8 @@ impl WindowAnswers {
 }
 
 impl PositionAnswers<'_> {
-    /// The combined answer. Parallel writes come in any order.
     fn judge(&self) -> ChainAnswer {
-        match judge(self.answers, true) {
-            ChainAnswer::Lacks(..) if self.parallel => ChainAnswer::Incomplete,
-            held => held,
-        }
+        judge(self.answers, Some(self.chain))
     }
 
     fn note(&self, held: ChainAnswer, findings: &mut VerificationResult) {

@@ -150,10 +150,7 @@ impl UnitStore {
             .map_err(OpenError::io("prepare files"))?;
         let mut before = progress::load(&*disk, owner, &names)?;
         before.accepted &= found.missing;
-        let lacks = before.lacks
-            || before.batch > found.last
-            || found.missing != before.accepted
-            || found.hides_records;
+        let lacks = before.shows_loss(&found);
         found.state.end = found.state.end.max(before.end);
         // Numbers above those of the missing batches, in case they come back.
         found.sequence = found.sequence.max(before.batch);

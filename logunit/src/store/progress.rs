@@ -13,6 +13,7 @@ use milonga_wire::Position;
 
 use super::directory::{OpenError, PROGRESS, PROGRESS_NEW};
 use super::format::{BadFile, FORMAT_VERSION, FileHead, Owner, PAGE, head_page};
+use super::recovery::RecoveredDirectory;
 use super::scan::read;
 
 const MAGIC: [u8; 8] = *b"mlngprog";
@@ -27,6 +28,16 @@ pub(super) struct SavedProgress {
     pub(super) lacks: bool,
     /// Data files that may be missing or truncated, by [`file_bit`]: a layout accounts for them.
     pub(super) accepted: u64,
+}
+
+impl SavedProgress {
+    /// True if the directory holds less than it once did, and no layout accounts for that (FILE-7).
+    pub(super) fn shows_loss(&self, found: &RecoveredDirectory) -> bool {
+        self.lacks
+            || self.batch > found.last
+            || found.missing & !self.accepted != 0
+            || found.hides_records
+    }
 }
 
 /// The bit of data file `number` in a set of files. Files 64 numbers apart share one.

@@ -13,6 +13,7 @@ use milonga_wire::{
 use super::directory::{self, OpenError};
 use super::file::{self, DataFile, ReadWindow};
 use super::index::Index;
+use super::progress;
 use super::recovery::{self, AccessMode};
 use crate::storage::{ReadError, SlotContent};
 
@@ -35,6 +36,10 @@ pub struct StoreView {
     /// True if every batch shows that the previous one was synced, and nothing after the last is
     /// torn.
     pub synced: bool,
+    /// The number of the last batch.
+    pub batch: u64,
+    /// True if it holds less than it once did, as far as the directory shows (FILE-7).
+    pub lacks: bool,
     index: Index,
     files: BTreeMap<u64, DataFile>,
     window: ReadWindow,
@@ -48,13 +53,16 @@ impl StoreView {
     pub fn open(disk: &dyn Disk) -> Result<Self, OpenError> {
         let (owned, names) = directory::open_read_only(disk)?;
         let found = recovery::recover(disk, owned.owner, &names, AccessMode::ReadOnly)?;
+        let before = progress::load(disk, owned.owner, &names)?;
         Ok(Self {
+            lacks: before.shows_loss(&found),
+            batch: found.last,
             cluster: owned.owner.cluster,
             identity: owned.owner.identity,
             name: owned.name,
             term: found.state.term,
             trimmed: found.state.trimmed,
-            end: found.state.end,
+            end: found.state.end.max(before.end),
             watermark: found.state.watermark,
             synced: found.synced,
             index: found.index,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use milonga_client::control::RepairError;
 use milonga_client::verify::{
     ChainAnswer, ComparedRecord, PositionSum, StreamTrails, UnitAnswer, VerificationResult,
     VerifyOptions, judge,
@@ -11,16 +12,17 @@ use milonga_client::verify::{
 use milonga_client::{control, verify};
 use milonga_host::Disk;
 use milonga_host::fs::FsDisk;
+use milonga_layout::ProgressTable;
 use milonga_logunit::storage::SlotContent;
 use milonga_logunit::store::OpenError;
 use milonga_logunit::store::view::StoreView;
 use milonga_wire::{
-    DecidedLayout, Identity, Layout, Position, ServerName, Span, StreamId, StreamLink,
+    Chain, DecidedLayout, Identity, Layout, Position, ServerName, Span, StreamId, StreamLink,
 };
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::{printed, progress, show_on};
+use crate::output::{notice, printed, progress, show_on};
 
 /// Streams per page of a directory's index.
 const STREAMS_PAGE: usize = 4_096;
@@ -48,7 +50,13 @@ impl VerifyArguments {
         let findings = if self.dirs.is_empty() {
             self.online(context).await?
         } else {
-            StoppedCluster::open(&self.dirs)?.verify()
+            let stopped = StoppedCluster::open(&self.dirs)?;
+            if stopped.layout.is_none() {
+                notice(
+                    "note: missing records are found only with the directory of a layout server",
+                );
+            }
+            stopped.verify()
         };
         context
             .output
@@ -58,7 +66,7 @@ impl VerifyArguments {
         }
         let damaged: u64 = findings.damaged.iter().map(|unit| unit.positions).sum();
         Err(Failure::damage(format!(
-            "{} violations, {damaged} damaged positions; run `milonga cluster repair` for damage, and replace a unit that differs from its head",
+            "{} violations, {damaged} damaged positions; run `milonga cluster repair` for damage; after a violation, keep all directories and report it",
             findings.violations_total
         )))
     }
@@ -86,14 +94,25 @@ impl RepairArguments {
         let mut all = printed! {
             term: layout.term,
             restored: 0,
+            filled: 0,
             lost: Vec::<Span>::new(),
             units: Vec::<ServerName>::new(),
         };
+        let mut failed = None;
         for unit in units {
-            let done = control::repair(&log, &unit).await?;
+            // A unit that is down holds up only the units of its own chains.
+            let done = match control::repair(&log, &unit).await {
+                Ok(done) => done,
+                Err(error @ RepairError::Unit(_)) => {
+                    failed.get_or_insert(error);
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            all.filled += done.filled;
             all.term = done.term;
             all.restored += done.restored;
-            if done.restored > 0 || !done.lost.is_empty() {
+            if done.restored + done.filled > 0 || !done.lost.is_empty() {
                 all.units.push(unit);
             }
             let new = done
@@ -104,13 +123,20 @@ impl RepairArguments {
             all.lost.extend(new);
         }
         context.output.one(&all, || {
+            let filled = match all.filled {
+                0 => String::new(),
+                count => format!("\n{count} positions that no unit held are junk now"),
+            };
             format!(
-                "{} positions restored in term {}{}",
+                "{} positions restored in term {}{filled}{}",
                 all.restored,
                 all.term,
                 format_spans("lost on every unit", &all.lost)
             )
         })?;
+        if let Some(error) = failed {
+            return Err(error.into());
+        }
         if all.lost.is_empty() {
             return Ok(());
         }
@@ -182,6 +208,8 @@ struct StoppedCluster {
     /// Highest watermark known to any unit.
     watermark: Position,
     layout: Option<Layout>,
+    /// The progress that units reported, for each layout server.
+    reported: Vec<ProgressTable>,
     /// Keep the directories locked.
     locks: Vec<FsDisk>,
 }
@@ -192,6 +220,7 @@ impl StoppedCluster {
             units: vec![],
             watermark: Position::FIRST,
             layout: None,
+            reported: vec![],
             locks: vec![],
         };
         for dir in dirs {
@@ -228,6 +257,8 @@ impl StoppedCluster {
             Err(OpenError::OtherKind) => {
                 disk.lock().map_err(|_| Failure::from(OpenError::InUse))?;
                 let found = milonga_layout::LayoutStore::read(&disk)?;
+                self.reported
+                    .extend(found.as_ref().map(|found| found.progress.clone()));
                 let decided = found.and_then(|found| found.decided.into_iter().next_back());
                 let newest = self.layout.as_ref().map(|layout| layout.term);
                 if let Some(DecidedLayout { layout, .. }) = decided
@@ -247,6 +278,13 @@ impl StoppedCluster {
 
     fn verify(mut self) -> VerificationResult {
         let mut findings = VerificationResult::default();
+        for unit in &mut self.units {
+            let reported = self.reported.iter().filter_map(|it| it.of(unit.identity));
+            // U13: the directory is an older copy.
+            for reported in reported.filter(|reported| reported.batch > unit.batch) {
+                (unit.lacks, unit.end) = (true, unit.end.max(reported.end));
+            }
+        }
         let watermark = self.units.iter().map(|unit| unit.watermark).max();
         self.watermark = watermark.unwrap_or_default();
         let torn = self.units.iter().filter(|unit| !unit.synced);
@@ -270,23 +308,28 @@ impl StoppedCluster {
         let start = trims.iter().map(|(_, at)| *at).max().unwrap_or_default();
         let all = Span::new(start, end);
         let mut trails = StreamTrails::default();
-        for (members, order, span) in self.chain_ranges(all) {
-            self.verify_range(&members, order, span, &mut trails, &mut findings);
+        let layout = self.layout.clone();
+        for (members, chain, span) in self.chain_ranges(layout.as_ref(), all) {
+            self.verify_range(&members, chain, span, &mut trails, &mut findings);
         }
         findings.streams = trails.len() as u64;
         self.indexes(all, &trails, &mut findings);
         findings
     }
 
-    /// Cuts `all` by chains: members head first, whether their order is known, and their range.
-    fn chain_ranges(&self, all: Span) -> Vec<(Vec<ChainMember>, bool, Span)> {
-        let Some(layout) = &self.layout else {
+    /// Cuts `all` by chains: members head first, their chain if there is a layout, and their range.
+    fn chain_ranges<'a>(
+        &self,
+        layout: Option<&'a Layout>,
+        all: Span,
+    ) -> Vec<(Vec<ChainMember>, Option<&'a Chain>, Span)> {
+        let Some(layout) = layout else {
             let units = self.units.iter().enumerate();
             let members = units.map(|(number, unit)| ChainMember {
                 name: unit.name.clone(),
                 number: Some(number),
             });
-            return vec![(members.collect(), false, all)];
+            return vec![(members.collect(), None, all)];
         };
         let numbers: BTreeMap<Identity, usize> = self
             .units
@@ -299,7 +342,7 @@ impl StoppedCluster {
                 name: unit.name.to_string(),
                 number: numbers.get(&unit.identity).copied(),
             });
-            (members.collect(), true, span)
+            (members.collect(), Some(chain), span)
         });
         slices.collect()
     }
@@ -307,7 +350,7 @@ impl StoppedCluster {
     fn verify_range(
         &mut self,
         members: &[ChainMember],
-        order: bool,
+        chain: Option<&Chain>,
         span: Span,
         trails: &mut StreamTrails,
         findings: &mut VerificationResult,
@@ -326,8 +369,8 @@ impl StoppedCluster {
                 .iter()
                 .map(|member| self.read_position(member.number, position, &mut links))
                 .collect();
-            let verdict = judge(&answers, order);
-            if verdict == ChainAnswer::Hole && !order {
+            let verdict = judge(&answers, chain);
+            if verdict == ChainAnswer::Hole && chain.is_none() {
                 continue;
             }
             if let Some(links) = links {
@@ -354,6 +397,7 @@ impl StoppedCluster {
         match view.run(Span::one(position)).0 {
             // Everything below the watermark was on every unit, so a gap there is a loss.
             SlotContent::Absent if !view.synced && position < watermark => UnitAnswer::Unknown,
+            SlotContent::Absent if view.lacks && position < view.end => UnitAnswer::Unknown,
             SlotContent::Absent => UnitAnswer::Unwritten,
             SlotContent::Junk(term) => UnitAnswer::Junk(term),
             SlotContent::Trimmed => UnitAnswer::Trimmed,
@@ -375,26 +419,22 @@ impl StoppedCluster {
 
     /// Compares each directory's stream index with its entries.
     fn indexes(&self, all: Span, trails: &StreamTrails, findings: &mut VerificationResult) {
-        let listed: Option<BTreeSet<Identity>> = self
-            .layout
-            .as_ref()
-            .map(|layout| layout.units.iter().map(|unit| unit.identity).collect());
         if trails.is_partial() {
             return;
         }
         for (number, view) in self.units.iter().enumerate() {
-            if listed
-                .as_ref()
-                .is_some_and(|listed| !listed.contains(&view.identity))
-            {
-                continue;
-            }
+            // Only its ranges were read: a unit may hold copies, or what its chain decided otherwise.
+            let is_listed = |at: &Position| {
+                let layout = self.layout.as_ref();
+                layout.is_none_or(|layout| layout.chain_of(*at).0.units.contains(&view.identity))
+            };
             for stream in streams_of(view, trails) {
                 let (mut sum, mut from, mut first) =
                     (PositionSum::default(), Some(all.start), None);
                 while let Some(start) = from {
                     let span = Span::new(start, all.end);
-                    let (positions, next) = view.stream_positions(stream, span, STREAMS_PAGE);
+                    let (mut positions, next) = view.stream_positions(stream, span, STREAMS_PAGE);
+                    positions.retain(is_listed);
                     first = first.or(positions.first().copied());
                     positions.into_iter().for_each(|at| sum.add(at));
                     from = next;
