@@ -24,7 +24,7 @@ macro_rules! served {
     ($($api:ident = $key:literal, $lowest:literal to $highest:literal;)*) => {
         #[derive(Clone, Copy, Debug, Eq, PartialEq)]
         #[repr(i16)]
-        enum ApiKey { $($api = $key),* }
+        pub(crate) enum ApiKey { $($api = $key),* }
 
         const SERVED: &[(ApiKey, i16, i16)] = &[$((ApiKey::$api, $lowest, $highest)),*];
     };

@@ -218,6 +218,11 @@ impl Catalog {
         ended.map(|(id, broker)| (id, &broker.address)).collect()
     }
 
+    /// Number of the last saved generation of a group.
+    pub(crate) fn generation_of(&self, group: &str) -> Option<i32> {
+        self.groups.get(group).map(|group| group.generation.number)
+    }
+
     /// Groups with members.
     pub(crate) fn used_groups(&self) -> Vec<String> {
         let groups = self.groups.iter();

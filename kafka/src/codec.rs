@@ -6,6 +6,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Elements of an array in a request.
 const ELEMENTS_MAX: usize = 1 << 16;
+/// Partitions of all topics of a request, and bytes of a topic's name there, as in Kafka. Each
+/// partition gets a copy of the name.
+const PARTITIONS_MAX: usize = 1 << 18;
+const TOPIC_BYTES_MAX: usize = 249;
 
 /// A request that does not follow the protocol. Its connection ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -123,12 +127,29 @@ impl Reader {
         &mut self,
         value: impl Fn(&mut Self) -> Result<T, Malformed>,
     ) -> Result<ByTopic<T>, Malformed> {
-        self.array(|body| {
+        let topics = self.nullable_topics(|body| {
+            let value = value(body)?;
+            body.end().map(|()| value)
+        });
+        Ok(topics?.unwrap_or_default())
+    }
+
+    /// Like [`Reader::topics`], but partitions have no tagged fields, and the list may be null.
+    pub(crate) fn nullable_topics<T>(
+        &mut self,
+        value: impl Fn(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Option<ByTopic<T>>, Malformed> {
+        let mut count = 0;
+        self.nullable_array(|body| {
             let topic = body.string()?;
-            let partitions = body.array(|body| {
-                let partition = (body.i32()?, value(body)?);
-                body.end().map(|()| partition)
-            })?;
+            if topic.len() > TOPIC_BYTES_MAX {
+                return Err(Malformed("the name of a topic has more than 249 bytes"));
+            }
+            let partitions = body.array(|body| Ok((body.i32()?, value(body)?)))?;
+            count += partitions.len();
+            if count > PARTITIONS_MAX {
+                return Err(Malformed("it names more than 262144 partitions"));
+            }
             body.end().map(|()| (topic, partitions))
         })
     }
@@ -312,6 +333,20 @@ mod tests {
         assert!(reader.bool().unwrap());
         assert!(reader.i8().is_err());
     }
+
+    /// KAFKA-1. Regression: each partition got a copy of its topic's name, however long.
+    #[test]
+    fn the_names_and_partitions_of_a_request_are_limited() {
+        let is_read = |name_bytes: usize, topics: usize| {
+            let topic = ("t".repeat(name_bytes), vec![(0, ()); ELEMENTS_MAX]);
+            let mut writer = Writer::default();
+            writer.topics(&vec![topic; topics], |_, ()| {});
+            Reader::new(writer.finish()).topics(|_| Ok(())).is_ok()
+        };
+        assert!(is_read(249, 4));
+        assert!(!is_read(250, 1) && !is_read(1, 5));
+    }
+
     #[test]
     fn the_compact_encoding_is_read_as_written() {
         let mut writer = Writer::new(true);

@@ -37,6 +37,9 @@ pub enum ConnectionError {
     /// Server certificates are valid only within the cluster.
     #[error("a server's certificate is not for clients; issue one with `--role reader`")]
     ServerCertificate,
+    /// The front end has lost or regained the log since the connection began. Clients connect again.
+    #[error("the front end lost or regained contact with the log")]
+    Outage,
     /// The client does not follow the protocol.
     #[error("{0}")]
     Malformed(String),
@@ -81,7 +84,7 @@ impl Frontend {
             .new_codec();
         let mut frames = FramedRead::new(reader, codec);
         let clock = &self.log().host().clock;
-        let mut is_librdkafka = false;
+        let (mut is_librdkafka, period) = (false, self.online_period());
         // Answers to writes. Other requests are served one at a time, as clients expect.
         let (mut writes, mut writing_bytes) = (FuturesOrdered::new(), 0);
         // Written, but not charged to the client's quota yet.
@@ -104,6 +107,10 @@ impl Frontend {
             let Ok(Some(frame)) = frame else {
                 return Ok(());
             };
+            // The request may have waited in the socket while this process was suspended.
+            if self.online_period() != period {
+                return Err(ConnectionError::Outage);
+            }
             let frame = frame?.freeze();
             let bytes = frame.len();
             let mut request = ClientRequest::parse(frame, host)?;

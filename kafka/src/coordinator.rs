@@ -133,6 +133,8 @@ impl Frontend {
                         to,
                     };
                     if let Err(error) = self.change(&rename).await {
+                        // The next attempt must begin with the id that the log has.
+                        self.close_group(name);
                         return (id, Err(error));
                     }
                 }
@@ -217,7 +219,8 @@ impl Frontend {
         Ok(group.change(|group, _| (group.describe(), group.state())))
     }
 
-    /// Checks that a client may commit offsets. Without a member, the group must have none.
+    /// Checks that a client may commit offsets. Without a member, the group must have none. For
+    /// a member, returns the saved generation whose assignment it has.
     pub(crate) async fn check_offsets(
         &self,
         name: &MemberName,
@@ -241,7 +244,9 @@ impl Frontend {
                 .then_some(())
                 .ok_or(KafkaError::RebalanceInProgress)
         })?;
-        Ok(Some(name.generation))
+        // A generation is not saved if the next rebalance begins before its assignments arrive.
+        let saved = self.read_stale(|catalog| catalog.generation_of(&name.group));
+        Ok(Some(name.generation.min(saved.unwrap_or_default())))
     }
 
     pub(crate) async fn commit_offsets(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use milonga_client::Log;
@@ -163,6 +163,8 @@ pub(crate) struct FrontendState {
     pub(crate) shutdown: CancellationToken,
     /// Time of the last sync with the log.
     synced: Mutex<Moment>,
+    /// Number of times that it has synced again after [`OFFLINE_AFTER`] without the log.
+    outages: AtomicU64,
     /// Front ends that stopped from this position on are listed for clients that may wait for them.
     pub(crate) stopped_since: Mutex<Position>,
     /// The last heartbeat of each front end, and when it was first seen here.
@@ -221,6 +223,7 @@ impl Frontend {
             was_mirror: AtomicBool::new(false),
             shutdown: CancellationToken::new(),
             synced: Mutex::new(log.host().clock.now()),
+            outages: AtomicU64::new(0),
             waiting_fetches: TaskTracker::new(),
             awaited: Notify::new(),
             catalog,
@@ -275,11 +278,17 @@ impl Frontend {
 
     /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
     pub fn is_offline(&self) -> bool {
-        let now = self.log().host().clock.now();
-        let synced = *self.shared.synced.lock();
-        now.since(synced) >= OFFLINE_AFTER
+        self.online_period().is_none()
             || self.shared.is_replaced.load(Ordering::Relaxed)
             || self.shared.shutdown.is_cancelled()
+    }
+
+    /// Number of the present period between outages; `None` during one. A request of an earlier period
+    /// must not be carried out: its client may have repeated it at another front end, and gone on.
+    pub(crate) fn online_period(&self) -> Option<u64> {
+        let now = self.log().host().clock.now();
+        let is_online = now.since(*self.shared.synced.lock()) < OFFLINE_AFTER;
+        is_online.then(|| self.shared.outages.load(Ordering::Relaxed))
     }
 
     /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front ends
@@ -378,6 +387,9 @@ impl Frontend {
         if let Err(error) = self.shared.catalog.sync().await {
             tracing::debug!(%error, "the log cannot be followed");
             return PAUSE;
+        }
+        if self.online_period().is_none() {
+            self.shared.outages.fetch_add(1, Ordering::Relaxed);
         }
         *self.shared.synced.lock() = self.log().host().clock.now();
         if self.shared.catalog.played() > before {

@@ -20,6 +20,9 @@ use crate::codec::Writer;
 use crate::coordinator::MemberName;
 use crate::topic::Topic;
 
+#[path = "interrupted_tests.rs"]
+mod interrupted;
+
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -80,17 +83,22 @@ async fn join(front: &Frontend) -> (String, i32) {
     join_with(front, Bytes::new()).await
 }
 
-async fn join_with(front: &Frontend, subscription: Bytes) -> (String, i32) {
-    let member_without_id = SavedMember {
-        id: String::new(),
+fn joining(id: &str) -> SavedMember {
+    SavedMember {
+        id: id.to_owned(),
         instance: None,
         client: "c".to_owned(),
         host: String::new(),
         session_ms: 20_000,
         rebalance_ms: 20_000,
-        protocols: vec![("range".to_owned(), subscription)],
+        protocols: vec![("range".to_owned(), Bytes::new())],
         assignment: Bytes::new(),
-    };
+    }
+}
+
+async fn join_with(front: &Frontend, subscription: Bytes) -> (String, i32) {
+    let mut member_without_id = joining("");
+    member_without_id.protocols[0].1 = subscription;
     let (id, joined) = front
         .join_group("g", member_without_id, "consumer".to_owned(), false)
         .await;

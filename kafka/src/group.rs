@@ -56,7 +56,10 @@ enum Phase {
         /// More members may come until then.
         is_first: bool,
     },
-    Completing,
+    Completing {
+        /// A leader that has not sent the assignments by then is removed.
+        until: Moment,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -130,7 +133,7 @@ impl Group {
             Phase::Stable if self.members.is_empty() => "Empty",
             Phase::Stable => "Stable",
             Phase::Preparing { .. } => "PreparingRebalance",
-            Phase::Completing => "CompletingRebalance",
+            Phase::Completing { .. } => "CompletingRebalance",
         }
     }
 
@@ -204,7 +207,7 @@ impl Group {
         let begins = match self.phase {
             Phase::Preparing { .. } => false,
             // The leader assigns partitions to the members that it knows.
-            Phase::Completing => is_changed || has_restarted,
+            Phase::Completing { .. } => is_changed || has_restarted,
             Phase::Stable => is_changed || is_leader,
         };
         if begins {
@@ -241,17 +244,22 @@ impl Group {
             }
             member.is_waiting = Some(id) == joined;
         }
-        let members = self.members.values();
-        let longest_ms = members.map(|member| member.saved.rebalance_ms).max();
         let time = if is_first {
             INITIAL_DELAY
         } else {
-            Duration::from_millis(longest_ms.unwrap_or_default().into())
+            self.rebalance_timeout()
         };
         self.phase = Phase::Preparing {
             until: now.plus(time),
             is_first,
         };
+    }
+
+    /// The time for each phase of a rebalance: the longest that a member has asked for.
+    fn rebalance_timeout(&self) -> Duration {
+        let members = self.members.values();
+        let longest_ms = members.map(|member| member.saved.rebalance_ms).max();
+        Duration::from_millis(longest_ms.unwrap_or_default().into())
     }
 
     /// Handles timeouts: removes expired members, and completes the join phase.
@@ -260,6 +268,10 @@ impl Group {
         let is_expired = |member: &Member| !member.is_waiting && now >= member.expires();
         if self.members.values().any(is_expired) {
             self.members.retain(|_, member| !is_expired(member));
+            self.continue_without(now);
+        }
+        if matches!(self.phase, Phase::Completing { until } if now >= until) {
+            self.members.remove(&self.leader);
             self.continue_without(now);
         }
         let Phase::Preparing { until, is_first } = self.phase else {
@@ -293,7 +305,9 @@ impl Group {
         self.phase = if self.is_unsaved {
             Phase::Stable
         } else {
-            Phase::Completing
+            Phase::Completing {
+                until: now.plus(self.rebalance_timeout()),
+            }
         };
         for member in self.members.values_mut() {
             (member.is_waiting, member.heartbeat_at) = (false, now);
@@ -361,7 +375,7 @@ impl Group {
 
     /// Activates the assignments of a saved generation, if it is still the newest.
     pub(crate) fn stabilize(&mut self, now: Moment, saved: SavedGeneration) {
-        if self.generation == saved.number && self.phase == Phase::Completing {
+        if self.generation == saved.number && matches!(self.phase, Phase::Completing { .. }) {
             let pending = std::mem::take(&mut self.pending);
             *self = Self {
                 pending,
@@ -380,8 +394,8 @@ impl Group {
         match self.phase {
             _ if generation != self.generation => Some(Err(KafkaError::RebalanceInProgress)),
             Phase::Preparing { .. } => Some(Err(KafkaError::RebalanceInProgress)),
-            Phase::Completing if member.is_some() => None,
-            Phase::Stable | Phase::Completing => {
+            Phase::Completing { .. } if member.is_some() => None,
+            Phase::Stable | Phase::Completing { .. } => {
                 let assignment = member.map(|member| member.saved.assignment.clone());
                 Some(assignment.ok_or(KafkaError::UnknownMember))
             }
@@ -400,7 +414,7 @@ impl Group {
         }
         match self.phase {
             Phase::Preparing { .. } => Err(KafkaError::RebalanceInProgress),
-            Phase::Stable | Phase::Completing => Ok(()),
+            Phase::Stable | Phase::Completing { .. } => Ok(()),
         }
     }
 
@@ -462,8 +476,10 @@ impl Group {
         let members = self.members.values().filter(|member| !member.is_waiting);
         let expires = members.map(Member::expires).min();
         match self.phase {
-            Phase::Preparing { until, .. } => Some(expires.map_or(until, |at| at.min(until))),
-            Phase::Stable | Phase::Completing => expires,
+            Phase::Preparing { until, .. } | Phase::Completing { until } => {
+                Some(expires.map_or(until, |at| at.min(until)))
+            }
+            Phase::Stable => expires,
         }
     }
 

@@ -3,7 +3,8 @@
 use milonga_objects::{DecideError, TransactError, View};
 use milonga_wire::Role;
 
-use crate::catalog::{CatalogUpdate, CommittedOffset, PartitionName};
+use crate::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
+use crate::coordinator::MemberName;
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::partition::{Partition, PartitionUpdate};
@@ -43,9 +44,11 @@ impl Frontend {
             return Err(KafkaError::InvalidRequest);
         }
         let fresh = (self.log().host().random.next() >> 1).cast_signed();
+        let period = self.online_period();
         loop {
             let find = |all: &Transactions| all.get(id).cloned();
             let before = self.shared.transactions.read(find).await?;
+            self.check_online(period)?;
             if let (Some(before), Some(_)) = (&before, expected)
                 && Some(before.producer) != expected
             {
@@ -139,6 +142,26 @@ impl Frontend {
         self.shared.transactions.update(&extend).await?.1
     }
 
+    /// Adds the offsets of a group's member to the transaction of a producer. After an error the
+    /// producer must abort it.
+    pub(crate) async fn add_member_offsets(
+        &self,
+        id: &str,
+        producer: ProducerName,
+        name: MemberName,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    ) -> Result<(), KafkaError> {
+        let checked = self.check_offsets(&name, &offsets).await?;
+        let added = self.add_offsets(id, producer, name.group.clone(), offsets);
+        added.await?;
+        // Members of a generation that was saved meanwhile may have read the old offsets.
+        let saved = |catalog: &Catalog| catalog.generation_of(&name.group);
+        if checked.is_some() && self.read(saved).await? > checked {
+            return Err(KafkaError::IllegalGeneration);
+        }
+        Ok(())
+    }
+
     /// Commits or aborts the transaction of a producer.
     pub(crate) async fn end_transaction(
         &self,
@@ -146,9 +169,11 @@ impl Frontend {
         producer: ProducerName,
         committed: bool,
     ) -> Result<(), KafkaError> {
+        let (period, mut began) = (self.online_period(), None);
         loop {
             let find = |all: &Transactions| all.of(id, producer).cloned();
             let found = self.shared.transactions.read(find).await??;
+            self.check_online(period)?;
             if found.began.is_none() {
                 // The answer to an earlier request may have been lost.
                 let is_repeated = found.committed.is_none_or(|before| before == committed);
@@ -156,12 +181,23 @@ impl Frontend {
                     .then_some(())
                     .ok_or(KafkaError::InvalidTransactionState);
             }
+            // A repeated request has ended it meanwhile, and this is the producer's next one.
+            if *began.get_or_insert(found.began) != found.began {
+                return Err(KafkaError::NotCoordinator);
+            }
             let id = id.to_owned();
             let end = TransactionUpdate::End { id, committed };
             if self.end(found, &end).await? {
                 return Ok(());
             }
         }
+    }
+
+    /// Checks that this front end has had the log since a request arrived in `period`. Otherwise the
+    /// entry that it has read may be of a later transaction or producer.
+    fn check_online(&self, period: Option<u64>) -> Result<(), KafkaError> {
+        let is_same = period.is_some() && period == self.online_period();
+        is_same.then_some(()).ok_or(KafkaError::NotCoordinator)
     }
 
     /// Ends a transaction in one record (KAFKA-5): at its producer's request, or because another

@@ -1,11 +1,11 @@
 //! Consumer groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 
 use bytes::Bytes;
 
-use super::{Answer, ClientRequest, answer_each, flatten};
+use super::{Answer, ClientRequest, answer_each, flatten, names_in};
 use crate::catalog::{
     Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration, SavedMember,
 };
@@ -177,10 +177,7 @@ impl Frontend {
     pub(super) async fn fetch_offsets(&self, request: &mut ClientRequest<'_>) -> Answer {
         let (version, body) = (request.version, &mut request.body);
         let group = body.string()?;
-        let wanted = body.nullable_array(|body| {
-            let topic = (body.string()?, body.array(Reader::i32)?);
-            body.end().map(|()| topic)
-        })?;
+        let asked = body.nullable_topics(|_| Ok(()))?;
         let is_stable = version >= 7 && body.bool()?;
         let read = |catalog: &Catalog| {
             let group = catalog.groups.get(&group);
@@ -197,16 +194,18 @@ impl Frontend {
                 .flat_map(|offsets| offsets.keys().cloned())
                 .collect()
         });
-        let wanted = wanted.unwrap_or_else(|| {
-            let all = offsets.keys();
-            all.map(|(topic, partition)| (topic.clone(), vec![*partition]))
-                .collect()
-        });
+        // Each topic and partition once: sarama keeps only the last entry of a topic.
+        let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+        let all = offsets.keys().filter(|_| asked.is_none());
+        let all = all.map(|(topic, partition)| (topic.as_str(), *partition));
+        for (topic, partition) in all.chain(names_in(asked.iter().flatten())) {
+            wanted.entry(topic).or_default().insert(partition);
+        }
         let mut response = request.throttled(3);
         response.array(&wanted, |response, (topic, partitions)| {
             response.string(topic);
             response.array(partitions, |response, partition| {
-                let name = (topic.clone(), *partition);
+                let name = ((*topic).to_owned(), *partition);
                 let found = offsets.get(&name);
                 response.i32(*partition);
                 response.i64(found.map_or(-1, |found| found.offset));

@@ -87,17 +87,14 @@ impl Frontend {
             let metadata = body.nullable_string()?.unwrap_or_default();
             Ok(CommittedOffset { offset, metadata })
         })?;
-        let all = flatten(&topics);
         let name = MemberName {
-            group: group.clone(),
+            group,
             member,
             generation,
             instance,
         };
-        let added = match self.check_offsets(&name, &all).await {
-            Ok(_) => self.add_offsets(&id, producer, group, all).await,
-            Err(error) => Err(error),
-        };
+        let added = self.add_member_offsets(&id, producer, name, flatten(&topics));
+        let added = added.await;
         let mut response = request.throttled(0);
         response.topics(&topics, |response, _| {
             response.i16(KafkaError::group_code_of(&added));

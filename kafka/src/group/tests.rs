@@ -235,3 +235,23 @@ async fn a_saved_group_goes_on_elsewhere() {
     rig.pass(SECOND * 9);
     assert_eq!(rig.group.state(), "Stable");
 }
+
+/// Regression: its heartbeats kept the others waiting without end.
+#[test]
+fn a_leader_that_sends_no_assignments_is_removed_at_the_rebalance_timeout() {
+    let mut rig = Rig::new();
+    rig.join("a");
+    rig.join("b");
+    rig.pass(INITIAL_DELAY);
+    assert_eq!(rig.group.sync(rig.now, ("b", 1), vec![]), Ok(None));
+
+    for _ in 0..60 {
+        assert_eq!(rig.group.assignment("b", 1), None);
+        rig.group.heartbeat(rig.now, ("a", 1)).unwrap();
+        rig.pass(SECOND);
+    }
+
+    let rejoin = Some(Err(KafkaError::RebalanceInProgress));
+    assert_eq!(rig.group.assignment("b", 1), rejoin);
+    assert!(rig.group.members.keys().eq(["b"]));
+}

@@ -1,0 +1,183 @@
+//! Requests of groups and transactions that are late, or fail half way.
+
+use futures_util::FutureExt;
+use miniature::Gate;
+
+use super::*;
+use crate::api::{self, ApiKey, ClientRequest};
+use crate::catalog::PartitionName;
+use crate::codec::Reader;
+use crate::transactions::ProducerName;
+
+/// Holds up the next append of any client, before it has a position.
+fn hold_next_append(cluster: &Cluster) -> Gate {
+    let gate = Gate::new();
+    let mut fault = Some(Fault::Hold(gate.clone()));
+    cluster.rule(move |_, request| fault.take_if(|_| request.verb() == "take tokens"));
+    gate
+}
+
+/// Sends a request in a compact version. Returns the response behind its throttle time.
+async fn call(front: &Frontend, api: ApiKey, version: i16, body: Writer) -> Reader {
+    let mut head = Writer::default();
+    head.i16(api as i16);
+    head.i16(version);
+    head.i32(0);
+    head.nullable_string(None);
+    head.i8(0);
+    let frame = [head.finish(), body.finish()].concat();
+    let mut request = ClientRequest::parse(frame.into(), "h").unwrap();
+    let mut response = Reader::new(api::answer(front, &mut request).await.unwrap().1);
+    response.set_compact().unwrap();
+    response.i32().unwrap();
+    response
+}
+
+fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {
+    let (offset, metadata) = (7, String::new());
+    (
+        ("t".to_owned(), partition),
+        CommittedOffset { offset, metadata },
+    )
+}
+
+async fn begin_transaction(front: &Frontend, producer: ProducerName) {
+    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    added.await.unwrap();
+}
+
+/// KAFKA-5. Regression: it aborted the next one, whose records were acknowledged.
+#[tokio::test(start_paused = true)]
+async fn a_late_end_of_a_transaction_leaves_the_next_one_open() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    create(&slow, "t").await;
+    let producer = slow.begin_producer("p", 60_000, None).await.unwrap();
+    begin_transaction(&slow, producer).await;
+    let gate = hold_next_append(&cluster);
+
+    let repeated = async {
+        gate.arrived().await;
+        other.end_transaction("p", producer, false).await.unwrap();
+        begin_transaction(&other, producer).await;
+        gate.open();
+    };
+    let (late, ()) = tokio::join!(biased; slow.end_transaction("p", producer, false), repeated);
+
+    assert_eq!(late, Err(KafkaError::NotCoordinator));
+    other.end_transaction("p", producer, true).await.unwrap();
+}
+
+/// Their clients may have repeated them at another front end, and sent later requests.
+#[tokio::test(start_paused = true)]
+async fn requests_from_before_an_outage_are_not_served_after_it() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let clock = front.log().host().clock.clone();
+    create(&front, "t").await;
+    let ((mut client, server), serving) = (duplex(1 << 10), front.clone());
+    tokio::spawn(async move { serving.serve(server, "h").await });
+    cluster.rule(|_, _| Some(Fault::Down));
+
+    let outage = async {
+        clock.sleep(OFFLINE_AFTER + SECOND).await;
+        cluster.heal();
+    };
+    let (begun, ()) = tokio::join!(biased; front.begin_producer("p", 60_000, None), outage);
+    clock.sleep(SECOND * 12).await;
+    client.write_all(&produce(0)).await.unwrap();
+
+    assert_eq!(begun, Err(KafkaError::NotCoordinator));
+    answer(&mut client).await.unwrap_err();
+    front.begin_producer("p", 60_000, None).await.unwrap();
+}
+
+/// Regression: the partition's next owner had read the old offset, so both processed its records.
+#[tokio::test(start_paused = true)]
+async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let (id, generation) = join(&front).await;
+    let mut request = Writer::new(true);
+    ["p", "g"].iter().for_each(|name| request.string(name));
+    request.i64(producer.id);
+    request.i16(producer.epoch);
+    request.i32(generation);
+    request.string(&id);
+    request.nullable_string(None);
+    request.topics(&vec![("t".to_owned(), vec![(0, ())])], |request, ()| {
+        request.i64(7);
+        request.i32(-1);
+        request.nullable_string(None);
+    });
+    let gate = hold_next_append(&cluster);
+
+    let rebalance = async {
+        gate.arrived().await;
+        front.leave_group("g", &id).await.unwrap();
+        gate.open();
+    };
+    let commit = call(&front, ApiKey::TxnOffsetCommit, 3, request);
+    let (mut response, ()) = tokio::join!(biased; commit, rebalance);
+
+    let codes = response.topics(Reader::i16).unwrap();
+    assert_eq!(codes[0].1, [(0, KafkaError::IllegalGeneration.code())]);
+}
+
+/// Regression: it was refused, and clients took their partitions for lost.
+#[tokio::test(start_paused = true)]
+async fn a_commit_counts_after_a_rebalance_that_another_interrupted() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let (id, saved) = join(&front).await;
+    let join = |id: &str| front.join_group("g", joining(id), "consumer".to_owned(), false);
+    let unsaved = join(&id).await.1.unwrap().generation;
+    assert!(join("").now_or_never().is_none());
+
+    let committed = front.commit_offsets(member(&id, unsaved), vec![offset_of(0)]);
+
+    assert_eq!((committed.await, unsaved), (Ok(()), saved + 1));
+}
+
+/// Regression: the log kept its old id, so the next coordinator fenced it.
+#[tokio::test(start_paused = true)]
+async fn a_static_member_keeps_its_place_if_its_new_id_is_saved_at_the_second_attempt() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let start = || {
+        let mut joins = joining("");
+        joins.instance = Some("static".to_owned());
+        front.join_group("g", joins, "consumer".to_owned(), false)
+    };
+    let (id, joined) = start().await;
+    let synced = front.sync_group(member(&id, joined.unwrap().generation), vec![]);
+    synced.await.unwrap();
+    cluster.rule(|_, request| (request.verb() == "take tokens").then_some(Fault::Down));
+    start().await.1.unwrap_err();
+    cluster.heal();
+
+    let (id, joined) = start().await;
+
+    joined.unwrap();
+    let saved = front.read(|catalog| catalog.groups["g"].generation.members[0].id.clone());
+    assert_eq!(saved.await, Ok(id));
+}
+
+/// Regression: the topic came once for each partition, and sarama kept only the last.
+#[tokio::test(start_paused = true)]
+async fn all_offsets_of_a_group_are_listed_by_topic() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let committed = front.commit_offsets(member("", -1), vec![offset_of(0), offset_of(1)]);
+    committed.await.unwrap();
+    let mut request = Writer::new(true);
+    request.string("g");
+    request.nullable_string(None);
+
+    let mut response = call(&front, ApiKey::OffsetFetch, 6, request).await;
+
+    let offset = |body: &mut Reader| Ok((body.i64()?, body.i32()?, body.string()?, body.i16()?).0);
+    let expected = [("t".to_owned(), vec![(0, 7), (1, 7)])];
+    assert_eq!(response.topics(offset).unwrap(), expected);
+}
