@@ -35,7 +35,7 @@ served! {
     Fetch = 1, 4 to 11;
     ListOffsets = 2, 1 to 3;
     Metadata = 3, 0 to 8;
-    OffsetCommit = 8, 2 to 7;
+    OffsetCommit = 8, 1 to 7;
     OffsetFetch = 9, 1 to 7;
     FindCoordinator = 10, 0 to 2;
     JoinGroup = 11, 1 to 5;
@@ -62,7 +62,7 @@ served! {
 
 impl ApiKey {
     /// True for the versions in the compact encoding that some clients insist on.
-    fn is_compact(self, version: i16) -> bool {
+    pub(crate) fn is_compact(self, version: i16) -> bool {
         match self {
             Self::OffsetFetch => version >= 6,
             Self::TxnOffsetCommit => version >= 3,

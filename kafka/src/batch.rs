@@ -109,9 +109,9 @@ pub(crate) fn check(batch: &[u8], is_transactional: bool) -> Result<(), KafkaErr
     if !compression::is_plausible(method, &batch[HEADER_BYTES..]) {
         return Err(KafkaError::CorruptBatch);
     }
-    // Offsets would count records that are not there.
+    // Offsets would count records that are not there, or consumers skip some that are.
     let has_all = if method == 0 {
-        records(batch).count() == header.records as usize
+        keyed_records(&header, &batch[HEADER_BYTES..]).is_some()
     } else {
         header.records <= COMPRESSED_RECORDS_MAX
     };
@@ -130,15 +130,18 @@ pub(crate) fn with_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
     [Bytes::from(place), batch.slice(PLACE_BYTES..)]
 }
 
-/// Bodies of the records of an uncompressed batch. Ends early at a malformed one.
-fn records(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut rest = batch.get(HEADER_BYTES..).unwrap_or_default();
-    std::iter::from_fn(move || {
-        let length = usize::try_from(varint(&mut rest)?).ok()?;
-        let (record, behind) = rest.split_at_checked(length)?;
-        rest = behind;
-        Some(record)
-    })
+/// The batch with the latest time of its records in its header, if its producer has left that out, as
+/// sarama does. Retention and searches by time rely on it.
+pub(crate) fn complete_time(batch: &[u8]) -> Option<Bytes> {
+    let header = BatchHeader::parse(batch).filter(|header| header.latest_ms < header.first_ms)?;
+    let records = unpack(batch).unwrap_or_default();
+    let records = keyed_records(&header, &records).unwrap_or_default();
+    let latest_ms = records.iter().map(|record| record.time_ms).max();
+    Some(with_latest_ms(batch, latest_ms.unwrap_or(header.first_ms)))
+}
+
+pub(crate) fn with_latest_ms(batch: &[u8], latest_ms: i64) -> Bytes {
+    with_checksum(&[&batch[21..35], &latest_ms.to_be_bytes(), &batch[43..]].concat())
 }
 
 /// A record, as a compaction sees it.
@@ -151,6 +154,10 @@ pub(crate) struct KeyedRecord<'a> {
     time_ms: i64,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) has_value: bool,
+}
+
+pub(crate) fn is_compressed(batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).is_some_and(|header| header.attributes & COMPRESSION != 0)
 }
 
 /// The records of a batch, decompressed; `None` if that fails.
@@ -233,15 +240,16 @@ pub(crate) fn retain(batch: &[u8], records: &[KeyedRecord<'_>]) -> Bytes {
     with_checksum(&checked)
 }
 
-/// Offset delta and time of the first record at or after `time_ms`. For a compressed batch that is
-/// its first record.
-pub(crate) fn first_since(batch: &[u8], time_ms: i64) -> Option<(u32, i64)> {
+/// Offset delta and time of the first record at or after `time_ms`, from the delta `from` on. For a
+/// compressed batch that is `from`, with the batch's first time.
+pub(crate) fn first_since(batch: &[u8], time_ms: i64, from: u32) -> Option<(u32, i64)> {
     let header = BatchHeader::parse(batch)?;
     if header.attributes & COMPRESSION != 0 {
-        return Some((0, header.first_ms));
+        return Some((from, header.first_ms));
     }
     let records = keyed_records(&header, &batch[HEADER_BYTES..])?;
-    let found = records.iter().find(|record| record.time_ms >= time_ms)?;
+    let mut kept = records.iter().filter(|record| record.number >= from);
+    let found = kept.find(|record| record.time_ms >= time_ms)?;
     Some((found.number, found.time_ms))
 }
 
@@ -384,8 +392,12 @@ pub(crate) mod tests {
 
     /// Values of the records of an uncompressed batch.
     pub(crate) fn values(batch: &[u8]) -> Vec<String> {
-        let values = super::records(batch).map(|record| {
-            let mut rest = &record[1..];
+        let header = BatchHeader::parse(batch).unwrap();
+        let records = keyed_records(&header, &batch[HEADER_BYTES..]).unwrap();
+        let values = records.into_iter().map(|record| {
+            let mut rest = record.whole;
+            varint(&mut rest).unwrap();
+            rest = &rest[1..];
             let [.., key] = [(); 3].map(|()| varint(&mut rest).unwrap());
             rest = &rest[usize::try_from(key).unwrap_or(0)..];
             let length = usize::try_from(varint(&mut rest).unwrap()).unwrap();
@@ -427,6 +439,16 @@ pub(crate) mod tests {
         }
     }
 
+    /// Regression: it was accepted, and consumers would have skipped the records of others.
+    #[test]
+    fn a_batch_with_an_offset_beyond_its_end_is_refused() {
+        let mut checked = batch((-1, -1, -1), 50, &["a"])[UNCHECKED_BYTES..].to_vec();
+        // Behind the record's length, attributes and time.
+        checked[HEADER_BYTES - UNCHECKED_BYTES + 3] = 100;
+        let checked = check(&with_checksum(&checked), false);
+        assert_eq!(checked, Err(KafkaError::CorruptBatch));
+    }
+
     #[test]
     fn keys_are_found_missing() {
         let keyed = of_records(&[TopicRecord::new("k", "v")]);
@@ -438,9 +460,9 @@ pub(crate) mod tests {
     #[test]
     fn a_record_is_found_by_its_time() {
         let sent = batch((-1, -1, -1), 50, &["a", "b", "c"]);
-        assert_eq!(first_since(&sent, 0), Some((0, 50)));
-        assert_eq!(first_since(&sent, 51), Some((1, 1_050)));
-        assert_eq!(first_since(&sent, 2_050), Some((2, 2_050)));
-        assert_eq!(first_since(&sent, 2_051), None);
+        assert_eq!(first_since(&sent, 0, 0), Some((0, 50)));
+        assert_eq!(first_since(&sent, 51, 0), Some((1, 1_050)));
+        assert_eq!(first_since(&sent, 2_050, 0), Some((2, 2_050)));
+        assert_eq!(first_since(&sent, 2_051, 0), None);
     }
 }

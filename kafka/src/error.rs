@@ -63,6 +63,8 @@ pub(crate) enum KafkaError {
     InvalidAcks = 21,
     /// Records of a compacted topic need keys.
     InvalidRecord = 87,
+    /// The topic's `cleanup.policy` does not allow it.
+    PolicyViolation = 44,
 }
 
 impl KafkaError {

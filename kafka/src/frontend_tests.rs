@@ -13,15 +13,18 @@ use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
+use crate::api::{self, ApiKey, ClientRequest};
 use crate::batch::tests::{batch, transactional, values};
 use crate::batch::{TopicRecord, of_records};
 use crate::catalog::{CommittedOffset, SavedMember, name_of, object_of};
-use crate::codec::Writer;
+use crate::codec::{Reader, Writer};
 use crate::coordinator::MemberName;
 use crate::topic::Topic;
 
 #[path = "interrupted_tests.rs"]
 mod interrupted;
+#[path = "offsets_tests.rs"]
+mod offsets;
 
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -62,6 +65,26 @@ async fn write(front: &Frontend, topic: &str, batch: Bytes) -> Result<u64, Kafka
 async fn bounds(front: &Frontend, topic: &str) -> (u64, u64) {
     let partition = front.partition(topic, 0).await.unwrap();
     partition.view.read(Partition::bounds).await.unwrap()
+}
+
+/// Sends a request. Returns the response behind its throttle time.
+async fn call(front: &Frontend, api: ApiKey, version: i16, body: Writer) -> Reader {
+    let mut head = Writer::default();
+    head.i16(api as i16);
+    head.i16(version);
+    head.i32(0);
+    head.nullable_string(None);
+    if api.is_compact(version) {
+        head.i8(0);
+    }
+    let frame = [head.finish(), body.finish()].concat();
+    let mut request = ClientRequest::parse(frame.into(), "h").unwrap();
+    let mut response = Reader::new(api::answer(front, &mut request).await.unwrap().1);
+    if api.is_compact(version) {
+        response.set_compact().unwrap();
+    }
+    response.i32().unwrap();
+    response
 }
 
 async fn create(front: &Frontend, topic: &str) {
@@ -594,6 +617,10 @@ async fn a_topic_goes_on_behind_a_change_that_is_too_large_for_it() {
 
 /// A request to write two records.
 fn produce(number: i32) -> Vec<u8> {
+    produce_batch(number, &batch(PLAIN, 0, &["a", "b"]))
+}
+
+fn produce_batch(number: i32, batch: &Bytes) -> Vec<u8> {
     let mut produce = Writer::default();
     produce.i16(0);
     produce.i16(3);
@@ -606,7 +633,7 @@ fn produce(number: i32) -> Vec<u8> {
         produce.string("t");
         produce.array([0_i32], |produce, partition| {
             produce.i32(partition);
-            produce.bytes(&batch(PLAIN, 0, &["a", "b"]));
+            produce.bytes(batch);
         });
     });
     let produce = produce.finish();

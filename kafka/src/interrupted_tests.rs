@@ -4,9 +4,7 @@ use futures_util::FutureExt;
 use miniature::Gate;
 
 use super::*;
-use crate::api::{self, ApiKey, ClientRequest};
 use crate::catalog::PartitionName;
-use crate::codec::Reader;
 use crate::transactions::ProducerName;
 
 /// Holds up the next append of any client, before it has a position.
@@ -15,22 +13,6 @@ fn hold_next_append(cluster: &Cluster) -> Gate {
     let mut fault = Some(Fault::Hold(gate.clone()));
     cluster.rule(move |_, request| fault.take_if(|_| request.verb() == "take tokens"));
     gate
-}
-
-/// Sends a request in a compact version. Returns the response behind its throttle time.
-async fn call(front: &Frontend, api: ApiKey, version: i16, body: Writer) -> Reader {
-    let mut head = Writer::default();
-    head.i16(api as i16);
-    head.i16(version);
-    head.i32(0);
-    head.nullable_string(None);
-    head.i8(0);
-    let frame = [head.finish(), body.finish()].concat();
-    let mut request = ClientRequest::parse(frame.into(), "h").unwrap();
-    let mut response = Reader::new(api::answer(front, &mut request).await.unwrap().1);
-    response.set_compact().unwrap();
-    response.i32().unwrap();
-    response
 }
 
 fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {

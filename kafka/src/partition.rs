@@ -257,12 +257,14 @@ impl Partition {
         Ok(found)
     }
 
-    /// The first batch with a record at or after a time.
-    pub(crate) fn first_since(&self, time_ms: i64) -> Option<(BatchEntry, Option<Bytes>)> {
-        let found = self
-            .batches
-            .iter()
-            .position(|batch| batch.latest_ms >= time_ms)?;
+    /// The first batch that ends above the offset `from`, and has a record at or after a time.
+    pub(crate) fn first_since(
+        &self,
+        time_ms: i64,
+        from: u64,
+    ) -> Option<(BatchEntry, Option<Bytes>)> {
+        let is_found = |batch: &BatchEntry| batch.latest_ms >= time_ms && batch.end() > from;
+        let found = self.batches.iter().position(is_found)?;
         Some((self.batches[found], self.recent(found)))
     }
 
@@ -276,6 +278,10 @@ impl Partition {
                 .age_ms
                 .is_some_and(|age| batch.latest_ms < now_ms - age);
             let is_surplus = limits.bytes.is_some_and(|bytes| kept >= bytes);
+            // A batch without a time goes with the next one that is old.
+            if batch.latest_ms < 0 && !is_surplus {
+                continue;
+            }
             if !is_old && !is_surplus {
                 break;
             }
@@ -624,7 +630,7 @@ mod tests {
         assert_eq!(offsets(&partition, 1, 1_000), [0, 2, 3]);
         assert_eq!(offsets(&partition, 4, 1_000), [0; 0]);
         assert!(partition.batches_from(5, 5, 1).is_err());
-        let (last, bytes) = partition.first_since(6_000).unwrap();
+        let (last, bytes) = partition.first_since(6_000, 0).unwrap();
         assert_eq!(
             (last.position, last.part, last.offset),
             (Position(90), 1, 3)

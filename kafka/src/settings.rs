@@ -84,11 +84,16 @@ pub(crate) fn delete_retention_ms(settings: &BTreeMap<String, String>) -> Option
     policy.contains("compact").then_some(kept)
 }
 
+/// True if records of a topic are removed by compaction alone.
+pub(crate) fn is_only_compacted(settings: &BTreeMap<String, String>) -> bool {
+    let policy = settings.get("cleanup.policy");
+    policy.is_some_and(|policy| !policy.contains("delete"))
+}
+
 /// Limits of a topic with these settings. A topic that is only compacted keeps the last record of
 /// each key, however old.
 pub(crate) fn limits(settings: &BTreeMap<String, String>) -> RetentionLimits {
-    let policy = settings.get("cleanup.policy");
-    if policy.is_some_and(|policy| !policy.contains("delete")) {
+    if is_only_compacted(settings) {
         return RetentionLimits::default();
     }
     let age_ms =

@@ -99,8 +99,30 @@ func main() {
 		end, err := client.GetOffset(topic, partition, sarama.OffsetNewest)
 		check(err)
 		ends += end
+		// Sarama leaves out the latest time of a batch, which retention and this search need.
+		first, err := client.GetOffset(topic, partition, 1)
+		check(err)
+		if first != 0 {
+			panic(fmt.Sprint("the search by time found ", first))
+		}
 	}
 	if ends != int64(len(found)) {
 		panic(fmt.Sprint(ends, " records of ", len(found)))
+	}
+	// The members commit once a second. A request without topics lists all offsets of the group.
+	for attempt, committed := 0, int64(0); committed != ends; attempt++ {
+		if attempt == 60 {
+			panic(fmt.Sprint("offsets of ", committed, " records of ", ends))
+		}
+		time.Sleep(time.Second)
+		committed = 0
+		coordinator, err := client.Coordinator(topic)
+		check(err)
+		all := &sarama.OffsetFetchRequest{Version: 2, ConsumerGroup: topic}
+		if offsets, err := coordinator.FetchOffset(all); err == nil {
+			for _, partition := range offsets.Blocks[topic] {
+				committed += partition.Offset
+			}
+		}
 	}
 }

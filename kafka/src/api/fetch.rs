@@ -1,5 +1,6 @@
 //! Reads of batches, and of offsets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::open_partition::PartitionHandle;
 use crate::partition::{BatchEntry, Partition, PartitionUpdate};
+use crate::settings::is_only_compacted;
 
 /// One response takes this fraction of the free budget, or the minimum. It never waits for the
 /// budget, since a client that has stopped reading holds its share for a minute.
@@ -251,6 +253,7 @@ impl Frontend {
                     _ => FoundPartition::failed(KafkaError::NotReadable),
                 });
                 bytes_max = bytes_max.saturating_sub(some.bytes());
+                tokio::task::coop::consume_budget().await;
                 found.push((*number, some));
             }
             all.push((topic.clone(), found));
@@ -289,9 +292,17 @@ impl Frontend {
         self.open_partitions(names_in(&topics)).await;
         // Every acknowledged record counts, whichever front end wrote it.
         let synced = self.shared.catalog.sync().await.map_err(KafkaError::from);
-        let find = |name, time_ms| async move {
-            synced?;
-            self.find_offset(name, time_ms, read_committed).await
+        let mut asked = BTreeSet::new();
+        let find = |name: PartitionName, time_ms| {
+            // Refused as in Kafka: each search may read a batch.
+            let is_repeated = !asked.insert(name.clone());
+            async move {
+                synced?;
+                if is_repeated {
+                    return Err(KafkaError::InvalidRequest);
+                }
+                self.find_offset(name, time_ms, read_committed).await
+            }
         };
         let found = answer_each(topics, find).await;
         let mut response = request.throttled(2);
@@ -320,9 +331,9 @@ impl Frontend {
             } else {
                 next
             };
-            (start, end, partition.first_since(time_ms))
+            (start, end)
         };
-        let (start, end, found) = match partition.view.read_local(find) {
+        let (start, end) = match partition.view.read_local(find) {
             Ok(found) => found,
             // The view may have to reload from a snapshot.
             Err(_) => partition.view.read(find).await?,
@@ -334,18 +345,24 @@ impl Frontend {
             ..0 => return Err(KafkaError::UnsupportedVersion),
             0.. => {}
         }
-        let Some(found) = found else {
-            return Ok((-1, -1));
-        };
-        let offset = found.0.offset;
-        let stored = self.stored_batches(&partition, vec![found]).await?;
-        Ok(match batch::first_since(&stored[0].1, time_ms) {
-            Some((number, time_ms)) => {
-                let offset = offset + u64::from(number);
-                (time_ms, offset.max(start).cast_signed())
+        let mut from = start;
+        while let Some(found) = partition
+            .view
+            .read_stale(|it| it.first_since(time_ms, from))
+        {
+            let (place, batch) = self
+                .stored_batches(&partition, vec![found])
+                .await?
+                .remove(0);
+            let deleted = from.saturating_sub(place.offset) as u32;
+            if let Some((number, time_ms)) = batch::first_since(&batch, time_ms, deleted) {
+                let offset = place.offset + u64::from(number);
+                let found = (offset < end).then_some((time_ms, offset.cast_signed()));
+                return Ok(found.unwrap_or((-1, -1)));
             }
-            None => (-1, -1),
-        })
+            from = place.offset + u64::from(place.records);
+        }
+        Ok((-1, -1))
     }
 
     /// Removes the records below an offset.
@@ -370,8 +387,15 @@ impl Frontend {
         }
         let partition = self.partition(&topic, partition).await?;
         let (_, end) = partition.view.read(Partition::bounds).await?;
-        // -1 stands for all.
-        let below = u64::try_from(below).unwrap_or(end);
+        if self.topic(&topic, |topic| is_only_compacted(&topic.settings)) == Some(true) {
+            return Err(KafkaError::PolicyViolation);
+        }
+        // -1 stands for all. Clients use other negative numbers for offsets that they do not know.
+        let below = if below == -1 {
+            end
+        } else {
+            below.cast_unsigned()
+        };
         if below > end {
             return Err(KafkaError::OffsetOutOfRange);
         }

@@ -125,11 +125,15 @@ impl Frontend {
     pub(super) async fn commit(&self, request: &mut ClientRequest<'_>) -> Answer {
         let (version, body) = (request.version, &mut request.body);
         let member = member(body, version >= 7)?;
-        if version <= 4 {
+        if (2..=4).contains(&version) {
             let _kept_ms = body.i64()?;
         }
         let topics = body.topics(|body| {
             let offset = body.i64()?;
+            // Sarama sends this version by default.
+            if version == 1 {
+                let _time_ms = body.i64()?;
+            }
             if version >= 6 {
                 let _leader_epoch = body.i32()?;
             }

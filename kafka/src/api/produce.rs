@@ -74,11 +74,17 @@ impl Frontend {
             return Err(KafkaError::NotWritten);
         }
         batch::check(&batch, is_transactional)?;
-        if is_compacted && !batch::has_keys(&batch) {
+        let lacks_keys = is_compacted && !batch::has_keys(&batch);
+        let completed = batch::complete_time(&batch);
+        // Both decompress, which may take milliseconds for a few hundred bytes of the request.
+        if (is_compacted || completed.is_some()) && batch::is_compressed(&batch) {
+            tokio::task::yield_now().await;
+        }
+        if lacks_keys {
             return Err(KafkaError::InvalidRecord);
         }
         let partition = self.partition(&topic, partition).await?;
-        self.append(&partition, batch, timeout)
+        self.append(&partition, completed.unwrap_or(batch), timeout)
     }
 }
 

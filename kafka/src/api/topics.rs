@@ -200,10 +200,13 @@ impl Frontend {
 
     pub(super) async fn describe_configs(&self, request: &mut ClientRequest<'_>) -> Answer {
         let (version, body) = (request.version, &mut request.body);
-        let resources = body.array(|body| {
+        let mut resources = body.array(|body| {
             let resource = (body.i8()?, body.string()?);
             Ok((resource, body.nullable_array(Reader::string)?))
         })?;
+        // Each once, or a small request could have an answer of gigabytes.
+        let mut asked = BTreeSet::new();
+        resources.retain(|(resource, _)| asked.insert(resource.clone()));
         let topics = self.read(|catalog: &Catalog| catalog.topics.clone()).await;
         let mut response = request.throttled(0);
         response.array(resources, |response, ((kind, name), wanted)| {

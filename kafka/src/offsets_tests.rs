@@ -1,0 +1,106 @@
+//! Requests that find or delete records by offset and time.
+
+use super::*;
+use crate::batch::with_latest_ms;
+
+/// Sends `body`, followed by a number for each of some entries for partition 0 of the topic `t`.
+async fn ask(front: &Frontend, api: ApiKey, mut body: Writer, numbers: &[i64]) -> Reader {
+    let entries = numbers.iter().map(|number| (0, *number));
+    let topics = vec![("t".to_owned(), entries.collect())];
+    body.topics(&topics, |body, number| body.i64(*number));
+    call(front, api, 1 + i16::from(api == ApiKey::ListOffsets), body).await
+}
+
+/// Error code, time and offset of the first committed record at or after each of the times.
+async fn search(front: &Frontend, times_ms: &[i64]) -> Vec<(i16, i64, i64)> {
+    let mut head = Writer::default();
+    head.i32(-1);
+    head.i8(1);
+    let mut response = ask(front, ApiKey::ListOffsets, head, times_ms).await;
+    let found = response.topics(|body| Ok((body.i16()?, body.i64()?, body.i64()?)));
+    let (_, found) = found.unwrap().remove(0);
+    found.into_iter().map(|(_, found)| found).collect()
+}
+
+/// The error code of a deletion.
+async fn delete(front: &Frontend, below: i64) -> i16 {
+    let mut response = ask(front, ApiKey::DeleteRecords, Writer::default(), &[below]).await;
+    let deleted = response.topics(|body| body.i64().and(body.i16()));
+    deleted.unwrap()[0].1[0].1
+}
+
+/// Regression: sarama's records were deleted within a minute, and no search found them.
+#[tokio::test(start_paused = true)]
+async fn batches_without_a_latest_time_are_kept_and_found_by_the_times_of_their_records() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let now_ms = front.log().host().clock.wall_ms().cast_signed();
+    let sent = with_latest_ms(&batch(PLAIN, now_ms, &["a", "b"]), -1);
+    // The first is stored as earlier versions did.
+    write(&front, "t", sent.clone()).await.unwrap();
+    front.clean_up_at(now_ms.cast_unsigned()).await.unwrap();
+    assert_eq!(bounds(&front, "t").await, (0, 2));
+
+    let ((mut client, server), serving) = (duplex(1 << 10), front.clone());
+    tokio::spawn(async move { serving.serve(server, "h").await });
+    client.write_all(&produce_batch(0, &sent)).await.unwrap();
+    assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 2));
+
+    assert_eq!(
+        search(&front, &[now_ms + 1]).await,
+        [(0, now_ms + 1_000, 3)]
+    );
+    front.clean_up_at(2 * now_ms.cast_unsigned()).await.unwrap();
+    assert_eq!(bounds(&front, "t").await, (4, 4));
+}
+
+/// Regression: every negative offset deleted all records, also librdkafka's for "none committed".
+#[tokio::test(start_paused = true)]
+async fn only_the_offset_minus_one_deletes_all_records() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    write(&front, "t", batch(PLAIN, 0, &["a"])).await.unwrap();
+
+    for below in [-2, -1_001] {
+        let code = delete(&front, below).await;
+        assert_eq!(code, KafkaError::OffsetOutOfRange.code());
+    }
+    assert_eq!(bounds(&front, "t").await, (0, 1));
+    assert_eq!(delete(&front, -1).await, 0);
+    assert_eq!(bounds(&front, "t").await, (1, 1));
+}
+
+/// As in Kafka: they may be the only values of their keys.
+#[tokio::test(start_paused = true)]
+async fn records_of_a_topic_that_is_only_compacted_are_not_deleted_by_offset() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let settings = BTreeMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]);
+    front.create_topic("t", None, settings).await.unwrap();
+
+    assert_eq!(delete(&front, -1).await, 44);
+}
+
+/// Regression: it returned offsets inside an open transaction, and the times of deleted records.
+#[tokio::test(start_paused = true)]
+async fn a_search_by_time_finds_only_records_that_its_client_can_read() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let sent = batch(PLAIN, 50, &["a", "b"]);
+    write(&front, "t", sent).await.unwrap();
+    delete(&front, 1).await;
+    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    added.await.unwrap();
+    let open = transactional((producer.id, producer.epoch, 0), &["c", "d", "e"]);
+    write(&front, "t", open).await.unwrap();
+
+    assert_eq!(search(&front, &[0]).await, [(0, 1_050, 1)]);
+    assert_eq!(search(&front, &[2_000]).await, [(0, -1, -1)]);
+    // Each search may read all batches' times, and one batch.
+    let repeated = KafkaError::InvalidRequest.code();
+    assert_eq!(search(&front, &[0, 0]).await[1].0, repeated);
+}
