@@ -34,9 +34,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::net::NetworkRequest;
-use milonga_host::sync::atomic::{AtomicU64, Ordering};
+use milonga_host::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use milonga_host::sync::{AsyncMutex, AsyncMutexGuard, Mutex, Notify, yield_now};
-use milonga_host::{BoxFuture, Clock, DiskThread, Host, Network, Random, Responder, Service};
+use milonga_host::{
+    BoxFuture, Clock, DiskThread, Host, Moment, Network, Random, Responder, Service,
+};
 use milonga_wire::{
     Address, CLOCK_MS, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
     Request as WireRequest, RequestHead, RequiredRole, Role, ServerDescription, ServerKind, Term,
@@ -66,8 +68,16 @@ const DISTRUSTED: &str = "this client wrote to positions that were not issued to
 
 /// Direct requests that may wait for the store.
 const DEFERRED_MAX: usize = 65_536;
+const WAITING_FOR_DISK: &str = "requests that wait for the disk";
 /// Positions in a small read.
 const SMALL_READ: u64 = 8;
+/// Time after which a read ends with the records that it has. Commits and probes wait for it, and
+/// each scattered record may cost a seek.
+const READ_TIME_MAX: Duration = Duration::from_millis(100);
+/// After a read that took this long, small ones leave the network's thread as well.
+const SLOW_READ: Duration = Duration::from_millis(10);
+/// Time after which a waiting read gives way to later ones: its caller is about to repeat it.
+const READ_WAIT_MAX: Duration = Duration::from_millis(500);
 
 type CoreGuard<'a> = AsyncMutexGuard<'a, UnitCore>;
 
@@ -82,10 +92,12 @@ pub struct UnitService {
     random: Random,
     metrics: UnitMetrics,
     reads: AtomicU64,
+    /// True if the last read took [`SLOW_READ`] or longer.
+    is_reading_slow: AtomicBool,
     disk_bytes: AtomicU64,
     core: AsyncMutex<UnitCore>,
     /// Direct requests that may wait for the disk, or found the core locked.
-    deferred: Mutex<VecDeque<DirectRequest>>,
+    deferred: Mutex<VecDeque<(Moment, DirectRequest)>>,
     /// A direct request was deferred.
     has_deferred: Notify,
     queue: Mutex<CommandQueue>,
@@ -182,6 +194,7 @@ impl UnitService {
             random: host.random.clone(),
             metrics,
             reads: AtomicU64::new(0),
+            is_reading_slow: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(0),
             core: AsyncMutex::new(core),
             deferred: Mutex::default(),
@@ -413,6 +426,7 @@ impl UnitService {
     /// Serves a small read at once if the core is free. Defers other requests to the disk's task.
     fn serve_direct(&self, request: DirectRequest) {
         if is_small_read(&request.request)
+            && !self.is_reading_slow.load(Ordering::Relaxed)
             && let Ok(core) = self.core.try_lock()
         {
             self.with_core(core, |core| self.serve_with(core, request));
@@ -421,11 +435,9 @@ impl UnitService {
         let mut deferred = self.deferred.lock();
         if deferred.len() >= DEFERRED_MAX {
             drop(deferred);
-            return request
-                .respond
-                .send(Err(Refusal::busy("requests that wait for the disk")));
+            return request.respond.send(Err(Refusal::busy(WAITING_FOR_DISK)));
         }
-        deferred.push_back(request);
+        deferred.push_back((self.clock.now(), request));
         drop(deferred);
         self.has_deferred.notify_one();
     }
@@ -436,12 +448,28 @@ impl UnitService {
             self.has_deferred.notified().await;
             while !self.deferred.lock().is_empty() {
                 let core = self.core.lock().await;
-                let next = self.deferred.lock().pop_front();
+                let next = self.take_deferred();
                 self.with_core(core, |core| {
                     next.into_iter().for_each(|it| self.serve_with(core, it));
                 });
                 yield_now().await;
             }
+        }
+    }
+
+    /// Takes the next deferred request. Refuses reads that have waited too long, unless no other waits:
+    /// on a slow disk, all its time would go to callers that have given up.
+    fn take_deferred(&self) -> Option<DirectRequest> {
+        let now = self.clock.now();
+        loop {
+            let mut deferred = self.deferred.lock();
+            let (since, next) = deferred.pop_front()?;
+            let is_read = matches!(next.request, UnitRequest::Read { .. });
+            if !is_read || now.since(since) < READ_WAIT_MAX || deferred.is_empty() {
+                return Some(next);
+            }
+            drop(deferred);
+            next.respond.send(Err(Refusal::busy(WAITING_FOR_DISK)));
         }
     }
 
@@ -511,12 +539,16 @@ impl UnitService {
         let is_read = matches!(query, UnitRequest::Read { .. });
         let UnitCore { unit, storage } = core;
         let damages = unit.damages();
+        let began = self.clock.now();
+        let is_late = || self.clock.now().since(began) >= READ_TIME_MAX;
         let answer = recipient
             .check(unit)
-            .and_then(|()| unit.answer(&mut **storage, term, query, trusted));
+            .and_then(|()| unit.answer(&mut **storage, term, query, trusted, &is_late));
         self.metrics
             .count_damaged(unit.damages().saturating_sub(damages));
         if let (true, Ok((_, payload))) = (is_read, &answer) {
+            let is_slow = self.clock.now().since(began) >= SLOW_READ;
+            self.is_reading_slow.store(is_slow, Ordering::Relaxed);
             self.reads.fetch_add(1, Ordering::Relaxed);
             self.metrics.count_read(payload.len());
         }

@@ -465,6 +465,24 @@ async fn a_write_waits_for_one_long_read_only() {
     assert!(reads[8].try_recv().is_err());
 }
 
+/// Regression: a slow disk served only reads whose callers had given up, and repeated them.
+#[tokio::test(start_paused = true)]
+async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
+    let node = Node::start().announced().await;
+    let core = node.server.core.lock().await;
+    let reads = [(); 3].map(|()| {
+        let (spans, bytes_max) = (vec![Span::one(Position(0))], 9);
+        node.send(0, UnitRequest::Read { spans, bytes_max })
+    });
+    node.host.clock.sleep(READ_WAIT_MAX).await;
+
+    drop(core);
+
+    for (read, is_served) in reads.into_iter().zip([false, false, true]) {
+        assert_eq!(read.await.unwrap().0.is_ok(), is_served);
+    }
+}
+
 /// The number of waiting requests is bounded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn too_many_queries_to_a_stalled_disk_are_refused() {
@@ -474,8 +492,7 @@ async fn too_many_queries_to_a_stalled_disk_are_refused() {
     has_begun.recv().unwrap();
     let ask = || {
         let spans = vec![Span::one(Position(0))];
-        let bytes_max = 9;
-        node.send(0, UnitRequest::Read { spans, bytes_max })
+        node.send(0, UnitRequest::Missing { spans })
     };
     let waiting: Vec<_> = (0..DEFERRED_MAX).map(|_| ask()).collect();
 

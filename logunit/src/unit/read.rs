@@ -15,11 +15,14 @@ use crate::storage::Storage;
 
 /// Space of a read's answers in the head of their frame.
 const ANSWERS_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
+/// Records that a read takes between two looks at the time, which cost as much as a cached record.
+const READS_PER_TIME_CHECK: usize = 4;
 /// Ranges visited by one search for missing positions.
 const LACKING_STEPS_MAX: usize = 4_096;
 
 impl Unit {
     /// Answers a query. Watermarks computed for `trusted` callers are remembered for the next seal.
+    /// A read ends early, with at least one answer, once `is_late` returns true.
     ///
     /// # Errors
     /// A refusal if the term is not the unit's, or a limit is exceeded.
@@ -29,10 +32,11 @@ impl Unit {
         term: Term,
         query: UnitRequest,
         trusted: bool,
+        is_late: &dyn Fn() -> bool,
     ) -> Result<(UnitReply, Payload), Refusal> {
         let reply = match query {
             UnitRequest::Read { spans, bytes_max } => {
-                return self.read(storage, term, &spans, bytes_max);
+                return self.read(storage, term, &spans, bytes_max, is_late);
             }
             UnitRequest::Watermark { stripes } => {
                 UnitReply::Watermark(self.watermark(storage, term, stripes, trusted)?)
@@ -83,6 +87,7 @@ impl Unit {
         term: Term,
         spans: &[Span],
         bytes_max: u32,
+        is_late: &dyn Fn() -> bool,
     ) -> Result<(UnitReply, Payload), Refusal> {
         let (asked, current) = (term, self.state.term);
         if asked > current {
@@ -94,7 +99,9 @@ impl Unit {
             bytes_max: bytes_max.min(READ_BYTES_MAX) as usize,
             answers: Vec::new(),
             answers_bytes: 0,
+            reads: 0,
             payload: Payload::new(),
+            is_late,
         };
         for span in spans {
             if !self.read_span(storage, *span, &mut reply) {
@@ -108,7 +115,12 @@ impl Unit {
     }
 
     /// Adds `span` to the reply; false if the reply is full.
-    fn read_span(&mut self, storage: &mut dyn Storage, span: Span, reply: &mut ReadReply) -> bool {
+    fn read_span(
+        &mut self,
+        storage: &mut dyn Storage,
+        span: Span,
+        reply: &mut ReadReply<'_>,
+    ) -> bool {
         let mut rest = span;
         while !rest.is_empty() {
             let (view, run) = self.state.content_at(storage, self.state.end, rest);
@@ -137,9 +149,11 @@ impl Unit {
         &mut self,
         storage: &mut dyn Storage,
         position: Position,
-        reply: &mut ReadReply,
+        reply: &mut ReadReply<'_>,
     ) -> bool {
-        if reply.is_full() {
+        let is_due = reply.reads > 0 && reply.reads.is_multiple_of(READS_PER_TIME_CHECK);
+        reply.reads += 1;
+        if reply.is_full() || is_due && (reply.is_late)() {
             return false;
         }
         if let Ok((head, payload)) = storage.read(position) {
@@ -272,16 +286,19 @@ impl Unit {
 }
 
 /// A reply to a read, in progress.
-struct ReadReply {
+struct ReadReply<'a> {
     /// Term of the request, if older than the unit's (U10).
     up_to: Option<Term>,
     bytes_max: usize,
     answers: Vec<ReadAnswer>,
     answers_bytes: usize,
+    /// Records read from the store.
+    reads: usize,
     payload: Payload,
+    is_late: &'a dyn Fn() -> bool,
 }
 
-impl ReadReply {
+impl ReadReply<'_> {
     fn is_full(&self) -> bool {
         self.answers.len() >= READ_ANSWERS_MAX || self.answers_bytes >= ANSWERS_BYTES_MAX
     }

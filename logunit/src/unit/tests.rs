@@ -93,7 +93,8 @@ impl Rig {
     }
 
     fn query(&mut self, term: u64, query: UnitRequest) -> Result<(UnitReply, Payload), Refusal> {
-        self.unit.answer(&mut self.store, Term(term), query, true)
+        self.unit
+            .answer(&mut self.store, Term(term), query, true, &|| false)
     }
 
     fn read_some(
@@ -1007,6 +1008,22 @@ fn requests_over_a_bound_name_it() {
     assert!(matches!(refused, Err(Refusal::Malformed { .. })));
 }
 
+/// H29. Regression: a read of scattered records kept a slow disk for seconds, so probes failed.
+#[test]
+fn a_late_read_ends_with_the_records_that_it_has() {
+    let mut rig = Rig::member();
+    rig.write(0, Decide, slice(0, 0, 8)).unwrap();
+    let (spans, bytes_max) = (vec![span(0, 8)], u32::MAX);
+    let read = UnitRequest::Read { spans, bytes_max };
+
+    let answer = rig
+        .unit
+        .answer(&mut rig.store, Term(0), read, true, &|| true);
+
+    let first = (0..4).map(|at| data(0, at, at as u32 + 1));
+    assert_eq!(answer.unwrap().0, UnitReply::Read(first.collect()));
+}
+
 /// A read is cut at its limits, but never before the first answer; a range takes one answer.
 #[test]
 fn a_read_is_cut_at_a_bound_after_at_least_one_answer() {
@@ -1153,7 +1170,9 @@ fn a_watermark_is_remembered_for_trusted_callers_and_never_skips_held_positions(
         let query = UnitRequest::Watermark {
             stripes: stripes(from),
         };
-        let asked = rig.unit.answer(&mut rig.store, Term(0), query, trusted);
+        let asked = rig
+            .unit
+            .answer(&mut rig.store, Term(0), query, trusted, &|| false);
         assert!(asked.is_ok());
         rig.one(0, UnitRequest::Probe).unwrap();
         rig.store.durable().watermark
@@ -1490,7 +1509,10 @@ impl Pair {
                 let query = UnitRequest::Watermark { stripes };
                 let term = self.reference.term;
                 let (rig, expected) = (&mut self.rig, self.reference.first_lacking(&stripes));
-                let (reply, _) = rig.unit.answer(&mut rig.store, term, query, false).unwrap();
+                let (reply, _) = rig
+                    .unit
+                    .answer(&mut rig.store, term, query, false, &|| false)
+                    .unwrap();
                 assert_eq!(reply, UnitReply::Watermark(expected));
             }
             _ => {}
