@@ -14,6 +14,8 @@ use crate::proto::{
 
 /// Most conditions, and most operations of a branch, in a transaction.
 const OPERATIONS_MAX: usize = 128;
+/// Most conditions and operations of a transaction and all nested ones. etcd allows some 70,000.
+const NESTED_OPERATIONS_MAX: usize = 1_024;
 
 pub(crate) fn range(request: &RangeRequest) -> Result<(), EtcdError> {
     has_key(&request.key)?;
@@ -39,9 +41,36 @@ pub(crate) fn delete(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
 
 pub(crate) fn txn(request: &TxnRequest) -> Result<(), EtcdError> {
     operations(request, OPERATIONS_MAX)?;
+    if count_nested(request) > NESTED_OPERATIONS_MAX {
+        return Err(EtcdError::TooManyOperations);
+    }
     writes(&request.success)?;
     writes(&request.failure)?;
     Ok(())
+}
+
+fn count_nested(request: &TxnRequest) -> usize {
+    let operations = request.success.iter().chain(&request.failure);
+    let counts = operations.map(|operation| match &operation.request {
+        Some(Operation::Txn(nested)) => 1 + count_nested(nested),
+        Some(_) | None => 1,
+    });
+    request.compare.len() + counts.sum::<usize>()
+}
+
+/// Adds the ranges of more than one key that a transaction names, in any branch.
+pub(crate) fn collect_ranges(request: &TxnRequest, into: &mut Vec<KeyRange>) {
+    let range = |key, end: &Bytes| (!end.is_empty()).then(|| KeyRange::new(key, end));
+    let compared = request.compare.iter();
+    into.extend(compared.filter_map(|it| range(&it.key, &it.range_end)));
+    for operation in request.success.iter().chain(&request.failure) {
+        match &operation.request {
+            Some(Operation::Range(it)) => into.extend(range(&it.key, &it.range_end)),
+            Some(Operation::DeleteRange(it)) => into.extend(range(&it.key, &it.range_end)),
+            Some(Operation::Txn(nested)) => collect_ranges(nested, into),
+            Some(Operation::Put(_)) | None => {}
+        }
+    }
 }
 
 /// True if no branch of the transaction can change anything.

@@ -72,6 +72,12 @@ impl Frontend {
         keep_compared(&mut request);
         check::size(&request)?;
         check::txn(&request)?;
+        let mut ranges = vec![];
+        check::collect_ranges(&request, &mut ranges);
+        if !ranges.is_empty() {
+            let view = &self.shared.view;
+            view.read_stale(|keyspace| keyspace.check_overlap(&ranges))?;
+        }
         let mut response = if check::is_read_only(&request) {
             self.read(|keyspace| keyspace.read(&request)).await??
         } else {
@@ -158,6 +164,45 @@ mod tests {
 
     use super::*;
     use crate::leases::tests::frontend;
+
+    fn request_of(operations: impl Iterator<Item = Operation>) -> TxnRequest {
+        let success = operations.map(Some).map(|request| RequestOp { request });
+        TxnRequest {
+            success: success.collect(),
+            ..TxnRequest::default()
+        }
+    }
+
+    /// Regression: either held up a front end for seconds, and the first all of them.
+    #[tokio::test(start_paused = true)]
+    async fn transactions_with_too_many_scans_or_nested_operations_are_refused() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        let put = |key: u16| {
+            Operation::Put(PutRequest {
+                key: key.to_be_bytes().to_vec().into(),
+                ..PutRequest::default()
+            })
+        };
+        let filled = front.commit(request_of((0..1_000).map(put))).await;
+        filled.unwrap();
+        let scan = |count| {
+            let all = Compare {
+                key: vec![0].into(),
+                range_end: vec![0].into(),
+                ..Compare::default()
+            };
+            let mut request = request_of([put(0)].into_iter());
+            request.compare = vec![all; count];
+            front.clone().txn(request)
+        };
+        let nested = |from: u16| Operation::Txn(request_of((32 * from..32 * from + 32).map(put)));
+        let nest = |count| front.clone().txn(request_of((0..count).map(nested)));
+
+        assert_eq!(scan(101).await, Err(EtcdError::RequestTooLarge));
+        assert_eq!(nest(32).await, Err(EtcdError::TooManyOperations));
+        assert!(scan(100).await.is_ok() && nest(31).await.is_ok());
+    }
 
     /// Regression: a compaction of a million changes held up all requests for seconds.
     #[tokio::test(start_paused = true)]

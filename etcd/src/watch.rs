@@ -56,7 +56,10 @@ struct Watcher {
 }
 
 impl Watchers {
-    fn create(&mut self, request: WatchCreateRequest, revision: i64) -> WatchResponse {
+    fn create(&mut self, mut request: WatchCreateRequest, revision: i64) -> WatchResponse {
+        // The list is searched for each event, and a client may repeat its entries.
+        let known = [FilterType::NOPUT as i32, FilterType::NODELETE as i32].into_iter();
+        request.filters = known.filter(|it| request.filters.contains(it)).collect();
         let id = if request.watch_id == 0 {
             while self.all.contains_key(&self.next_id) {
                 self.next_id += 1;
@@ -174,12 +177,18 @@ impl Watchers {
             .collect()
     }
 
-    /// Distributes `events`, which are all from the lowest awaited revision up to `revision`.
-    fn distribute(&mut self, events: &[Event], revision: i64) -> Vec<WatchResponse> {
-        let mut responses = vec![];
+    /// Distributes `events`, which are all from the lowest awaited revision up to `revision`. The
+    /// result must be read to its end. It is lazy: each watcher may get a copy of all events.
+    fn distribute<'a>(
+        &'a mut self,
+        events: &'a [Event],
+        revision: i64,
+    ) -> impl Iterator<Item = WatchResponse> {
+        let lowest = self.all.values().map(|watcher| watcher.next).min();
+        self.lowest = lowest.map(|lowest| lowest.max(revision + 1));
         // Every event has a key.
         let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| &kv.key));
-        for (id, watcher) in &mut self.all {
+        self.all.iter_mut().flat_map(move |(id, watcher)| {
             let mut within: Vec<usize> = keys.within(&watcher.range).collect();
             within.sort_unstable();
             let wanted = within.iter().filter_map(|at| watcher.take(&events[*at]));
@@ -188,18 +197,15 @@ impl Watchers {
             if let Some(kv) = wanted.last().and_then(|event| event.kv.as_ref()) {
                 watcher.last_event = kv.mod_revision;
             }
-            let mut parts = watcher.parts(wanted).into_iter().peekable();
-            while let Some(events) = parts.next() {
-                responses.push(WatchResponse {
-                    watch_id: *id,
-                    fragment: parts.peek().is_some(),
-                    events,
-                    ..WatchResponse::default()
-                });
-            }
-        }
-        self.lowest = self.all.values().map(|watcher| watcher.next).min();
-        responses
+            let parts = watcher.parts(wanted);
+            let (watch_id, count) = (*id, parts.len());
+            (1..).zip(parts).map(move |(number, events)| WatchResponse {
+                watch_id,
+                fragment: number < count,
+                events,
+                ..WatchResponse::default()
+            })
+        })
     }
 }
 
@@ -287,7 +293,9 @@ impl WatchSession {
             drop(waiter);
             if unchanged > revision {
                 // Skips the revisions without wanted changes, which may be compacted.
-                self.watchers_mut().distribute(&[], unchanged);
+                self.watchers_mut()
+                    .distribute(&[], unchanged)
+                    .for_each(drop);
             }
             if let Some(request) = request {
                 self.serve(request).await?;
@@ -374,9 +382,11 @@ impl WatchSession {
                 for ended in ended {
                     self.send(ended, revision).await?;
                 }
-                for response in self.watchers_mut().distribute(&events, reached) {
+                let mut watchers = std::mem::take(&mut self.watchers);
+                for response in Arc::make_mut(&mut watchers).distribute(&events, reached) {
                     self.send(response, reached).await?;
                 }
+                self.watchers = watchers;
                 if reached >= revision {
                     return Ok(revision);
                 }
@@ -465,13 +475,13 @@ mod tests {
         assert_eq!(watchers.lowest, Some(2));
 
         let events = [put("a", 3), put("b", 4), put("a", 5)];
-        let sent = watchers.distribute(&events, 5);
+        let sent = distribute(&mut watchers, &events, 5);
         assert_eq!(
             revisions(&sent),
             [(0, vec![3, 5]), (1, vec![5]), (2, vec![4])]
         );
         assert!(sent[0].events[0].prev_kv.is_none());
-        assert!(watchers.distribute(&events, 5).is_empty());
+        assert!(distribute(&mut watchers, &events, 5).is_empty());
         assert_eq!(watchers.lowest, Some(6));
     }
 
@@ -533,7 +543,7 @@ mod tests {
             ..watch("a", 0)
         };
         watchers.create(request, 1);
-        watchers.distribute(&[put("a", 2)], 2);
+        distribute(&mut watchers, &[put("a", 2)], 2);
 
         let due = |revision, round| watchers.due_for_progress(revision, round).len();
         assert_eq!([due(2, 1), due(3, 1), due(2, IDLE_ROUNDS)], [0, 1, 1]);
@@ -633,7 +643,10 @@ mod tests {
             panic!("{steps:?}");
         };
         let expected = [0, 1, 2].map(|id| (id, vec![deleted]));
-        assert_eq!(revisions(&watchers.distribute(&events, reached)), expected);
+        assert_eq!(
+            revisions(&distribute(&mut watchers, &events, reached)),
+            expected
+        );
         assert_eq!(watchers.lowest, Some(deleted + 1));
     }
 
@@ -653,7 +666,7 @@ mod tests {
         }
 
         let (events, reached) = watchers.next_events(&keyspace, deleted).unwrap();
-        let sent = revisions(&watchers.distribute(&events, reached));
+        let sent = revisions(&distribute(&mut watchers, &events, reached));
         assert_eq!(sent, [(1, vec![deleted + 1, deleted + 2])]);
     }
 
@@ -709,7 +722,7 @@ mod tests {
         if let Some(kv) = &mut large.kv {
             kv.value = Bytes::from(vec![0; FRAGMENT_BYTES / 2]);
         }
-        let sent = watchers.distribute(&[large.clone(), large.clone(), large], 2);
+        let sent = distribute(&mut watchers, &[large.clone(), large.clone(), large], 2);
         let sizes = sent.iter();
         let sizes = sizes.map(|part| (part.watch_id, part.events.len(), part.fragment));
         let expected = [(0, 3, false), (1, 1, true), (1, 1, true), (1, 1, false)];
@@ -743,5 +756,9 @@ mod tests {
         assert!(watchers.cancel(1).is_none());
         assert!(watchers.cancel(2).is_some());
         assert_eq!(watchers.create(watch("a", 1), 1).watch_id, 3);
+    }
+
+    fn distribute(watchers: &mut Watchers, events: &[Event], revision: i64) -> Vec<WatchResponse> {
+        watchers.distribute(events, revision).collect()
     }
 }

@@ -30,6 +30,8 @@ use crate::failure::{Failure, FailureKind};
 use crate::output;
 
 const BODY_BYTES_MAX: usize = 8 << 20;
+/// Lines of one request, times its streams: each takes space on disk, however short the line.
+const LINES_MAX: usize = 1 << 20;
 const REASON_BYTES_MAX: usize = 1 << 10;
 /// Entries in an answer, unless asked for fewer.
 const ENTRIES_MAX: u64 = 1_000;
@@ -231,7 +233,7 @@ async fn append(
     let body = body.map_err(|why| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why))?;
     let records = match parameters.all("lines").last() {
         None | Some("false") => vec![body],
-        Some("true") => lines(&body),
+        Some("true") => lines(&body, LINES_MAX / streams.len().max(1))?,
         Some(_) => return Err(ApiError::bad_request("`lines` must be true or false")),
     };
     api.name_streams(&parameters).await;
@@ -257,14 +259,18 @@ async fn append(
     }
 }
 
-/// The lines of a body, without their ends.
-fn lines(body: &Bytes) -> Vec<Bytes> {
+/// The lines of a body, without their ends, unless it has more than `count_max`.
+fn lines(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, ApiError> {
     let text = body.strip_suffix(b"\n").unwrap_or(body);
     if text.is_empty() {
-        return vec![];
+        return Ok(vec![]);
     }
     let lines = text.split(|byte| *byte == b'\n');
-    lines.map(|line| body.slice_ref(line)).collect()
+    if lines.clone().nth(count_max).is_some() {
+        let why = format!("the body has more than {count_max} lines; send several requests");
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    }
+    Ok(lines.map(|line| body.slice_ref(line)).collect())
 }
 
 impl LogApi {

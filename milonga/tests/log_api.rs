@@ -75,6 +75,8 @@ fn records_are_appended_read_and_followed_over_http() {
     assert_eq!(cursor["position"], 3);
     assert_eq!(ask(&front, "GET /v1/log/cursors/other", "").0, 404);
     assert_eq!(ask(&front, "GET /v1/log?form=1", "").0, 400);
+    let to_two = "POST /v1/log?lines=true&stream=a&stream=b";
+    assert_eq!(ask(&front, to_two, &"\n".repeat((1 << 19) + 1)).0, 413);
     assert_eq!(ask(&front, "GET /v1/log/appends/a/b", "").0, 404);
     for (line, status) in [("PATCH /v1/log", 405), ("GET /v1/log/cursors/%FF", 400)] {
         let (answered, refusal) = ask(&front, line, "");

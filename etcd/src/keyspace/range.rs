@@ -67,6 +67,21 @@ impl Keyspace {
         })
     }
 
+    /// Checks that `ranges` do not cover all keys again and again. A transaction runs without a pause,
+    /// and one that writes does so at every front end.
+    pub(crate) fn check_overlap(&self, ranges: &[KeyRange]) -> Result<(), EtcdError> {
+        const TIMES_MAX: usize = 4;
+        const VISITS_ALLOWED: usize = 100_000;
+        let visits_max = VISITS_ALLOWED.max(TIMES_MAX * self.keys.len());
+        // Deleted keys count until a compaction: a scan passes them.
+        let keys = |range: &KeyRange| self.keys.range::<Bytes, _>(range.bounds());
+        let may_exceed = ranges.len() * self.keys.len() > visits_max;
+        if may_exceed && ranges.iter().flat_map(keys).nth(visits_max).is_some() {
+            return Err(EtcdError::RequestTooLarge);
+        }
+        Ok(())
+    }
+
     /// Checks that `revision` can be read; 0 is the newest.
     pub(crate) fn check_revision(&self, revision: i64) -> Result<(), EtcdError> {
         if self.import.is_some() {
