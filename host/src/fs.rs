@@ -53,10 +53,15 @@ impl FsDisk {
         match rustix::fs::openat(&self.directory, name, flags, mode) {
             // The process has too many files and connections open. That is temporary, like a full
             // disk, and no disk failure.
-            Err(Errno::MFILE | Errno::NFILE) => Err(io::Error::new(
-                io::ErrorKind::QuotaExceeded,
-                "too many open files; raise the limit (`LimitNOFILE`, `ulimit -n`)",
-            )),
+            Err(Errno::MFILE | Errno::NFILE) => {
+                let why = "too many open files; raise the limit (`LimitNOFILE`, `ulimit -n`)";
+                tracing::error!(
+                    name,
+                    why,
+                    "a file cannot be opened; the disk counts as full"
+                );
+                Err(io::Error::new(io::ErrorKind::QuotaExceeded, why))
+            }
             opened => Ok(opened?),
         }
     }

@@ -65,6 +65,8 @@ pub struct LayoutService {
     queue: mpsc::UnboundedSender<QueuedRequest>,
     /// Requests in the queue, including the one that is being served.
     queued: AtomicUsize,
+    /// The last result of [`LayoutService::ready`].
+    readiness: Mutex<Result<(), String>>,
 }
 
 /// An admitted request.
@@ -112,6 +114,11 @@ impl LayoutService {
         let newest = acceptor.newest().map(|newest| newest.layout.term);
         tracing::info!(name = %config.name, %identity, ?newest, "layout server started");
         let leases = EndLeases::recover(found.has_leased, host.clock.now());
+        let state = VotingState {
+            acceptor,
+            store,
+            leases,
+        };
         let (queue, requests) = mpsc::unbounded_channel();
         let server = Arc::new_cyclic(|server| Self {
             cluster,
@@ -121,11 +128,8 @@ impl LayoutService {
             clock: host.clock.clone(),
             tasks: host.tasks.downgrade(),
             server: Weak::clone(server),
-            state: Mutex::new(VotingState {
-                acceptor,
-                store,
-                leases,
-            }),
+            readiness: Mutex::new(state.ready()),
+            state: Mutex::new(state),
             progress: Mutex::new(progress),
             stream_names: Mutex::new(found.stream_names),
             reports: Arc::new(ReportList::new(config.reports_max)),
@@ -177,20 +181,12 @@ impl LayoutService {
     /// # Errors
     /// The reason why it does not, for operators.
     pub fn ready(&self) -> Result<(), String> {
-        let state = self.state.lock();
-        if let Some(why) = state.store.failed() {
-            return Err(format!("its disk failed ({why}); check it, then restart"));
+        let mut last = self.readiness.lock();
+        // A write holds the state until its syncs end, and the caller's thread must not wait for that.
+        if let Some(state) = self.state.try_lock() {
+            *last = state.ready();
         }
-        if state.acceptor.newest().is_none() {
-            return Err("blank; `cluster init` must list it".to_owned());
-        }
-        if !state.acceptor.is_listed() {
-            return Err(
-                "the newest layout does not list it; `cluster set layout-servers=A,B,C` adds it"
-                    .to_owned(),
-            );
-        }
-        Ok(())
+        last.clone()
     }
 
     fn answer(
@@ -398,6 +394,22 @@ impl LayoutService {
 }
 
 impl VotingState {
+    fn ready(&self) -> Result<(), String> {
+        if let Some(why) = self.store.failed() {
+            return Err(format!("its disk failed ({why}); check it, then restart"));
+        }
+        if self.acceptor.newest().is_none() {
+            return Err("blank; `cluster init` must list it".to_owned());
+        }
+        if !self.acceptor.is_listed() {
+            return Err(
+                "the newest layout does not list it; `cluster set layout-servers=A,B,C` adds it"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+
     fn check_disk(&self) -> Result<(), Refusal> {
         match self.store.failed() {
             None => Ok(()),

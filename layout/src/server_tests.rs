@@ -211,6 +211,7 @@ async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
     let send = |term, request| sent_by(Role::Control, &server, term, Request::Layout(request));
     let (rank, layout) = (rank(5), Box::new(names(&server, 1, "a")));
 
+    assert_eq!(server.ready(), Ok(()));
     let stall = disk.0.stall();
     let mut accepted = send(1, LayoutRequest::Propose { rank, layout });
     tokio::task::yield_now().await;
@@ -218,7 +219,7 @@ async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
     let unit = Identity([9; 16]);
     let progress = send(0, LayoutRequest::Progress { unit }).await;
 
-    assert!(progress.unwrap().is_ok());
+    assert!(progress.unwrap().is_ok() && server.ready().is_ok());
     assert!(accepted.try_recv().is_err() && confirmed.try_recv().is_err());
     drop(stall);
     assert!(accepted.await.unwrap().is_ok());

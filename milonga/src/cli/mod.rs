@@ -44,8 +44,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::FmtSpan;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -275,7 +277,7 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Outcome {
     let flags = cli.globals;
-    start_logging(&cli.command, &flags)?;
+    let _log_thread = start_logging(&cli.command, &flags)?;
     let context = CommandContext {
         output: flags.output,
         cluster: ClusterAccess {
@@ -314,14 +316,29 @@ fn run(cli: Cli) -> Outcome {
     }
 }
 
+/// Lines of a server's log that may wait for stderr.
+const LOG_LINES_WAITING: usize = 16_384;
+
 /// Logs to stderr. Servers log their work, other commands only warnings.
-fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome {
-    let default = match command {
-        Command::Layout(_) | Command::Sequencer(_) | Command::Logunit(_) | Command::Retain(_) => {
-            "info"
-        }
-        _ if flags.trace => "warn,milonga::trace=info",
-        _ => "warn",
+///
+/// Servers and front ends write on another thread, until the result is dropped: if stderr blocks, they
+/// drop lines and keep serving.
+fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<WorkerGuard>> {
+    let is_server = matches!(
+        command,
+        Command::Layout(_) | Command::Sequencer(_) | Command::Logunit(_) | Command::Retain(_)
+    );
+    let (writer, guard) = if is_server || matches!(command, Command::Etcd(_) | Command::Kafka(_)) {
+        let queue = NonBlockingBuilder::default().buffered_lines_limit(LOG_LINES_WAITING);
+        let (writer, guard) = queue.thread_name("log").finish(std::io::stderr());
+        (BoxMakeWriter::new(writer), Some(guard))
+    } else {
+        (BoxMakeWriter::new(std::io::stderr), None)
+    };
+    let default = match (is_server, flags.trace) {
+        (true, _) => "info",
+        (false, true) => "warn,milonga::trace=info",
+        (false, false) => "warn",
     };
     let filter = flags.log.as_deref().unwrap_or(default);
     let filter: Targets = filter
@@ -329,7 +346,7 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome {
         .map_err(|why| Failure::usage(format!("invalid --log `{filter}`: {why}; try `info`")))?;
     // A span is one traced request; it is logged with its duration when it ends.
     let logs = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(writer)
         // Reporting an error on a closed stderr would end the process.
         .log_internal_errors(false)
         .with_span_events(FmtSpan::CLOSE)
@@ -341,7 +358,7 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome {
     tracing_subscriber::registry()
         .with(logs.with_filter(filter))
         .init();
-    Ok(())
+    Ok(guard)
 }
 
 #[cfg(test)]

@@ -29,7 +29,9 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
             if status.end.is_some() {
                 let quick = log.with_deadline(FRONT_ENDS_DEADLINE);
                 let mut listed = FrontEndList::new(&Objects::new(&quick));
-                status.front_ends = listed.read().await;
+                // The deadline holds for each read of the log, and slow units may need many.
+                let read = log.host().clock.within(DEADLINE, listed.read());
+                status.front_ends = read.await.unwrap_or_default();
             }
             print(&status, context)?;
             return check_health(&status, wait);

@@ -12,11 +12,11 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use milonga_host::net::NetworkRequest;
-use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Responder, Service};
-use milonga_wire::{Caller, Refusal, RequiredRole, ServerName, Term};
+use milonga_wire::{Caller, Payload, Refusal, Reply, RequiredRole, ServerName, Term};
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};
@@ -46,17 +46,24 @@ fn is_none(count: &u64) -> bool {
 
 pub(super) struct AuditedService {
     service: Arc<dyn Service>,
-    log: Arc<AuditLog>,
+    /// The transport limits the number of these (FLOW-2).
+    answered: Sender<UnloggedAnswer>,
+}
+
+/// An answer that is sent once its line is written.
+struct UnloggedAnswer {
+    who: Caller,
+    does: &'static str,
+    term: Term,
+    reply: Result<Reply, Refusal>,
+    payload: Payload,
+    respond: Responder,
 }
 
 struct AuditLog {
     server: ServerName,
     path: PathBuf,
     clock: Clock,
-    state: Mutex<AuditState>,
-}
-
-struct AuditState {
     file: File,
     /// The second in which `refusals` were counted.
     second: u64,
@@ -75,22 +82,21 @@ impl AuditedService {
         let mut options = OpenOptions::new();
         let file = options.append(true).create(true).mode(0o600).open(path);
         let file = file.map_err(|why| Failure::file(path, why).about("the audit log"))?;
-        let state = AuditState {
+        let mut log = AuditLog {
+            server,
+            path: path.to_owned(),
+            clock,
             file,
             second: 0,
             refusals: 0,
             left_out: 0,
         };
-        let log = AuditLog {
-            server,
-            path: path.to_owned(),
-            clock,
-            state: Mutex::new(state),
-        };
-        Ok(Self {
-            service,
-            log: Arc::new(log),
-        })
+        // A slow file holds up audited answers only, not the thread that serves the network.
+        let (answered, all) = channel();
+        let thread = std::thread::Builder::new().name("audit".to_owned());
+        let started = thread.spawn(move || log.run(&all));
+        started.map_err(Failure::failed)?;
+        Ok(Self { service, answered })
     }
 }
 
@@ -99,28 +105,51 @@ impl Service for AuditedService {
         if !RequiredRole::is_audited(&request.head.request) {
             return self.service.serve(caller, request, respond);
         }
-        let (log, who) = (Arc::clone(&self.log), caller.clone());
+        let (answered, who) = (self.answered.clone(), caller.clone());
         let (does, term) = (request.head.request.verb(), request.head.term);
         let noted = Responder::new(request.head.id, move |head, payload| {
-            log.note(&who, does, term, head.reply.as_ref().err());
-            respond.send_with(head.reply, payload);
+            // Fails only after a panic of the thread.
+            let _ = answered.send(UnloggedAnswer {
+                who,
+                does,
+                term,
+                reply: head.reply,
+                payload,
+                respond,
+            });
         });
         self.service.serve(caller, request, noted);
     }
 }
 
 impl AuditLog {
-    fn note(&self, who: &Caller, does: &str, term: Term, refused: Option<&Refusal>) {
-        let now = self.clock.wall_ms();
-        let mut state = self.state.lock();
-        if refused.is_some() {
-            if state.second != now / 1_000 {
-                (state.second, state.refusals) = (now / 1_000, 0);
+    /// Logs all waiting answers with one write, then sends them.
+    fn run(&mut self, answered: &Receiver<UnloggedAnswer>) {
+        while let Ok(first) = answered.recv() {
+            let all: Vec<_> = std::iter::once(first).chain(answered.try_iter()).collect();
+            let lines: String = all.iter().filter_map(|it| self.line_of(it)).collect();
+            if let Err(error) = self.file.write_all(lines.as_bytes()) {
+                let path = self.path.display();
+                tracing::error!(%path, %error, "the audit log cannot be written");
             }
-            state.refusals += 1;
-            if state.refusals > REFUSALS_MAX {
-                state.left_out += 1;
-                return;
+            for answer in all {
+                answer.respond.send_with(answer.reply, answer.payload);
+            }
+        }
+    }
+
+    /// The line for an answer; `None` for a refusal beyond the limit.
+    fn line_of(&mut self, answer: &UnloggedAnswer) -> Option<String> {
+        let (who, refused) = (&answer.who, answer.reply.as_ref().err());
+        let now = self.clock.wall_ms();
+        if refused.is_some() {
+            if self.second != now / 1_000 {
+                (self.second, self.refusals) = (now / 1_000, 0);
+            }
+            self.refusals += 1;
+            if self.refusals > REFUSALS_MAX {
+                self.left_out += 1;
+                return None;
             }
         }
         let line = AuditRecord {
@@ -128,22 +157,19 @@ impl AuditLog {
             server: self.server.as_str(),
             name: who.name.as_str(),
             role: who.role.as_str(),
-            does,
-            term,
+            does: answer.does,
+            term: answer.term,
             refused: refused.map(ToString::to_string),
-            left_out: std::mem::take(&mut state.left_out),
+            left_out: std::mem::take(&mut self.left_out),
         };
-        if let Err(error) = state.file.write_all((json(&line) + "\n").as_bytes()) {
-            let path = self.path.display();
-            tracing::error!(%path, %error, "the audit log cannot be written");
-        }
+        Some(json(&line) + "\n")
     }
 }
 
 #[cfg(test)]
 mod tests {
     use milonga_wire::{
-        ClusterId, Payload, ReplyHead, Request as Wanted, RequestHead, Role, UnitReply, UnitRequest,
+        ClusterId, ReplyHead, Request as Wanted, RequestHead, Role, UnitReply, UnitRequest,
     };
 
     use super::*;
@@ -154,7 +180,7 @@ mod tests {
     impl Service for Trims {
         fn serve(&self, caller: &Caller, _: NetworkRequest, respond: Responder) {
             respond.send(if caller.role == Role::Admin {
-                Ok(milonga_wire::Reply::Unit(UnitReply::Probed))
+                Ok(Reply::Unit(UnitReply::Probed))
             } else {
                 Err(Refusal::Draining)
             });
