@@ -85,6 +85,7 @@ impl Frontend {
         let mut frames = FramedRead::new(reader, codec);
         let clock = &self.log().host().clock;
         let (mut is_librdkafka, period) = (false, self.online_period());
+        let mut outages = self.shared.outages.subscribe();
         // Answers to writes. Other requests are served one at a time, as clients expect.
         let (mut writes, mut writing_bytes) = (FuturesOrdered::new(), 0);
         // Written, but not charged to the client's quota yet.
@@ -98,6 +99,8 @@ impl Frontend {
                     clock.within(SEND_MAX, send(&mut writer, answer)).await??;
                     continue;
                 }
+                // Not only at the next request, which its client may not repeat.
+                _ = outages.changed(), if writes.is_empty() => return Err(ConnectionError::Outage),
                 () = clock.sleep(wait.unwrap_or_default()), if wait.is_some() => continue,
                 frame = clock.within(IDLE_TIMEOUT, frames.next()),
                     if wait.is_none()
@@ -109,6 +112,9 @@ impl Frontend {
             };
             // The request may have waited in the socket while this process was suspended.
             if self.online_period() != period {
+                while let Some((_, answer)) = writes.next().await {
+                    clock.within(SEND_MAX, send(&mut writer, answer)).await??;
+                }
                 return Err(ConnectionError::Outage);
             }
             let frame = frame?.freeze();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use milonga_client::Log;
@@ -11,7 +11,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{DecideError, Objects, OpenError, Register, View};
 use milonga_wire::{Caller, Position, Role, StreamId};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -164,7 +164,7 @@ pub(crate) struct FrontendState {
     /// Time of the last sync with the log.
     synced: Mutex<Moment>,
     /// Number of times that it has synced again after [`OFFLINE_AFTER`] without the log.
-    outages: AtomicU64,
+    pub(crate) outages: watch::Sender<u64>,
     /// Front ends that stopped from this position on are listed for clients that may wait for them.
     pub(crate) stopped_since: Mutex<Position>,
     /// The last heartbeat of each front end, and when it was first seen here.
@@ -223,7 +223,7 @@ impl Frontend {
             was_mirror: AtomicBool::new(false),
             shutdown: CancellationToken::new(),
             synced: Mutex::new(log.host().clock.now()),
-            outages: AtomicU64::new(0),
+            outages: watch::Sender::new(0),
             waiting_fetches: TaskTracker::new(),
             awaited: Notify::new(),
             catalog,
@@ -288,7 +288,7 @@ impl Frontend {
     pub(crate) fn online_period(&self) -> Option<u64> {
         let now = self.log().host().clock.now();
         let is_online = now.since(*self.shared.synced.lock()) < OFFLINE_AFTER;
-        is_online.then(|| self.shared.outages.load(Ordering::Relaxed))
+        is_online.then(|| *self.shared.outages.borrow())
     }
 
     /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front ends
@@ -389,7 +389,7 @@ impl Frontend {
             return PAUSE;
         }
         if self.online_period().is_none() {
-            self.shared.outages.fetch_add(1, Ordering::Relaxed);
+            self.shared.outages.send_modify(|count| *count += 1);
         }
         *self.shared.synced.lock() = self.log().host().clock.now();
         if self.shared.catalog.played() > before {

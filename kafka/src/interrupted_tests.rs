@@ -57,20 +57,24 @@ async fn requests_from_before_an_outage_are_not_served_after_it() {
     let front = front_end(&cluster, 1).await;
     let clock = front.log().host().clock.clone();
     create(&front, "t").await;
-    let ((mut client, server), serving) = (duplex(1 << 10), front.clone());
-    tokio::spawn(async move { serving.serve(server, "h").await });
+    let [mut client, mut idle] = [(); 2].map(|()| {
+        let ((client, server), serving) = (duplex(1 << 10), front.clone());
+        tokio::spawn(async move { serving.serve(server, "h").await });
+        client
+    });
     cluster.rule(|_, _| Some(Fault::Down));
 
     let outage = async {
         clock.sleep(OFFLINE_AFTER + SECOND).await;
+        client.write_all(&produce(0)).await.unwrap();
         cluster.heal();
     };
     let (begun, ()) = tokio::join!(biased; front.begin_producer("p", 60_000, None), outage);
     clock.sleep(SECOND * 12).await;
-    client.write_all(&produce(0)).await.unwrap();
 
     assert_eq!(begun, Err(KafkaError::NotCoordinator));
     answer(&mut client).await.unwrap_err();
+    assert!(idle.write_all(&produce(0)).await.is_err(), "it is closed");
     front.begin_producer("p", 60_000, None).await.unwrap();
 }
 

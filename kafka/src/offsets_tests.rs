@@ -37,22 +37,22 @@ async fn batches_without_a_latest_time_are_kept_and_found_by_the_times_of_their_
     create(&front, "t").await;
     let now_ms = front.log().host().clock.wall_ms().cast_signed();
     let sent = with_latest_ms(&batch(PLAIN, now_ms, &["a", "b"]), -1);
-    // The first is stored as earlier versions did.
-    write(&front, "t", sent.clone()).await.unwrap();
+    // This record has no time at all.
+    write(&front, "t", batch(PLAIN, -1, &["a"])).await.unwrap();
     front.clean_up_at(now_ms.cast_unsigned()).await.unwrap();
-    assert_eq!(bounds(&front, "t").await, (0, 2));
+    assert_eq!(bounds(&front, "t").await, (0, 1));
 
     let ((mut client, server), serving) = (duplex(1 << 10), front.clone());
     tokio::spawn(async move { serving.serve(server, "h").await });
     client.write_all(&produce_batch(0, &sent)).await.unwrap();
-    assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 2));
+    assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 1));
 
     assert_eq!(
         search(&front, &[now_ms + 1]).await,
-        [(0, now_ms + 1_000, 3)]
+        [(0, now_ms + 1_000, 2)]
     );
     front.clean_up_at(2 * now_ms.cast_unsigned()).await.unwrap();
-    assert_eq!(bounds(&front, "t").await, (4, 4));
+    assert_eq!(bounds(&front, "t").await, (3, 3));
 }
 
 /// Regression: every negative offset deleted all records, also librdkafka's for "none committed".

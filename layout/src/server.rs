@@ -14,7 +14,7 @@ use metrics::{Counter, Gauge, Histogram};
 use milonga_host::disk::CommitError;
 use milonga_host::sync::Mutex;
 use milonga_host::{
-    Clock, Disk, Host, Responder, ServerMetrics, Service, WeakTasks, net, run_blocking,
+    Clock, Disk, Host, Moment, Responder, ServerMetrics, Service, WeakTasks, net, run_blocking,
 };
 use milonga_wire::{
     CLOCK_MS, Caller, ClusterId, DecidedLayout, HealthReport, Identity, Incarnation, LayoutReply,
@@ -35,6 +35,11 @@ use crate::{LayoutConfig, ReportList};
 
 /// Shortest interval between two writes of the log units' progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+
+/// Requests that may wait for the disk.
+const QUEUED_MAX: usize = 4_096;
+/// Duration of a write from which on the server is not ready.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Free bytes below which the disk counts as full: a vote writes a whole layout.
 const FREE_MIN: u64 = 256 << 10;
@@ -61,10 +66,12 @@ pub struct LayoutService {
     progressed: Notify,
     /// Locked while the progress is written: each write uses the same temporary file.
     flushing: Mutex<()>,
-    /// Changes, and the requests behind them. The transport limits their number (FLOW-2).
+    /// Changes, and the requests behind them.
     queue: mpsc::UnboundedSender<QueuedRequest>,
     /// Requests in the queue, including the one that is being served.
     queued: AtomicUsize,
+    /// The start of the write in progress.
+    writing_since: Mutex<Option<Moment>>,
     /// The last result of [`LayoutService::ready`].
     readiness: Mutex<Result<(), String>>,
 }
@@ -140,6 +147,7 @@ impl LayoutService {
             flushing: Mutex::default(),
             queue,
             queued: AtomicUsize::new(0),
+            writing_since: Mutex::default(),
         });
         host.tasks.spawn(Arc::clone(&server).run_queue(requests));
         host.tasks.spawn(Arc::clone(&server).run_progress_saves());
@@ -181,6 +189,10 @@ impl LayoutService {
     /// # Errors
     /// The reason why it does not, for operators.
     pub fn ready(&self) -> Result<(), String> {
+        let since = *self.writing_since.lock();
+        if since.is_some_and(|since| self.clock.now().since(since) >= WRITE_TIME_MAX) {
+            return Err("its disk does not finish a write; check it".to_owned());
+        }
         let mut last = self.readiness.lock();
         // A write holds the state until its syncs end, and the caller's thread must not wait for that.
         if let Some(state) = self.state.try_lock() {
@@ -423,14 +435,17 @@ impl VotingState {
 impl LayoutService {
     /// Serves a request at once, or queues it if it writes, or would wait for a write.
     fn dispatch(&self, caller: &Caller, term: Term, request: Request, respond: Responder) {
-        let is_busy = self.queued.load(Ordering::Relaxed) > 0;
-        let must_wait = match disk_use(&request) {
+        let queued = self.queued.load(Ordering::Relaxed);
+        let must_wait = match self.disk_use(&request) {
             DiskUse::Write => true,
-            DiskUse::AfterWrites => is_busy,
+            DiskUse::AfterWrites => queued > 0,
             DiskUse::None => false,
         };
         if !must_wait {
             return self.respond(caller, term, request, respond);
+        }
+        if queued >= QUEUED_MAX {
+            return respond.send(Err(Refusal::busy("requests that wait for the disk")));
         }
         self.queued.fetch_add(1, Ordering::Relaxed);
         // Fails only once the server has ended.
@@ -442,12 +457,34 @@ impl LayoutService {
         });
     }
 
+    fn disk_use(&self, request: &Request) -> DiskUse {
+        let Request::Layout(request) = request else {
+            return DiskUse::AfterWrites;
+        };
+        // The first lease is recorded. While the state is locked, it waits in the queue anyway.
+        let is_first = || {
+            self.state
+                .try_lock()
+                .is_some_and(|it| !it.leases.is_durable)
+        };
+        match request {
+            LayoutRequest::Report(_) | LayoutRequest::Progress { .. } => DiskUse::None,
+            LayoutRequest::Lease { .. } if is_first() => DiskUse::Write,
+            _ if request.writes() => DiskUse::Write,
+            _ => DiskUse::AfterWrites,
+        }
+    }
+
     async fn run_queue(self: Arc<Self>, mut requests: mpsc::UnboundedReceiver<QueuedRequest>) {
         while let Some(next) = requests.recv().await {
-            let (server, disk_use) = (Arc::clone(&self), disk_use(&next.request));
+            let (server, disk_use) = (Arc::clone(&self), self.disk_use(&next.request));
             let serve = move || server.respond(&next.caller, next.term, next.request, next.respond);
             match disk_use {
-                DiskUse::Write => run_blocking(&self.clock, serve).await,
+                DiskUse::Write => {
+                    *self.writing_since.lock() = Some(self.clock.now());
+                    run_blocking(&self.clock, serve).await;
+                    *self.writing_since.lock() = None;
+                }
                 DiskUse::AfterWrites | DiskUse::None => serve(),
             }
             self.queued.fetch_sub(1, Ordering::Relaxed);
@@ -503,14 +540,6 @@ enum DiskUse {
     /// It needs a lock that writes hold.
     AfterWrites,
     None,
-}
-
-fn disk_use(request: &Request) -> DiskUse {
-    match request {
-        Request::Layout(request) if request.writes() => DiskUse::Write,
-        Request::Layout(LayoutRequest::Report(_) | LayoutRequest::Progress { .. }) => DiskUse::None,
-        _ => DiskUse::AfterWrites,
-    }
 }
 
 struct LayoutMetrics {

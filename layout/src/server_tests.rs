@@ -78,7 +78,7 @@ fn sent_by(
         request,
     };
     let payload = Payload::new();
-    let respond = Responder::new(1, move |head, _| send.send(head.reply).unwrap());
+    let respond = Responder::new(1, move |head, _| drop(send.send(head.reply)));
     server.serve(&caller, net::NetworkRequest { head, payload }, respond);
     receive
 }
@@ -221,6 +221,13 @@ async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
 
     assert!(progress.unwrap().is_ok() && server.ready().is_ok());
     assert!(accepted.try_recv().is_err() && confirmed.try_recv().is_err());
+    tokio::time::advance(WRITE_TIME_MAX).await;
+    assert!(server.ready().is_err());
+    let waiting: Vec<_> = (0..QUEUED_MAX)
+        .map(|_| send(0, LayoutRequest::At))
+        .collect();
+    let last = waiting.into_iter().next_back().unwrap().try_recv();
+    assert!(matches!(last, Ok(Err(Refusal::Busy { .. }))));
     drop(stall);
     assert!(accepted.await.unwrap().is_ok());
     let confirmed = confirmed.await.unwrap();

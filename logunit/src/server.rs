@@ -76,8 +76,8 @@ const SMALL_READ: u64 = 8;
 const READ_TIME_MAX: Duration = Duration::from_millis(100);
 /// After a read that took this long, small ones leave the network's thread as well.
 const SLOW_READ: Duration = Duration::from_millis(10);
-/// Time after which a waiting read gives way to later ones: its caller is about to repeat it.
-const READ_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Time after which a waiting read gives way to later ones: by default, its caller has given up.
+const READ_WAIT_MAX: Duration = Duration::from_secs(1);
 
 type CoreGuard<'a> = AsyncMutexGuard<'a, UnitCore>;
 
@@ -457,15 +457,16 @@ impl UnitService {
         }
     }
 
-    /// Takes the next deferred request. Refuses reads that have waited too long, unless no other waits:
+    /// Takes the next deferred request. Refuses reads that have waited too long, unless no other read waits:
     /// on a slow disk, all its time would go to callers that have given up.
     fn take_deferred(&self) -> Option<DirectRequest> {
         let now = self.clock.now();
         loop {
             let mut deferred = self.deferred.lock();
             let (since, next) = deferred.pop_front()?;
-            let is_read = matches!(next.request, UnitRequest::Read { .. });
-            if !is_read || now.since(since) < READ_WAIT_MAX || deferred.is_empty() {
+            let is_read = |it: &DirectRequest| matches!(it.request, UnitRequest::Read { .. });
+            let is_stale = is_read(&next) && now.since(since) >= READ_WAIT_MAX;
+            if !is_stale || !deferred.iter().any(|(_, later)| is_read(later)) {
                 return Some(next);
             }
             drop(deferred);

@@ -12,7 +12,7 @@ use super::request_tests::{address, dead, done, evict, fill_up, open, refused};
 use super::*;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
-use crate::testing::{Cluster, Fault};
+use crate::testing::{Cluster, Fault, rebuild};
 
 /// P7; H32: its units cannot be given up one by one, since each may hold what the others do not. An
 /// admin can give up all at once.
@@ -441,6 +441,37 @@ async fn holes_that_outlast_a_term_are_not_found_lost() {
         assert_eq!(cluster.slot("u-01", 3), None);
         assert_eq!(cluster.layout().lost, []);
     }
+}
+
+/// A unit repeats its report if the term that listed it was never announced.
+#[tokio::test(start_paused = true)]
+async fn a_repeated_report_of_one_unit_makes_no_hole_a_loss() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    cluster.put("u-01", 3, None);
+    cluster.restart_unit("u-01");
+    restart_before_any_copy(&cluster, &log, "u-00", &[3]).await;
+    cluster.lose_sync("u-00");
+
+    rebuild(&log, "a test").await.unwrap();
+
+    assert_eq!(cluster.layout().lost, []);
+}
+
+/// Regression: everything behind the first answer of a unit counted as missing there.
+#[tokio::test(start_paused = true)]
+async fn a_record_behind_many_gaps_of_a_unit_is_not_found_lost() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    let records = vec![bytes::Bytes::from("x"); 5_000];
+    log.append_batch(&records, &[]).await.unwrap();
+    let many: Vec<u64> = (0..4_500).collect();
+
+    restart_before_any_copy(&cluster, &log, "u-00", &many).await;
+    restart_before_any_copy(&cluster, &log, "u-01", &[4_900]).await;
+
+    assert_eq!(cluster.layout().lost, []);
 }
 
 /// Regression: a unit that missed one question counted as having lost everything.

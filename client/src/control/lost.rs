@@ -41,7 +41,7 @@ pub(super) async fn find_missing(
         let Some(units) = units.filter(|units| may_have_lost(old, stripes, units)) else {
             continue;
         };
-        let (mut unheld, mut end) = (vec![stripes.span], Position::FIRST);
+        let (mut unheld, mut reporting) = (vec![stripes.span], vec![]);
         for unit in units {
             let listed = old.unit(unit.identity).expect("chains have listed units");
             let silent = |_| PlanError::Missing(vec![listed.name.to_string()]);
@@ -51,10 +51,18 @@ pub(super) async fn find_missing(
             unheld = spans::intersect(&unheld, &unknown.map_err(silent)?);
             // Older versions mean something else by `synced`.
             if !unit.synced && reads_newest_layouts(&description.version) {
-                let reported = last_reported_end(log, old, unit.identity).await;
-                end = end.max(reported.unwrap_or_default()).max(unit.end);
+                reporting.push(unit);
             }
         }
+        if unheld.is_empty() {
+            continue;
+        }
+        // A layout server that is down holds this up, while the cluster is sealed.
+        let ends = join_all(reporting.into_iter().map(|unit| async move {
+            let reported = last_reported_end(log, old, unit.identity).await;
+            reported.unwrap_or_default().max(unit.end)
+        }));
+        let end = ends.await.into_iter().max().unwrap_or_default();
         let before: usize = missing.values().map(Vec::len).sum();
         if unheld.len() > 1 && before + unheld.len() > MISSING_MAX {
             unheld = vec![Span::new(unheld[0].start, unheld[unheld.len() - 1].end)];
@@ -71,20 +79,25 @@ pub(super) async fn find_missing(
 
 /// True if positions of `stripes` that all `units` lack may have held records.
 ///
-/// In the open segment they are holes, unless all units report a loss. In a closed segment one report
-/// is enough, if no unit is complete: the others may have reported theirs in earlier terms, and not
-/// recovered yet. Holes there that no client has filled yet look the same, and count as lost.
+/// In the open segment they are holes, unless all units report a loss. In a closed segment one new
+/// report is enough, if no unit is complete: the others may have reported theirs in earlier terms, and
+/// not recovered yet. Holes there that no client has filled yet look the same, and count as lost.
 fn may_have_lost(old: &Layout, stripes: Stripes, units: &[&SealReply]) -> bool {
     let start = stripes.span.start;
-    if start == old.open_segment().start {
-        return units.iter().all(|unit| !unit.synced);
-    }
+    // The term that listed an incarnation has judged its report, even if it was never announced.
+    let is_new = |unit: &SealReply| {
+        let listed = old.unit(unit.identity);
+        listed.is_some_and(|listed| listed.incarnation != unit.incarnation)
+    };
     let is_complete = |unit: &&SealReply| complete_from(old, unit).is_some_and(|it| it <= start);
-    units.iter().any(|unit| !unit.synced) && !units.iter().any(is_complete)
+    units.iter().all(|unit| !unit.synced)
+        || start < old.open_segment().start
+            && units.iter().any(|unit| !unit.synced && is_new(unit))
+            && !units.iter().any(is_complete)
 }
 
-/// The positions of `stripes` of which a sealed unit has no trace, as far as one answer goes, and all
-/// positions after those, up to the start of its membership.
+/// The positions of `stripes` of which a sealed unit has no trace, also those between its end and the
+/// start of its membership.
 async fn unknown_spans(
     log: &Log,
     unit: &ServerEntry,
@@ -92,19 +105,25 @@ async fn unknown_spans(
     sealed: &SealReply,
     stripes: Stripes,
 ) -> Result<Vec<Span>, ServerFailure> {
-    let request = UnitRequest::Lacking {
-        stripes,
-        from: stripes.span.start,
-        count_max: SPANS_MAX as u32,
-    };
-    let UnitReply::Lacking { spans, next } = log.calls.unit(unit, term, request).await? else {
-        return Err(unexpected(&unit.name));
-    };
-    let is_unknown = |answer: &&ReadAnswer| matches!(answer, ReadAnswer::Unknown(_));
-    let unknown = spans.iter().filter(is_unknown).map(ReadAnswer::span);
     let known_from = sealed.member_from.unwrap_or(UNBOUNDED);
-    let rest = Span::new(next.unwrap_or(sealed.end), known_from);
-    Ok(spans::union([&unknown.chain([rest]).collect()]))
+    let mut unknown = vec![Span::new(sealed.end, known_from)];
+    let mut page = Some(stripes.span.start);
+    while let Some(from) = page {
+        let request = UnitRequest::Lacking {
+            stripes,
+            from,
+            count_max: SPANS_MAX as u32,
+        };
+        match log.calls.unit(unit, term, request).await? {
+            UnitReply::Lacking { spans, next } if next.is_none_or(|next| next > from) => {
+                let is_unknown = |answer: &&ReadAnswer| matches!(answer, ReadAnswer::Unknown(_));
+                unknown.extend(spans.iter().filter(is_unknown).map(ReadAnswer::span));
+                page = next;
+            }
+            _ => return Err(unexpected(&unit.name)),
+        }
+    }
+    Ok(spans::union([&unknown]))
 }
 
 /// The end that `unit` last reported to any layout server, if it did.

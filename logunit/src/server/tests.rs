@@ -474,6 +474,7 @@ async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
         let (spans, bytes_max) = (vec![Span::one(Position(0))], 9);
         node.send(0, UnitRequest::Read { spans, bytes_max })
     });
+    let _query = node.send(0, UnitRequest::Missing { spans: vec![] });
     node.host.clock.sleep(READ_WAIT_MAX).await;
 
     drop(core);

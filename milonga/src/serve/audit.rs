@@ -12,7 +12,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Clock, Responder, Service};
@@ -24,6 +24,8 @@ use crate::history::format_seconds;
 use crate::output::json;
 
 const REFUSALS_MAX: u64 = 100;
+/// Answers that may wait for the file.
+const WAITING_MAX: usize = 4_096;
 
 #[derive(Serialize)]
 struct AuditRecord<'a> {
@@ -46,8 +48,7 @@ fn is_none(count: &u64) -> bool {
 
 pub(super) struct AuditedService {
     service: Arc<dyn Service>,
-    /// The transport limits the number of these (FLOW-2).
-    answered: Sender<UnloggedAnswer>,
+    answered: SyncSender<UnloggedAnswer>,
 }
 
 /// An answer that is sent once its line is written.
@@ -92,7 +93,7 @@ impl AuditedService {
             left_out: 0,
         };
         // A slow file holds up audited answers only, not the thread that serves the network.
-        let (answered, all) = channel();
+        let (answered, all) = sync_channel(WAITING_MAX);
         let thread = std::thread::Builder::new().name("audit".to_owned());
         let started = thread.spawn(move || log.run(&all));
         started.map_err(Failure::failed)?;
@@ -108,8 +109,8 @@ impl Service for AuditedService {
         let (answered, who) = (self.answered.clone(), caller.clone());
         let (does, term) = (request.head.request.verb(), request.head.term);
         let noted = Responder::new(request.head.id, move |head, payload| {
-            // Fails only after a panic of the thread.
-            let _ = answered.send(UnloggedAnswer {
+            // If the file hangs and the queue is full, the caller gets no answer.
+            let _ = answered.try_send(UnloggedAnswer {
                 who,
                 does,
                 term,
