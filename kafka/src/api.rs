@@ -10,6 +10,7 @@ mod transactions;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
+pub(crate) use self::produce::WriteAnswer;
 use crate::catalog::PartitionName;
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::error::KafkaError;
@@ -33,7 +34,7 @@ macro_rules! served {
 served! {
     Produce = 0, 3 to 7;
     Fetch = 1, 4 to 11;
-    ListOffsets = 2, 1 to 3;
+    ListOffsets = 2, 1 to 5;
     Metadata = 3, 0 to 8;
     OffsetCommit = 8, 1 to 7;
     OffsetFetch = 9, 1 to 7;
@@ -58,6 +59,7 @@ served! {
     CreatePartitions = 37, 0 to 1;
     DeleteGroups = 42, 0 to 1;
     IncrementalAlterConfigs = 44, 0 to 0;
+    DescribeCluster = 60, 0 to 0;
 }
 
 impl ApiKey {
@@ -67,6 +69,7 @@ impl ApiKey {
             Self::OffsetFetch => version >= 6,
             Self::TxnOffsetCommit => version >= 3,
             Self::InitProducerId => version >= 2,
+            Self::DescribeCluster => true,
             _ => false,
         }
     }
@@ -97,10 +100,15 @@ impl<'a> ClientRequest<'a> {
         let client = body.nullable_string()?.unwrap_or_default();
         let mut served = SERVED.iter();
         let found = served.find(|(api, ..)| *api as i16 == key);
-        let (api, lowest, highest) = found.ok_or(Malformed("its API key is not supported"))?;
+        let unsupported = |why| {
+            tracing::warn!(client, host, key, version, why, "a request is refused");
+            Malformed(why)
+        };
+        let found = found.ok_or_else(|| unsupported("its API key is not supported"));
+        let (api, lowest, highest) = found?;
         // Clients ask for versions in the newest form that they know.
         if *api != ApiKey::ApiVersions && !(*lowest..=*highest).contains(&version) {
-            return Err(Malformed("its API version is not supported"));
+            return Err(unsupported("its API version is not supported"));
         }
         if api.is_compact(version) {
             body.set_compact()?;
@@ -198,6 +206,7 @@ pub(crate) async fn answer(
         ApiKey::ListOffsets => front.list_offsets(asked).await?,
         ApiKey::DeleteRecords => front.delete_records(asked).await?,
         ApiKey::Metadata => front.metadata(asked).await?,
+        ApiKey::DescribeCluster => front.describe_cluster(asked),
         ApiKey::CreateTopics => front.create_topics(asked).await?,
         ApiKey::DeleteTopics => front.delete_topics(asked).await?,
         ApiKey::CreatePartitions => front.create_partitions(asked).await?,

@@ -23,6 +23,8 @@ const PLACE_BYTES: usize = 16;
 const VERSION: i8 = 2;
 /// Records that a compressed batch may claim to have.
 const COMPRESSED_RECORDS_MAX: u32 = 1 << 20;
+/// The latest time of a compressed batch is believed if it is at most this old.
+const BATCH_AGE_MAX_MS: i64 = 60_000;
 /// Bits of the attributes.
 const COMPRESSION: i16 = 0b111;
 const TRANSACTIONAL: i16 = 1 << 4;
@@ -90,34 +92,67 @@ impl BatchHeader {
     }
 }
 
-/// Checks a batch of a producer before it is written.
-///
-/// # Errors
-/// [`KafkaError::CorruptBatch`], or [`KafkaError::InvalidRequest`] for a batch that clients do not
-/// write, or not in a request like this one.
-pub(crate) fn check(batch: &[u8], is_transactional: bool) -> Result<(), KafkaError> {
-    let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;
-    let stored = (&batch[UNCHECKED_BYTES - 4..UNCHECKED_BYTES]).get_u32();
-    if crc32c::crc32c(&batch[UNCHECKED_BYTES..]) != stored {
-        return Err(KafkaError::CorruptBatch);
+/// The demands on a batch of a producer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BatchRules {
+    /// True if its request names a transaction. Some clients do so for every batch.
+    pub(crate) allows_transaction: bool,
+    /// True for a compacted topic, where a record without a key could never be removed.
+    pub(crate) needs_keys: bool,
+    pub(crate) now_ms: i64,
+}
+
+impl BatchRules {
+    /// True if [`BatchRules::prepare`] decompresses `batch`, which may take milliseconds for a few
+    /// hundred bytes.
+    pub(crate) fn decompresses(self, batch: &[u8]) -> bool {
+        let header = BatchHeader::parse(batch).filter(|it| it.attributes & COMPRESSION != 0);
+        header.is_some_and(|header| {
+            let plausible_ms = header.first_ms.max(self.now_ms - BATCH_AGE_MAX_MS);
+            self.needs_keys || header.latest_ms < plausible_ms
+        })
     }
-    if header.is_transactional() != is_transactional || header.attributes & CONTROL != 0 {
-        return Err(KafkaError::InvalidRequest);
+
+    /// Checks a batch, and returns it as it is to be written: with the latest time of its records in
+    /// its header. Retention deletes by that time, and several clients leave it out or get it wrong.
+    ///
+    /// # Errors
+    /// [`KafkaError::CorruptBatch`]; [`KafkaError::InvalidRequest`] for a batch that clients do not
+    /// write, or not in a request like this one; [`KafkaError::InvalidRecord`] for a missing key.
+    pub(crate) fn prepare(self, batch: &Bytes) -> Result<Bytes, KafkaError> {
+        let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;
+        let stored = (&batch[UNCHECKED_BYTES - 4..UNCHECKED_BYTES]).get_u32();
+        if crc32c::crc32c(&batch[UNCHECKED_BYTES..]) != stored {
+            return Err(KafkaError::CorruptBatch);
+        }
+        if header.is_transactional() && !self.allows_transaction || header.is_control() {
+            return Err(KafkaError::InvalidRequest);
+        }
+        let (method, body) = (header.attributes & COMPRESSION, &batch[HEADER_BYTES..]);
+        // Consumers would never get past it, or offsets would count records that are not there.
+        let is_plausible = compression::is_plausible(method, body)
+            && header.count == header.records
+            && (method == 0 || header.records <= COMPRESSED_RECORDS_MAX);
+        if !is_plausible {
+            return Err(KafkaError::CorruptBatch);
+        }
+        let unpacked = self.decompresses(batch).then(|| unpack(batch)).flatten();
+        let plain = unpacked.as_deref().or((method == 0).then_some(body));
+        let records = plain.map(|plain| keyed_records(&header, plain));
+        let records = records.map(|it| it.ok_or(KafkaError::CorruptBatch));
+        let records = records.transpose()?.unwrap_or_default();
+        let has_keys = !records.is_empty() && records.iter().all(|record| record.key.is_some());
+        if self.needs_keys && !has_keys {
+            return Err(KafkaError::InvalidRecord);
+        }
+        let latest_ms = records.iter().map(|record| record.time_ms).max();
+        let latest_ms = latest_ms.unwrap_or(header.latest_ms.max(header.first_ms));
+        Ok(if latest_ms == header.latest_ms {
+            batch.clone()
+        } else {
+            with_latest_ms(batch, latest_ms)
+        })
     }
-    let method = header.attributes & COMPRESSION;
-    // Consumers would never get past it.
-    if !compression::is_plausible(method, &batch[HEADER_BYTES..]) {
-        return Err(KafkaError::CorruptBatch);
-    }
-    // Offsets would count records that are not there, or consumers skip some that are.
-    let has_all = if method == 0 {
-        keyed_records(&header, &batch[HEADER_BYTES..]).is_some()
-    } else {
-        header.records <= COMPRESSED_RECORDS_MAX
-    };
-    (has_all && header.count == header.records)
-        .then_some(())
-        .ok_or(KafkaError::CorruptBatch)
 }
 
 /// The batch as readers get it, with its first offset, in two parts.
@@ -128,16 +163,6 @@ pub(crate) fn with_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
     // No leader epoch: front ends have none.
     place.extend_from_slice(&(-1_i32).to_be_bytes());
     [Bytes::from(place), batch.slice(PLACE_BYTES..)]
-}
-
-/// The batch with the latest time of its records in its header, if its producer has left that out, as
-/// sarama does. Retention and searches by time rely on it.
-pub(crate) fn complete_time(batch: &[u8]) -> Option<Bytes> {
-    let header = BatchHeader::parse(batch).filter(|header| header.latest_ms < header.first_ms)?;
-    let records = unpack(batch).unwrap_or_default();
-    let records = keyed_records(&header, &records).unwrap_or_default();
-    let latest_ms = records.iter().map(|record| record.time_ms).max();
-    Some(with_latest_ms(batch, latest_ms.unwrap_or(header.first_ms)))
 }
 
 pub(crate) fn with_latest_ms(batch: &[u8], latest_ms: i64) -> Bytes {
@@ -154,10 +179,6 @@ pub(crate) struct KeyedRecord<'a> {
     time_ms: i64,
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) has_value: bool,
-}
-
-pub(crate) fn is_compressed(batch: &[u8]) -> bool {
-    BatchHeader::parse(batch).is_some_and(|header| header.attributes & COMPRESSION != 0)
 }
 
 /// The records of a batch, decompressed; `None` if that fails.
@@ -203,15 +224,6 @@ pub(crate) fn keyed_records<'a>(
         });
     }
     (all.len() == header.count as usize).then_some(all)
-}
-
-/// True if every record has a key, without which a compaction could not remove it.
-pub(crate) fn has_keys(batch: &[u8]) -> bool {
-    let all = BatchHeader::parse(batch).zip(unpack(batch));
-    all.is_some_and(|(header, records)| {
-        let keyed = keyed_records(&header, &records);
-        keyed.is_some_and(|all| all.iter().all(|record| record.key.is_some()))
-    })
 }
 
 /// A batch with only some of its records, which keep their offsets.
@@ -380,6 +392,11 @@ pub(crate) mod tests {
         encode(sent_by, TRANSACTIONAL, &records(0, values))
     }
 
+    pub(crate) fn check(batch: &[u8]) -> Result<(), KafkaError> {
+        let batch = Bytes::copy_from_slice(batch);
+        BatchRules::default().prepare(&batch).map(drop)
+    }
+
     fn records(first_ms: i64, values: &[&str]) -> Vec<TopicRecord> {
         let values = (0..).zip(values);
         let record = |(number, value): (i64, &&str)| TopicRecord {
@@ -409,21 +426,21 @@ pub(crate) mod tests {
     #[test]
     fn a_batch_is_checked_and_gets_its_offset() {
         let sent = batch((7, 1, i32::MAX), 50, &["a", "b", "c"]);
-        check(&sent, false).unwrap();
+        check(&sent).unwrap();
         let header = BatchHeader::parse(&sent).unwrap();
         assert_eq!((header.records, header.latest_ms), (3, 2_050));
         assert_eq!(header.last_sequence(), 1);
 
         let placed = with_offset(&sent, 40).concat();
-        check(&placed, false).unwrap();
+        check(&placed).unwrap();
         assert_eq!(placed[..8], 40_u64.to_be_bytes());
 
         let mut damaged = sent.to_vec();
         *damaged.last_mut().unwrap() ^= 1;
-        assert_eq!(check(&damaged, false), Err(KafkaError::CorruptBatch));
-        assert_eq!(check(&sent[..70], false), Err(KafkaError::CorruptBatch));
+        assert_eq!(check(&damaged), Err(KafkaError::CorruptBatch));
+        assert_eq!(check(&sent[..70]), Err(KafkaError::CorruptBatch));
         assert_eq!(
-            check(&[&sent[..], &sent[..]].concat(), false),
+            check(&[&sent[..], &sent[..]].concat()),
             Err(KafkaError::CorruptBatch)
         );
     }
@@ -435,7 +452,7 @@ pub(crate) mod tests {
         for (method, expected) in [(0, Ok(())), (1, Err(KafkaError::CorruptBatch))] {
             let mut checked = sent[UNCHECKED_BYTES..].to_vec();
             checked[1] = method;
-            assert_eq!(check(&with_checksum(&checked), false), expected);
+            assert_eq!(check(&with_checksum(&checked)), expected);
         }
     }
 
@@ -445,12 +462,49 @@ pub(crate) mod tests {
         let mut checked = batch((-1, -1, -1), 50, &["a"])[UNCHECKED_BYTES..].to_vec();
         // Behind the record's length, attributes and time.
         checked[HEADER_BYTES - UNCHECKED_BYTES + 3] = 100;
-        let checked = check(&with_checksum(&checked), false);
+        let checked = check(&with_checksum(&checked));
         assert_eq!(checked, Err(KafkaError::CorruptBatch));
+    }
+
+    /// Regression: sarama sends -1, kafkajs and kafka-go the time of an old record. Retention deleted
+    /// the new ones with it.
+    #[test]
+    fn the_latest_time_of_a_batch_is_taken_from_its_records() {
+        let plain = batch((-1, -1, -1), 50, &["a", "b"]);
+        let mut checked = plain[UNCHECKED_BYTES..HEADER_BYTES].to_vec();
+        checked[1] = compression::GZIP as u8;
+        checked.extend(compression::gzip(&plain[HEADER_BYTES..]));
+        let rules = BatchRules {
+            now_ms: 100_000,
+            ..BatchRules::default()
+        };
+        for right in [with_checksum(&checked), plain] {
+            for wrong_ms in [-1, 50] {
+                let sent = with_latest_ms(&right, wrong_ms);
+                assert_eq!(rules.prepare(&sent), Ok(right.clone()));
+            }
+        }
+    }
+
+    /// Regression: brod names a transaction in every request, and could not write.
+    #[test]
+    fn a_request_that_names_a_transaction_may_have_other_batches() {
+        let rules = BatchRules {
+            allows_transaction: true,
+            ..BatchRules::default()
+        };
+        rules.prepare(&batch((-1, -1, -1), 0, &["a"])).unwrap();
+        let unannounced = check(&transactional((7, 0, 0), &["a"]));
+        assert_eq!(unannounced, Err(KafkaError::InvalidRequest));
     }
 
     #[test]
     fn keys_are_found_missing() {
+        let rules = BatchRules {
+            needs_keys: true,
+            ..BatchRules::default()
+        };
+        let has_keys = |batch: &[u8]| rules.prepare(&Bytes::copy_from_slice(batch)).is_ok();
         let keyed = of_records(&[TopicRecord::new("k", "v")]);
         assert!(has_keys(&keyed));
         assert!(!has_keys(&batch((-1, -1, -1), 50, &["a"])));

@@ -171,7 +171,7 @@ mod tests {
         };
         assert_eq!(keys(&rest), ["b"]);
         // Producers may send none with such a gap.
-        batch::check(&rest, false).unwrap_err();
+        batch::tests::check(&rest).unwrap_err();
         assert_eq!(compaction.compact(0, &one, false), CompactedBatch::Empty);
         assert!(compaction.is_complete());
     }

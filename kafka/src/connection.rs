@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use milonga_host::BoxFuture;
@@ -11,12 +11,14 @@ use milonga_wire::Role;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use crate::api::{self, ClientRequest};
+use crate::api::{self, ClientRequest, WriteAnswer};
 use crate::codec::Malformed;
 use crate::frontend::Frontend;
 
-/// Bytes of the largest request. A batch fits into a record of the log, and a request may have several.
+/// Bytes of the largest request.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// The same for a write, as in Kafka: some clients fill that by default.
+const WRITE_BYTES_MAX: usize = 100 << 20;
 /// Requests of one connection, and their bytes, that are written at the same time.
 const WRITES_MAX: usize = 64;
 const WRITING_BYTES_MAX: usize = 32 << 20;
@@ -40,6 +42,9 @@ pub enum ConnectionError {
     /// The front end has lost or regained the log since the connection began. Clients connect again.
     #[error("the front end lost or regained contact with the log")]
     Outage,
+    /// A write without acknowledgement failed, with this error code of Kafka.
+    #[error("a write with acks=0 failed with error {0}")]
+    Refused(i16),
     /// The client does not follow the protocol.
     #[error("{0}")]
     Malformed(String),
@@ -79,8 +84,13 @@ impl Frontend {
         if !self.may(Role::Reader) {
             return Err(ConnectionError::ServerCertificate);
         }
+        let bytes_max = if self.may(Role::Writer) {
+            WRITE_BYTES_MAX
+        } else {
+            REQUEST_BYTES_MAX
+        };
         let codec = LengthDelimitedCodec::builder()
-            .max_frame_length(REQUEST_BYTES_MAX)
+            .max_frame_length(bytes_max)
             .new_codec();
         let mut frames = FramedRead::new(reader, codec);
         let clock = &self.log().host().clock;
@@ -131,13 +141,16 @@ impl Frontend {
                 writes.push_back(async move { (bytes, answer.await) });
                 continue;
             }
+            if bytes > REQUEST_BYTES_MAX {
+                return Err(Malformed("it has more than 16 MiB").into());
+            }
             while let Some((bytes, answer)) = writes.next().await {
                 writing_bytes -= bytes;
                 clock.within(SEND_MAX, send(&mut writer, answer)).await??;
             }
             let answer = api::answer(self, &mut request).await?;
             clock
-                .within(SEND_MAX, send(&mut writer, Some(answer)))
+                .within(SEND_MAX, send(&mut writer, Ok(Some(answer))))
                 .await??;
         }
     }
@@ -146,8 +159,12 @@ impl Frontend {
 /// Sends an answer, if there is one.
 async fn send(
     writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
-    answer: Option<(i32, Bytes)>,
+    answer: WriteAnswer,
 ) -> Result<(), ConnectionError> {
+    let answer = answer.map_err(|error| {
+        tracing::warn!(?error, "records that were sent with acks=0 are refused");
+        ConnectionError::Refused(error.code())
+    })?;
     if let Some((correlation, body)) = answer {
         let mut head = BytesMut::with_capacity(8);
         head.put_u32(body.len() as u32 + 4);

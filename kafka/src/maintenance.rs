@@ -325,8 +325,11 @@ impl Frontend {
             }
         }
         self.abort_orphans(&partition.view).await?;
-        let settings = self.topic(topic, |topic| topic.settings.clone());
-        let settings = settings.unwrap_or_default();
+        // The defaults must not stand in for the settings of a topic that this copy lacks.
+        let found = self.topic(topic, Topic::clone);
+        let Some(Topic { settings, .. }) = found.filter(|found| found.created == created) else {
+            return Ok(());
+        };
         let limits = settings::limits(&settings);
         let old = |partition: &Partition| partition.old_below(limits, round.now_ms);
         if let Some(below) = partition.view.read_stale(old) {

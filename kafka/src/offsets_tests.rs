@@ -1,7 +1,8 @@
-//! Requests that find or delete records by offset and time.
+//! Requests that write, find or delete records.
 
 use super::*;
 use crate::batch::with_latest_ms;
+use crate::connection::ConnectionError;
 
 /// Sends `body`, followed by a number for each of some entries for partition 0 of the topic `t`.
 async fn ask(front: &Frontend, api: ApiKey, mut body: Writer, numbers: &[i64]) -> Reader {
@@ -103,4 +104,21 @@ async fn a_search_by_time_finds_only_records_that_its_client_can_read() {
     // Each search may read all batches' times, and one batch.
     let repeated = KafkaError::InvalidRequest.code();
     assert_eq!(search(&front, &[0, 0]).await[1].0, repeated);
+}
+
+/// As in Kafka. Regression: its client went on writing to a front end that stored nothing.
+#[tokio::test(start_paused = true)]
+async fn a_refused_write_without_acknowledgement_ends_its_connection() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let (mut client, server) = duplex(1 << 10);
+    let mut request = produce(0);
+    // The field `acks`.
+    request[16..18].fill(0);
+    client.write_all(&request).await.unwrap();
+
+    let ended = front.serve(server, "h").await;
+
+    let code = KafkaError::UnknownTopic.code();
+    assert!(matches!(ended, Err(ConnectionError::Refused(found)) if found == code));
 }

@@ -55,9 +55,9 @@ pub(crate) fn explain_invalid(name: &str, value: Option<&str>) -> Option<String>
                 "`delete`, `compact`, or both",
             )
         }
-        "delete.retention.ms" | "retention.bytes" | "retention.ms" => {
-            (value.parse::<i64>().is_ok(), "a whole number")
-        }
+        "retention.bytes" | "retention.ms" => (value.parse::<i64>().is_ok(), "a whole number"),
+        // Here -1 would not stand for no limit, but for no time at all.
+        "delete.retention.ms" => (value.parse::<i64>().is_ok_and(|ms| ms >= 0), "0 or more"),
         CHANGES => {
             let is_known = matches!(value.split_once(':'), Some(("map" | "etcd", _)));
             (is_known, "`map:NAME` or `etcd:PREFIX`")
@@ -128,6 +128,7 @@ mod tests {
             assert_eq!(check_setting(name, Some(value)), Ok(()));
         }
         assert!(check_setting("retention.ms", Some("soon")).is_err());
+        assert!(check_setting("delete.retention.ms", Some("-1")).is_err());
         assert!(check_setting("rétention", Some("1")).is_err());
         assert!(check_setting("message.timestamp.type", Some("LogAppendTime")).is_err());
     }

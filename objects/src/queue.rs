@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_client::Unavailable;
 use milonga_host::BoxFuture;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{DecideError, UpdateError};
+use crate::error::{DecideError, PlayError, UpdateError};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::lease_renewal::{LEASE_MIN, LeaseRenewal};
 use crate::lock::LockError;
@@ -246,18 +247,21 @@ impl Queue {
     }
 
     /// Removes and returns the first element, if there is one. Appends nothing if the queue is
-    /// empty.
+    /// empty, or cannot be read.
     ///
     /// # Errors
     /// [`DecideError`]; after [`DecideError::Undecided`] an element may have been taken:
     /// [`View::outcome_at`] returns it.
     pub fn pop(&self) -> BoxFuture<'_, Result<Option<VersionedValue>, DecideError>> {
         Box::pin(async move {
-            if self
-                .read(QueueState::is_empty)
-                .await
-                .is_ok_and(|is_empty| is_empty)
-            {
+            // A queue that cannot be read would lose an element to each attempt.
+            let is_empty = self.read(QueueState::is_empty).await.map_err(|error| {
+                UpdateError::NotAppended(match error {
+                    PlayError::Unavailable(unavailable) => unavailable,
+                    other => Unavailable::Protocol(other.to_string()),
+                })
+            })?;
+            if is_empty {
                 return Ok(None);
             }
             let (_, taken) = self.update(&QueueUpdate::Pop).await?;
@@ -272,6 +276,24 @@ impl Queue {
     /// As [`Queue::pop`].
     pub fn wait(&self) -> BoxFuture<'_, Result<VersionedValue, DecideError>> {
         Box::pin(self.wait_for(|| self.pop()))
+    }
+
+    /// Like [`Queue::wait`], but returns `None` if the queue stays empty for `timeout`. An attempt that
+    /// has begun by then is finished, so no element is lost.
+    ///
+    /// # Errors
+    /// As [`Queue::pop`].
+    pub async fn wait_within(
+        &self,
+        timeout: Duration,
+    ) -> Result<Option<VersionedValue>, DecideError> {
+        let clock = &self.log().host().clock;
+        let began = clock.now();
+        let take = || async {
+            let taken = self.pop().await?;
+            Ok((taken.is_some() || clock.now().since(began) >= timeout).then_some(taken))
+        };
+        self.wait_for(take).await
     }
 
     /// Claims the first element; `None` if there is none. The claim is renewed until the returned

@@ -288,7 +288,13 @@ impl Frontend {
         let body = &mut request.body;
         let _replica = body.i32()?;
         let read_committed = request.version >= 2 && body.i8()? == 1;
-        let topics = body.topics(Reader::i64)?;
+        let has_leader_epochs = request.version >= 4;
+        let topics = body.topics(|body| {
+            if has_leader_epochs {
+                let _leader_epoch = body.i32()?;
+            }
+            body.i64()
+        })?;
         self.open_partitions(names_in(&topics)).await;
         // Every acknowledged record counts, whichever front end wrote it.
         let synced = self.shared.catalog.sync().await.map_err(KafkaError::from);
@@ -311,6 +317,9 @@ impl Frontend {
             let (time_ms, offset) = found.unwrap_or((-1, -1));
             response.i64(time_ms);
             response.i64(offset);
+            if has_leader_epochs {
+                response.i32(-1);
+            }
         });
         Ok(response)
     }

@@ -7,7 +7,7 @@ use milonga_host::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::{ClientRequest, answer_each, names_in};
-use crate::batch;
+use crate::batch::BatchRules;
 use crate::catalog::{PartitionName, Topic};
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::error::KafkaError;
@@ -17,8 +17,9 @@ use crate::settings::{CHANGES, delete_retention_ms};
 
 /// The pending result of a write: an offset or an error.
 type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaError>;
-/// The pending response; `None` with `acks=0`.
-type PendingAnswer = BoxFuture<'static, Option<(i32, Bytes)>>;
+/// The response to a write. With `acks=0` there is none, and an error must end the connection: that
+/// is all that the client can notice.
+pub(crate) type WriteAnswer = Result<Option<(i32, Bytes)>, KafkaError>;
 
 impl Frontend {
     /// Queues the batches of a request. The answer comes once they are written.
@@ -26,7 +27,7 @@ impl Frontend {
         &self,
         request: &mut ClientRequest<'_>,
         wait: Duration,
-    ) -> Result<PendingAnswer, Malformed> {
+    ) -> Result<BoxFuture<'static, WriteAnswer>, Malformed> {
         let body = &mut request.body;
         let transaction = body.nullable_string()?;
         let acks = body.i16()?;
@@ -48,9 +49,18 @@ impl Frontend {
         let clock = self.log().host().clock.clone();
         let began = clock.now();
         Ok(Box::pin(async move {
-            let response = respond(version, written, wait).await;
+            let offsets = answer_each(written, |_, offset: PendingOffset| async move {
+                // A write that was cut off may have taken place.
+                offset?.await.unwrap_or(Err(KafkaError::TimedOut))
+            });
+            let offsets = offsets.await;
             count_request("Produce".to_owned(), clock.now().since(began));
-            (acks != 0).then_some((correlation, response))
+            if acks != 0 {
+                return Ok(Some((correlation, respond(version, &offsets, wait))));
+            }
+            let mut all = offsets.iter().flat_map(|(_, partitions)| partitions);
+            all.find_map(|(_, offset)| offset.err())
+                .map_or(Ok(None), Err)
         }))
     }
 
@@ -73,28 +83,23 @@ impl Frontend {
         if self.is_offline() {
             return Err(KafkaError::NotWritten);
         }
-        batch::check(&batch, is_transactional)?;
-        let lacks_keys = is_compacted && !batch::has_keys(&batch);
-        let completed = batch::complete_time(&batch);
-        // Both decompress, which may take milliseconds for a few hundred bytes of the request.
-        if (is_compacted || completed.is_some()) && batch::is_compressed(&batch) {
+        let rules = BatchRules {
+            allows_transaction: is_transactional,
+            needs_keys: is_compacted,
+            now_ms: self.log().host().clock.wall_ms().cast_signed(),
+        };
+        if rules.decompresses(&batch) {
             tokio::task::yield_now().await;
         }
-        if lacks_keys {
-            return Err(KafkaError::InvalidRecord);
-        }
+        let batch = rules.prepare(&batch)?;
         let partition = self.partition(&topic, partition).await?;
-        self.append(&partition, completed.unwrap_or(batch), timeout)
+        self.append(&partition, batch, timeout)
     }
 }
 
-async fn respond(version: i16, written: ByTopic<PendingOffset>, wait: Duration) -> Bytes {
-    let offsets = answer_each(written, |_, offset| async move {
-        // A write that was cut off may have taken place.
-        offset?.await.unwrap_or(Err(KafkaError::TimedOut))
-    });
+fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Duration) -> Bytes {
     let mut response = Writer::default();
-    response.topics(&offsets.await, |response, offset| {
+    response.topics(offsets, |response, offset| {
         response.i16(KafkaError::code_of(offset));
         response.i64(offset.map_or(-1, u64::cast_signed));
         // Records keep the times of their producers.

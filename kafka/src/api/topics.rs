@@ -91,6 +91,31 @@ impl Frontend {
         Ok(response)
     }
 
+    /// Lists the front ends. Sarama asks so even if the request is not offered.
+    pub(super) fn describe_cluster(&self, request: &ClientRequest<'_>) -> Writer {
+        let brokers: Vec<_> = self.read_stale(|catalog| {
+            let brokers = catalog.brokers();
+            brokers
+                .map(|(id, address, _)| (id, address.clone()))
+                .collect()
+        });
+        let mut response = request.throttled(0);
+        response.i16(0);
+        response.nullable_string(None);
+        response.string(&self.log().caller().cluster.to_string());
+        response.i32(brokers.first().map_or(-1, |(controller, _)| *controller));
+        response.array(&brokers, |response, (id, address)| {
+            response.i32(*id);
+            response.string(&address.host);
+            response.i32(address.port.into());
+            response.nullable_string(None);
+            response.end();
+        });
+        response.i32(OPERATIONS_OMITTED);
+        response.end();
+        response
+    }
+
     /// Every front end serves every partition. Clients are spread over them.
     fn put_partition(&self, version: i16, topic: &str, partition: i32, response: &mut Writer) {
         let leader = self.owner_of(&name_of(topic, partition)).0;
@@ -258,6 +283,10 @@ impl Frontend {
             Ok((resource, changes))
         })?;
         let validate_only = body.bool()?;
+        // Anything else would reset the setting, and with it perhaps the time for which records stay.
+        let is_valid = |(_, operation, value): &(String, i8, Option<String>)| {
+            *operation == 1 || *operation == 0 && (value.is_some() || !is_incremental)
+        };
         let mut response = request.throttled(0);
         response.count(resources.len());
         for ((kind, name), changes) in resources {
@@ -265,8 +294,7 @@ impl Frontend {
                 .find_map(|(name, _, value)| explain_invalid(name, value.as_deref()));
             let why =
                 why.unwrap_or_else(|| format!("`{CHANGES}` cannot be changed; create a new topic"));
-            let changed = if kind != TOPIC || changes.iter().any(|(_, operation, _)| *operation > 1)
-            {
+            let changed = if kind != TOPIC || !changes.iter().all(is_valid) {
                 Err(KafkaError::InvalidRequest)
             } else if !self.may_manage() {
                 Err(KafkaError::TopicForbidden)

@@ -206,12 +206,7 @@ impl PopArguments {
             Failure::not_found(text)
         };
         if self.take {
-            let taken = if wait.is_some() {
-                clock.within(longest, queue.wait()).await.ok().transpose()?
-            } else {
-                queue.pop().await?
-            };
-            let taken = taken.ok_or_else(empty)?;
+            let taken = queue.wait_within(longest).await?.ok_or_else(empty)?;
             return print_element(context, &taken, &PrintedElement::of(&taken));
         }
         let owner = self.owner.unwrap_or_else(|| this_process(objects.log()));

@@ -4,8 +4,8 @@ use futures_util::future::join;
 use milonga_wire::Role;
 
 use super::*;
-use crate::testing::Cluster;
-use crate::{Objects, PlayError, Set, set};
+use crate::testing::{Cluster, Fault, once};
+use crate::{Objects, Set, set};
 
 const LEASE: Duration = Duration::from_secs(2);
 
@@ -121,4 +121,33 @@ fn a_roll_back_of_a_queue_ends_all_claims() {
         state.apply(Position(10), QueueUpdate::Done(Position(2))),
         None
     );
+}
+
+/// Regression: the element was removed after the timeout, and no client got it.
+#[tokio::test(start_paused = true)]
+async fn a_pop_that_outlasts_its_timeout_returns_its_element() {
+    let cluster = Cluster::new(1, 2, 3);
+    let queue = queue(&cluster).await;
+    let timeout = Duration::from_millis(100);
+    assert_eq!(queue.wait_within(timeout).await.unwrap(), None);
+    queue.push("a").await.unwrap();
+    cluster.rule(once("q", "take tokens", Fault::LoseRequest));
+
+    let taken = queue.wait_within(timeout).await.unwrap();
+
+    assert_eq!(taken.unwrap().value, "a");
+}
+
+/// Regression: each attempt removed an element, once the queue could be read again.
+#[tokio::test(start_paused = true)]
+async fn a_queue_that_cannot_be_read_loses_no_element() {
+    let cluster = Cluster::new(1, 2, 3);
+    let (producer, worker) = (queue(&cluster).await, queue(&cluster).await);
+    producer.push("a").await.unwrap();
+    cluster.rule(|_, request| (request.verb() == "read").then_some(Fault::Down));
+    worker.pop().await.unwrap_err();
+
+    cluster.heal();
+
+    assert_eq!(worker.pop().await.unwrap().unwrap().value, "a");
 }

@@ -111,10 +111,12 @@ impl RetentionTask {
     /// [`RetentionError`].
     pub fn work(&mut self) -> BoxFuture<'_, Result<Option<TrimResult>, RetentionError>> {
         Box::pin(async move {
+            // The end comes first: after a pause between the two, new records must not look old.
+            let end = self.log().end().await.map_err(PlayError::from)?.counter;
             // Trimmed records cannot be restored, so no single clock decides.
             let now_ms = agreed_time(self.log()).await;
             if let Some(now_ms) = now_ms {
-                self.write_mark(now_ms).await?;
+                self.write_mark(now_ms, end).await?;
             } else {
                 tracing::warn!(
                     "server clocks disagree, or too few answered; nothing is trimmed by age"
@@ -155,11 +157,10 @@ impl RetentionTask {
     }
 
     /// Writes a mark with the log's end, if the log has grown and some time has passed.
-    async fn write_mark(&self, wall_ms: u64) -> Result<(), RetentionError> {
+    async fn write_mark(&self, wall_ms: u64, end: Position) -> Result<(), RetentionError> {
         let log = self.log();
         let known = |state: &RetentionState| (state.wants_marks(), state.newest_mark());
         let (is_wanted, newest) = self.policy.read(known).await?;
-        let end = log.end().await.map_err(PlayError::from)?.counter;
         let is_due = newest.is_none_or(|newest| {
             let waited = wall_ms.abs_diff(newest.wall_ms);
             waited >= PAUSE.as_millis() as u64 && newest.end.plus(OWN_RECORDS) < end
