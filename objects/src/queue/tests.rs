@@ -4,7 +4,7 @@ use futures_util::future::join;
 use milonga_wire::Role;
 
 use super::*;
-use crate::testing::{Cluster, Fault, once};
+use crate::testing::{Cluster, Fault, Gate, once};
 use crate::{Objects, Set, set};
 
 const LEASE: Duration = Duration::from_secs(2);
@@ -131,11 +131,16 @@ async fn a_pop_that_outlasts_its_timeout_returns_its_element() {
     let timeout = Duration::from_millis(100);
     assert_eq!(queue.wait_within(timeout).await.unwrap(), None);
     queue.push("a").await.unwrap();
-    cluster.rule(once("q", "take tokens", Fault::LoseRequest));
+    let gate = Gate::new();
+    cluster.rule(once("q", "take tokens", Fault::Hold(gate.clone())));
+    let delay = async {
+        queue.log().host().clock.sleep(2 * timeout).await;
+        gate.open();
+    };
 
-    let taken = queue.wait_within(timeout).await.unwrap();
+    let (taken, ()) = join(queue.wait_within(timeout), delay).await;
 
-    assert_eq!(taken.unwrap().value, "a");
+    assert_eq!(taken.unwrap().unwrap().value, "a");
 }
 
 /// Regression: each attempt removed an element, once the queue could be read again.
