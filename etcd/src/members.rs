@@ -42,7 +42,8 @@ impl Frontend {
         let (revision, bytes) = self.read(read).await?;
         let header = self.header(revision);
         let applied = self.shared.view.played().0;
-        let size = i64::try_from(bytes).unwrap_or(i64::MAX);
+        // etcdctl 3.6 divides by it.
+        let size = i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
         Ok(StatusResponse {
             version: API_VERSION.to_owned(),
             db_size: size,
@@ -99,6 +100,12 @@ mod tests {
     use super::*;
     use crate::frontend::FrontendInfo;
     use crate::leases::tests::frontend;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_empty_keyspace_has_a_size() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        assert!(front.status(Empty::default()).await.unwrap().db_size > 0);
+    }
 
     /// Regression: clients that follow the list left a promoted mirror for its source.
     #[tokio::test(start_paused = true)]

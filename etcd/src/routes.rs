@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::ready;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -154,13 +155,19 @@ impl Methods {
             })
         });
         let front = self.front.clone();
+        // Clients go to another front end only if a renewal fails with an HTTP status. The first
+        // answer of other streams may never come.
+        let awaits_first = paths.contains(&"lease/keepalive");
         let json = post(move |request: Request| async move {
             let front = front.called_by(request.extensions().get());
             let requests = match read_json::<Q>(request.into_body()).await {
                 Ok(requests) => requests,
                 Err(why) => return failure(&why),
             };
-            let answers = call(front, iter(requests.into_iter().map(Ok)).boxed());
+            let mut answers = call(front, iter(requests.into_iter().map(Ok)).boxed()).peekable();
+            if awaits_first && let Some(Err(why)) = Pin::new(&mut answers).peek().await {
+                return failure(why);
+            }
             let lines = answers.map(|answer| Ok::<_, Infallible>(line(answer)));
             let kind = [(header::CONTENT_TYPE, "application/json")];
             (kind, Body::from_stream(lines)).into_response()

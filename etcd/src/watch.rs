@@ -1,7 +1,7 @@
 //! Watches: the events of each watcher, once and in order.
 //!
 //! - ETCD-11 A live watcher has all its events up to the revision in the header of a whole response
-//!   to it: clients resume from there.
+//!   to it: clients resume from there. The exception is `created`, if the client chose the id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -318,9 +318,12 @@ impl WatchSession {
                 // Events from before this request must not come.
                 let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.compacted);
                 let (revision, compacted) = self.front.read(read).await?;
+                // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
+                let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
                 let id = (!created.canceled).then_some(created.watch_id);
                 let watcher = id.and_then(|id| self.watchers.all.get(&id));
+                let watcher = watcher.filter(|_| !needs_newest);
                 let reached = watcher.map_or(revision, |watcher| watcher.next - 1);
                 self.send(created, reached.min(revision).max(1)).await?;
                 match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted, compacted))
@@ -562,13 +565,22 @@ mod tests {
             front.clone().put(put).await.unwrap();
         }
         let request = Some(WatchCommand::Create(watch("a", 3)));
-        let mut answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
+        let mut answers = front
+            .clone()
+            .watch(iter([Ok(WatchRequest { request })]).boxed());
 
         for (header, events) in [(2, vec![]), (3, vec![3]), (4, vec![4]), (5, vec![5])] {
             let answer = answers.next().await.unwrap().unwrap();
             assert_eq!(revision_of(answer.header.clone()), header);
             assert_eq!(revisions(&[answer]), [(0, events)]);
         }
+
+        let mut with_id = watch("a", 3);
+        with_id.watch_id = 7;
+        let request = Some(WatchCommand::Create(with_id));
+        let mut answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
+        let created = answers.next().await.unwrap().unwrap();
+        assert_eq!(revision_of(created.header), 5, "the exception of ETCD-11");
     }
 
     /// Regression: after a failover, the streams of quiet keys stopped a front end for a minute.

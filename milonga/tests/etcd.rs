@@ -343,6 +343,9 @@ fn over_tls_a_client_may_do_what_its_certificate_says() {
             assert_eq!(found, Some(status), "{who} {path}: {answer}");
         }
     }
+    // Regression: the error was only in the body, and clients took it for a renewal.
+    let renewed = ask_as(&dev, &front, Some("reader"), "/v3/lease/keepalive", "{}");
+    assert_eq!(renewed.unwrap().split(' ').nth(1), Some("403"));
     assert_eq!(ask_as(&dev, &front, None, "/v3/kv/range", range), None);
 }
 
