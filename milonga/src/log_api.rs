@@ -385,14 +385,19 @@ async fn follow(
 ) -> Result<Response, ApiError> {
     let parameters = Parameters::read(query, &["from", "stream"])?;
     let stream = parameters.streams()?.first().copied();
-    let last = headers
+    let next = |last: &str| u64::try_from(last.parse::<i64>().ok()?.checked_add(1)?).ok();
+    let resumed = headers
         .get(LAST_EVENT)
-        .map(|last| last.to_str().map(str::parse));
-    let start = match (last, parameters.number("from")?) {
-        (Some(Ok(Ok(last))), _) => Position(last).next(),
-        (Some(_), _) => return Err(ApiError::bad_request("`Last-Event-ID` is not a position")),
-        (None, Some(from)) => Position(from),
-        (None, None) => api.log.end().await?.counter,
+        .map(|last| next(last.to_str().ok()?));
+    let (start, first) = match (resumed, parameters.number("from")?) {
+        (Some(None), _) => return Err(ApiError::bad_request("`Last-Event-ID` is not a position")),
+        (Some(Some(from)), _) | (None, Some(from)) => (Position(from), None),
+        (None, None) => {
+            // Without an id, a client that reconnects before its first record would begin later.
+            let end = api.log.end().await?.counter;
+            let last = i128::from(end.0) - 1;
+            (end, Some(Event::default().id(last.to_string())))
+        }
     };
     let trimmed = api.log.trimmed().await?;
     let gap = (start < trimmed).then(|| {
@@ -419,7 +424,9 @@ async fn follow(
             return Some((event.data(output::json(&printed[0])), Some((api, follower))));
         }
     });
-    let events = stream::iter(gap).chain(events).map(Ok::<_, Infallible>);
+    let events = stream::iter(first.into_iter().chain(gap))
+        .chain(events)
+        .map(Ok::<_, Infallible>);
     let events = Sse::new(events).keep_alive(KeepAlive::default());
     Ok(events.into_response())
 }

@@ -35,10 +35,10 @@ impl OutputFormat {
     }
 
     /// Prints the details of a failure: `object` as JSON, or nothing.
-    pub(crate) fn detail(self, object: &impl Serialize) -> Outcome {
-        match self {
-            Self::Json => line(&json(object)),
-            Self::Table => Ok(()),
+    pub(crate) fn detail(self, object: &impl Serialize) {
+        if self.is_json() {
+            // The failure decides the exit code, also if stdout is closed.
+            let _ = write_line(json(object).as_bytes());
         }
     }
 
@@ -189,16 +189,20 @@ pub(crate) fn stdout_closed() -> impl Future<Output = ()> {
 }
 
 pub(crate) fn line(text: &str) -> Outcome {
-    let mut out = io::stdout().lock();
-    let text = if out.is_terminal() {
+    let text = if io::stdout().is_terminal() {
         sanitize(text)
     } else {
         Cow::Borrowed(text)
     };
-    out.write_all(text.as_bytes())
-        .and_then(|()| out.write_all(b"\n"))
-        .and_then(|()| out.flush())
-        .or_else(ended)
+    write_line(text.as_bytes()).or_else(ended)
+}
+
+/// Writes `bytes` as they are, and a line end.
+pub(crate) fn write_line(bytes: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(bytes)?;
+    out.write_all(b"\n")?;
+    out.flush()
 }
 
 pub(crate) fn raw(bytes: &[u8]) -> Outcome {

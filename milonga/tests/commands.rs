@@ -373,6 +373,9 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
         dev.run(&["lock", "show", "l", "-o", "json"]).done().json()["owner"],
         "c"
     );
+    // Regression: at its timeout, it released the lock that it was to renew.
+    dev.run(&["lock", "acquire", "l", "--owner", "c", "--wait=0s"])
+        .done();
     let number = again.trim_start_matches("l@");
     dev.run(&["lock", "renew", "l", number]).done();
     dev.run(&["lock", "release", "l", number]).done();
@@ -787,7 +790,16 @@ fn a_queue_gives_each_element_to_one_worker() {
         .refused(4, &["has ended"]);
 
     // This lease is not renewed, and no other process has the queue open.
-    let pop = ["queue", "pop", "jobs", "--lease", "4s", "-o", "json"];
+    let pop = [
+        "queue",
+        "pop",
+        "jobs",
+        "--lease",
+        "4s",
+        "-o",
+        "json",
+        "--wait=0s",
+    ];
     assert_eq!(dev.run(&pop).done().json()["value"], "b");
     let take = ["queue", "pop", "jobs", "--take", "--wait"];
     let rest = [dev.run(&take).done().out, dev.run(&take).done().out];
@@ -796,4 +808,15 @@ fn a_queue_gives_each_element_to_one_worker() {
         .refused(5, &["no ready element"]);
     let counts = dev.run(&["queue", "list"]).done().out;
     assert!(counts.contains("jobs  0      0"), "{counts}");
+
+    // Regression: it exited with 0, so a loop that fed a dead worker emptied the queue.
+    dev.run(&["queue", "push", "jobs", "d"]).done();
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut popped = milonga();
+    let popped = popped
+        .args(["--cluster", &dev.file("milonga.toml")])
+        .args(take);
+    let popped = popped.stdout(closed).output().unwrap();
+    assert_eq!(popped.status.code(), Some(1), "{popped:?}");
 }

@@ -219,6 +219,8 @@ fn an_append_whose_outcome_is_unknown_prints_a_stamp_that_any_process_resumes() 
             (&first["first"], &first["last"])
         );
     }
+    // Regression: without input it advised appending them again.
+    dev.run(&["log", "append", "--resume", &lost]).done();
     let held = dev.run(&["log", "read", "0..", "--raw"]).done().out;
     assert_eq!(
         (held.matches("one").count(), held.matches("two").count()),

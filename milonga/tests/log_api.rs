@@ -62,6 +62,17 @@ fn records_are_appended_read_and_followed_over_http() {
     let expected = [last + 1, last + 2].map(|id| id.to_string());
     assert_eq!(ids.take(2).collect::<Vec<_>>(), expected);
 
+    // Regression: a client without an id missed what came before it had connected again.
+    let first_id = |head: &str| {
+        let mut events = BufReader::new(front.send(head, "")).lines();
+        events.find_map(|line| line.unwrap().strip_prefix("id: ").map(str::to_owned))
+    };
+    let follow = "GET /v1/log/follow?stream=later HTTP/1.0";
+    let id = first_id(follow).unwrap();
+    let (_, missed) = ask(&front, "POST /v1/log?stream=later", "d");
+    let resumed = first_id(&format!("{follow}\r\nLast-Event-ID: {id}"));
+    assert_eq!(resumed, Some(missed["first"].to_string()));
+
     let put = "PUT /v1/log/cursors/mailer";
     for (body, status) in [
         (r#"{"position": 2, "version": 0}"#, 200),

@@ -287,13 +287,7 @@ impl Queue {
         &self,
         timeout: Duration,
     ) -> Result<Option<VersionedValue>, DecideError> {
-        let clock = &self.log().host().clock;
-        let began = clock.now();
-        let take = || async {
-            let taken = self.pop().await?;
-            Ok((taken.is_some() || clock.now().since(began) >= timeout).then_some(taken))
-        };
-        self.wait_for(take).await
+        self.wait_for_within(timeout, || self.pop()).await
     }
 
     /// Claims the first element; `None` if there is none. The claim is renewed until the returned
@@ -345,6 +339,39 @@ impl Queue {
     ) -> Result<ClaimedElement, LockError> {
         let owner = owner.into();
         self.wait_for(|| self.claim(owner.clone(), lease)).await
+    }
+
+    /// Like [`Queue::wait_to_claim`], with a timeout as in [`Queue::wait_within`].
+    ///
+    /// # Errors
+    /// As [`Queue::claim`].
+    pub async fn claim_within(
+        &self,
+        owner: impl Into<Bytes>,
+        lease: Duration,
+        timeout: Duration,
+    ) -> Result<Option<ClaimedElement>, LockError> {
+        let owner = owner.into();
+        self.wait_for_within(timeout, || self.claim(owner.clone(), lease))
+            .await
+    }
+
+    /// [`Queue::wait_for`], until an attempt finds no element after `timeout`.
+    async fn wait_for_within<T, E, F>(
+        &self,
+        timeout: Duration,
+        take: impl Fn() -> F,
+    ) -> Result<Option<T>, E>
+    where
+        F: Future<Output = Result<Option<T>, E>>,
+    {
+        let clock = &self.log().host().clock;
+        let began = clock.now();
+        let attempt = || async {
+            let taken = take().await?;
+            Ok((taken.is_some() || clock.now().since(began) >= timeout).then_some(taken))
+        };
+        self.wait_for(attempt).await
     }
 
     /// Repeats `take` until there is an element, and expires unrenewed claims meanwhile.

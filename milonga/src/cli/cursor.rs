@@ -118,7 +118,7 @@ pub(super) fn check_outcome(context: &CommandContext, name: &str, moved: MoveOut
         position: found.map(|found| found.position),
         version: found.map(|found| found.version),
     };
-    context.output.detail(&printed! { conflict })?;
+    context.output.detail(&printed! { conflict });
     let is = match found {
         Some(found) => format!("is at {}, moved there at {}", found.position, found.version),
         None => "does not exist".to_owned(),

@@ -119,6 +119,15 @@ impl HolderOptions {
     /// signal it leaves the queue of waiters.
     async fn acquire(&self, lock: &Lock, longest: Option<Duration>) -> Outcome<Option<LockGuard>> {
         let owner = self.owner(lock);
+        // A renewal has no timeout: after one, the lock would be released under its holder.
+        if lock
+            .holder()
+            .await?
+            .is_some_and(|holder| holder.owner == owner)
+            && let Some(renewed) = lock.try_acquire(owner.clone(), self.lease).await?
+        {
+            return Ok(Some(renewed));
+        }
         let host = lock.log().host();
         let mut signals = EndingSignals::listen()?;
         let acquired = Box::pin(lock.acquire(owner.clone(), self.lease));
@@ -192,7 +201,7 @@ impl LockCommand {
                             lease_ms: holder.lease.as_millis() as u64,
                         },
                     ),
-                    None => Err(report_conflict(context, &name, lock.holder().await?)?),
+                    None => Err(report_conflict(context, &name, lock.holder().await?)),
                 }
             }
             Self::Renew { name, fence } => {
@@ -201,9 +210,9 @@ impl LockCommand {
                 match lock.update(&LockUpdate::Renew(fence)).await? {
                     (_, LockOutcome::Held(_)) => match lock.holder().await? {
                         Some(holder) => print_lock(context, &printed_lock(&name, &holder)),
-                        None => Err(report_conflict(context, &name, None)?),
+                        None => Err(report_conflict(context, &name, None)),
                     },
-                    (_, LockOutcome::NotHeld(by)) => Err(report_conflict(context, &name, by)?),
+                    (_, LockOutcome::NotHeld(by)) => Err(report_conflict(context, &name, by)),
                     (_, LockOutcome::Waits(_)) => unreachable!("a renewal does not wait"),
                 }
             }
@@ -212,7 +221,7 @@ impl LockCommand {
                 let lock = find_lock(&objects, &name).await?;
                 match lock.update(&LockUpdate::Release(fence)).await? {
                     (_, LockOutcome::Held(_) | LockOutcome::Waits(_)) => Ok(()),
-                    (_, LockOutcome::NotHeld(by)) => Err(report_conflict(context, &name, by)?),
+                    (_, LockOutcome::NotHeld(by)) => Err(report_conflict(context, &name, by)),
                 }
             }
             Self::Show { name } => {
@@ -237,7 +246,7 @@ impl LockCommand {
                 };
                 match held {
                     Some(held) => run_locked(&name, held, holder.lease, &command).await,
-                    None => Err(report_conflict(context, &name, lock.holder().await?)?),
+                    None => Err(report_conflict(context, &name, lock.holder().await?)),
                 }
             }
         }
@@ -464,11 +473,7 @@ fn print_lock(context: &CommandContext, lock: &PrintedLock<'_>) -> Outcome {
     })
 }
 
-fn report_conflict(
-    context: &CommandContext,
-    name: &str,
-    by: Option<LockOwner>,
-) -> Outcome<Failure> {
+fn report_conflict(context: &CommandContext, name: &str, by: Option<LockOwner>) -> Failure {
     let conflict = by.as_ref().map(|holder| printed_lock(name, holder));
     let text = match &conflict {
         Some(held) => {
@@ -480,8 +485,8 @@ fn report_conflict(
         }
         None => format!("the lock `{name}` is free now; acquire it with `milonga lock acquire`"),
     };
-    context.output.detail(&printed! { conflict })?;
-    Ok(Failure::conflict(text))
+    context.output.detail(&printed! { conflict });
+    Failure::conflict(text)
 }
 
 /// A lock and the fence that must hold it, as LOCK@POSITION.

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use milonga_client::Position;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::lock::LockState;
-use milonga_objects::{Lock, Object, Objects};
+use milonga_objects::{Lock, Object, Objects, PlayError};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
@@ -108,8 +108,15 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
     };
     if listed.kind == LockState::KIND {
         let lock: Lock = objects.host(listed.stream);
-        // A lock that cannot be read has no holder that could renew it.
-        if lock.holder().await.is_ok_and(|holder| holder.is_some()) {
+        let holder = match lock.holder().await {
+            // Its holder may have read what this client cannot read now.
+            Err(error @ (PlayError::Unavailable(_) | PlayError::Lost(_))) => {
+                return Err(error.into());
+            }
+            // Otherwise no client can read it, or renew it.
+            holder => holder.unwrap_or_default(),
+        };
+        if holder.is_some() {
             return Err(Failure::conflict(format!(
                 "the lock `{name}` is held, and a new one would have a second holder; nothing was changed; stop its holder first"
             )));

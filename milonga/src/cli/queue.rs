@@ -18,7 +18,7 @@ use super::input::given_value;
 use super::lines::read_ahead;
 use super::lock::this_process;
 use crate::failure::{Failure, Outcome};
-use crate::output::{notice, one_line, printed, raw};
+use crate::output::{json, line, notice, one_line, printed, write_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
@@ -200,7 +200,6 @@ impl PopArguments {
         };
         let longest = wait.unwrap_or_default();
         let longest = longest.min(context.cluster.deadline.unwrap_or(longest));
-        let clock = &objects.log().host().clock;
         let empty = || {
             let text = format!("the queue `{name}` has no ready element");
             Failure::not_found(text)
@@ -210,12 +209,7 @@ impl PopArguments {
             return print_element(context, &taken, &PrintedElement::of(&taken));
         }
         let owner = self.owner.unwrap_or_else(|| this_process(objects.log()));
-        let claimed = if wait.is_some() {
-            let waiting = Box::pin(queue.wait_to_claim(owner, lease));
-            clock.within(longest, waiting).await.ok().transpose()?
-        } else {
-            queue.claim(owner, lease).await?
-        };
+        let claimed = Box::pin(queue.claim_within(owner, lease, longest)).await?;
         let claimed = claimed.ok_or_else(empty)?;
         let element = PrintedElement {
             claim: Some(claimed.claim().0),
@@ -283,10 +277,18 @@ fn print_element(
     taken: &VersionedValue,
     element: &PrintedElement,
 ) -> Outcome {
-    if !context.output.is_json() && !io::stdout().is_terminal() {
-        return raw(&[&taken.value[..], b"\n"].concat());
-    }
-    context.output.one(element, || element.value.clone())
+    let printed = match (context.output.is_json(), io::stdout().is_terminal()) {
+        (false, true) => return line(&element.value),
+        (false, false) => taken.value.to_vec(),
+        (true, _) => json(element).into_bytes(),
+    };
+    // A closed pipe is a failure here: a loop that feeds a dead worker would empty the queue.
+    write_line(&printed).map_err(|why| {
+        let at = taken.version;
+        Failure::failed(format!(
+            "the element was taken, but cannot be written to stdout: {why}; it is at position {at} of the log"
+        ))
+    })
 }
 
 /// Ends or renews a claim.

@@ -31,9 +31,9 @@ pub(super) fn report_conflict(
     context: &CommandContext,
     key: &str,
     position: Option<Position>,
-) -> Outcome<Failure> {
+) -> Failure {
     let conflict = printed! { key, position };
-    context.output.detail(&printed! { conflict })?;
+    context.output.detail(&printed! { conflict });
     let is = match position {
         Some(at) => format!("was written at {at}"),
         None => "does not exist".to_owned(),
@@ -41,18 +41,14 @@ pub(super) fn report_conflict(
     let text = format!(
         "`{key}` {is}, which was not expected; nothing was changed; read it, then try again"
     );
-    Ok(Failure::conflict(text))
+    Failure::conflict(text)
 }
 
 /// Prints an expired lease as JSON, if asked for, and returns the failure to exit with.
-pub(super) fn report_ended_lease(
-    context: &CommandContext,
-    key: &str,
-    lease: Position,
-) -> Outcome<Failure> {
+pub(super) fn report_ended_lease(context: &CommandContext, key: &str, lease: Position) -> Failure {
     let conflict = printed! { key, position: None::<Position>, lease };
-    context.output.detail(&printed! { conflict })?;
-    Ok(ended_lease(FailureKind::Conflict, lease))
+    context.output.detail(&printed! { conflict });
+    ended_lease(FailureKind::Conflict, lease)
 }
 
 pub(super) fn ended_lease(code: FailureKind, lease: Position) -> Failure {

@@ -368,9 +368,9 @@ async fn write_key(
         },
     };
     match result {
-        Some(MapOutcome::NoLease(lease)) => Err(report_ended_lease(context, key, lease)?),
+        Some(MapOutcome::NoLease(lease)) => Err(report_ended_lease(context, key, lease)),
         Some(MapOutcome::Conflict(found)) => {
-            let conflict = report_conflict(context, key, found.map(|found| found.version))?;
+            let conflict = report_conflict(context, key, found.map(|found| found.version));
             Err(if repeated {
                 conflict.about(format!(
                     "refused at {position} already, under this idempotency key"

@@ -156,7 +156,7 @@ pub(super) async fn transact_fenced<T>(
     };
     match transaction.run(body).await {
         Ok(done) => Ok(done),
-        Err(error) => Err(transaction_failure(context, error, |_| None)?),
+        Err(error) => Err(transaction_failure(context, error, |_| None)),
     }
 }
 
@@ -166,8 +166,8 @@ fn transaction_failure(
     context: &CommandContext,
     error: TransactError<PlayError>,
     bound_to: impl Fn(Position) -> Option<Bytes>,
-) -> Outcome<Failure> {
-    Ok(match error {
+) -> Failure {
+    match error {
         TransactError::Conflict(abort) if abort.object.kind == LockState::KIND => {
             let since = abort
                 .position
@@ -175,7 +175,7 @@ fn transaction_failure(
             let text = format!(
                 "the fence no longer holds the lock{since}; nothing was changed; acquire it again"
             );
-            report_conflict(context, "", abort.position)?;
+            report_conflict(context, "", abort.position);
             Failure::conflict(text)
         }
         TransactError::Conflict(abort) => {
@@ -187,7 +187,7 @@ fn transaction_failure(
                 ObjectPart::Key(key) => encode(key).0,
                 ObjectPart::Whole | ObjectPart::Keys(_) => String::new(),
             };
-            report_conflict(context, &key, abort.position)?.about(*abort)
+            report_conflict(context, &key, abort.position).about(*abort)
         }
         TransactError::Body(error) | TransactError::Play(error) => error.into(),
         TransactError::Update(error) => error.into(),
@@ -197,7 +197,7 @@ fn transaction_failure(
                 "{error}; read the keys, or repeat the transaction if it had an idempotency key"
             ),
         ),
-    })
+    }
 }
 
 pub(super) async fn run(
@@ -264,7 +264,7 @@ pub(super) async fn run(
         Err(error) => {
             let all = || then.iter().chain(&otherwise);
             let bound_to = |lease| all().find_map(|step| step.bound_to(lease).cloned());
-            return Err(transaction_failure(context, error, bound_to)?);
+            return Err(transaction_failure(context, error, bound_to));
         }
     };
     let (succeeded, results) = committed.value;

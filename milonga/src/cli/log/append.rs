@@ -108,7 +108,7 @@ impl AppendArguments {
         let skip = match &self.resume {
             Some(stamp) => match done.resume(&log, stamp).await? {
                 lines if self.has_input() => lines + done.resumed_before(&log, stamp).await?,
-                _ => return done.end(context, stamp),
+                _ => return done.end(context, &log, stamp).await,
             },
             None => 0,
         };
@@ -124,7 +124,7 @@ impl AppendArguments {
         match outcome {
             Ok(()) => context.output.one(&done, || done.text()),
             Err(failure) if done.has_results() => {
-                context.output.detail(&done)?;
+                context.output.detail(&done);
                 Err(failure)
             }
             Err(failure) => Err(failure),
@@ -335,13 +335,18 @@ impl AppendSummary {
     }
 
     /// Prints the outcome of a resume without input.
-    fn end(mut self, context: &CommandContext, stamp: &ResumeStamp) -> Outcome {
+    async fn end(mut self, context: &CommandContext, log: &Log, stamp: &ResumeStamp) -> Outcome {
         let saved: u64 = stamp
             .saved
             .placed
             .iter()
             .map(|placed| u64::from(placed.count))
             .sum();
+        if self.appended < saved {
+            // A resume with input may have appended them, and later lines.
+            self.resumed_before(log, stamp).await?;
+            self.appended = self.appended.min(saved);
+        }
         let outcome = match self.appended {
             0 => "not appended",
             appended if appended == saved => "appended",
