@@ -206,7 +206,7 @@ pub(crate) async fn answer(
         ApiKey::ListOffsets => front.list_offsets(asked).await?,
         ApiKey::DeleteRecords => front.delete_records(asked).await?,
         ApiKey::Metadata => front.metadata(asked).await?,
-        ApiKey::DescribeCluster => front.describe_cluster(asked),
+        ApiKey::DescribeCluster => front.describe_cluster(asked).await,
         ApiKey::CreateTopics => front.create_topics(asked).await?,
         ApiKey::DeleteTopics => front.delete_topics(asked).await?,
         ApiKey::CreatePartitions => front.create_partitions(asked).await?,

@@ -1,4 +1,5 @@
-//! Compressed batches. Only compacted topics decompress them: others store them as produced. Pure.
+//! Compressed batches. They are stored as produced, and decompressed only to check their keys or times,
+//! or to compact them. Pure.
 
 use std::io::{Read, Write};
 

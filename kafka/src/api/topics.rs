@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, ApiKey, ClientRequest};
-use crate::catalog::{Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, name_of};
+use crate::catalog::{BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, name_of};
 use crate::codec::{Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
@@ -24,17 +24,7 @@ impl Frontend {
         let names = body.nullable_array(Reader::string)?;
         let names = names.filter(|names| version > 0 || !names.is_empty());
         let may_create = version < 4 || body.bool()?;
-        let list = |catalog: &Catalog| {
-            let brokers = catalog.brokers();
-            let brokers = brokers.map(|(id, address, _)| (id, address.clone()));
-            (brokers.collect::<BTreeMap<_, _>>(), catalog.topics.clone())
-        };
-        // This front end's copy serves while the log cannot be read.
-        let found = self.read(list).await;
-        let (mut brokers, topics) = found.unwrap_or_else(|_| self.read_stale(list));
-        if brokers.is_empty() {
-            brokers.insert(self.broker_id(), self.address());
-        }
+        let (mut brokers, topics) = self.list_brokers(|it| it.topics.clone()).await;
         let controller = brokers.keys().next().copied().unwrap_or_default();
         if request.is_librdkafka {
             self.read_stale(|catalog| {
@@ -91,19 +81,33 @@ impl Frontend {
         Ok(response)
     }
 
-    /// Lists the front ends. Sarama asks so even if the request is not offered.
-    pub(super) fn describe_cluster(&self, request: &ClientRequest<'_>) -> Writer {
-        let brokers: Vec<_> = self.read_stale(|catalog| {
+    /// The live front ends, or else this one; and the result of `read` on the same catalogue.
+    async fn list_brokers<T>(
+        &self,
+        read: impl Fn(&Catalog) -> T,
+    ) -> (BTreeMap<i32, BrokerAddress>, T) {
+        let list = |catalog: &Catalog| {
             let brokers = catalog.brokers();
-            brokers
-                .map(|(id, address, _)| (id, address.clone()))
-                .collect()
-        });
+            let brokers = brokers.map(|(id, address, _)| (id, address.clone()));
+            (brokers.collect::<BTreeMap<_, _>>(), read(catalog))
+        };
+        // This front end's copy serves while the log cannot be read.
+        let found = self.read(&list).await;
+        let (mut brokers, read) = found.unwrap_or_else(|_| self.read_stale(list));
+        if brokers.is_empty() {
+            brokers.insert(self.broker_id(), self.address());
+        }
+        (brokers, read)
+    }
+
+    /// Lists the front ends. Sarama asks so even if the request is not offered.
+    pub(super) async fn describe_cluster(&self, request: &ClientRequest<'_>) -> Writer {
+        let (brokers, ()) = self.list_brokers(|_| ()).await;
         let mut response = request.throttled(0);
         response.i16(0);
         response.nullable_string(None);
         response.string(&self.log().caller().cluster.to_string());
-        response.i32(brokers.first().map_or(-1, |(controller, _)| *controller));
+        response.i32(brokers.keys().next().copied().unwrap_or_default());
         response.array(&brokers, |response, (id, address)| {
             response.i32(*id);
             response.string(&address.host);

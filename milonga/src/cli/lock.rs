@@ -119,14 +119,9 @@ impl HolderOptions {
     /// signal it leaves the queue of waiters.
     async fn acquire(&self, lock: &Lock, longest: Option<Duration>) -> Outcome<Option<LockGuard>> {
         let owner = self.owner(lock);
-        // A renewal has no timeout: after one, the lock would be released under its holder.
-        if lock
-            .holder()
-            .await?
-            .is_some_and(|holder| holder.owner == owner)
-            && let Some(renewed) = lock.try_acquire(owner.clone(), self.lease).await?
-        {
-            return Ok(Some(renewed));
+        // The first attempt has no timeout. It may be a renewal, which must not end in a release.
+        if let Some(held) = lock.try_acquire(owner.clone(), self.lease).await? {
+            return Ok(Some(held));
         }
         let host = lock.log().host();
         let mut signals = EndingSignals::listen()?;

@@ -8,7 +8,7 @@ use milonga_objects::{Lock, Object, Objects, PlayError};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::printed;
+use crate::output::{notice, printed};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
@@ -108,13 +108,23 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
     };
     if listed.kind == LockState::KIND {
         let lock: Lock = objects.host(listed.stream);
+        // A holder may have read what this client cannot read.
         let holder = match lock.holder().await {
-            // Its holder may have read what this client cannot read now.
-            Err(error @ (PlayError::Unavailable(_) | PlayError::Lost(_))) => {
+            Ok(holder) => holder,
+            Err(
+                error @ (PlayError::Unavailable(_)
+                | PlayError::Lost(_)
+                | PlayError::Undecided { .. }),
+            ) => {
                 return Err(error.into());
             }
-            // Otherwise no client can read it, or renew it.
-            holder => holder.unwrap_or_default(),
+            // These last, so a removal is the only way to use the name again.
+            Err(error) => {
+                notice(format_args!(
+                    "warning: the lock cannot be read ({error}); stop its holder, if it has one"
+                ));
+                None
+            }
         };
         if holder.is_some() {
             return Err(Failure::conflict(format!(

@@ -205,6 +205,8 @@ impl PopArguments {
             Failure::not_found(text)
         };
         if self.take {
+            // A read tells damage from an outage in its error; a pop does not.
+            queue.read(|_| ()).await?;
             let taken = queue.wait_within(longest).await?.ok_or_else(empty)?;
             return print_element(context, &taken, &PrintedElement::of(&taken));
         }

@@ -12,19 +12,20 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Clock, Responder, Service};
 use milonga_wire::{Caller, Payload, Refusal, Reply, RequiredRole, ServerName, Term};
 use serde::Serialize;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::failure::{Failure, Outcome};
 use crate::history::format_seconds;
 use crate::output::json;
 
 const REFUSALS_MAX: u64 = 100;
-/// Answers that may wait for the file.
+/// Requests that may wait for their answers and the file.
 const WAITING_MAX: usize = 4_096;
 
 #[derive(Serialize)]
@@ -48,7 +49,9 @@ fn is_none(count: &u64) -> bool {
 
 pub(super) struct AuditedService {
     service: Arc<dyn Service>,
-    answered: SyncSender<UnloggedAnswer>,
+    answered: Sender<UnloggedAnswer>,
+    /// One permit for each request that is not logged yet.
+    room: Arc<Semaphore>,
 }
 
 /// An answer that is sent once its line is written.
@@ -59,6 +62,7 @@ struct UnloggedAnswer {
     reply: Result<Reply, Refusal>,
     payload: Payload,
     respond: Responder,
+    _room: OwnedSemaphorePermit,
 }
 
 struct AuditLog {
@@ -93,11 +97,16 @@ impl AuditedService {
             left_out: 0,
         };
         // A slow file holds up audited answers only, not the thread that serves the network.
-        let (answered, all) = sync_channel(WAITING_MAX);
+        let (answered, all) = channel();
         let thread = std::thread::Builder::new().name("audit".to_owned());
         let started = thread.spawn(move || log.run(&all));
         started.map_err(Failure::failed)?;
-        Ok(Self { service, answered })
+        let room = Arc::new(Semaphore::new(WAITING_MAX));
+        Ok(Self {
+            service,
+            answered,
+            room,
+        })
     }
 }
 
@@ -106,17 +115,22 @@ impl Service for AuditedService {
         if !RequiredRole::is_audited(&request.head.request) {
             return self.service.serve(caller, request, respond);
         }
+        // Nothing is carried out that could not be logged.
+        let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else {
+            return respond.send(Err(Refusal::busy("requests that wait for the audit log")));
+        };
         let (answered, who) = (self.answered.clone(), caller.clone());
         let (does, term) = (request.head.request.verb(), request.head.term);
         let noted = Responder::new(request.head.id, move |head, payload| {
-            // If the file hangs and the queue is full, the caller gets no answer.
-            let _ = answered.try_send(UnloggedAnswer {
+            // Fails only after a panic of the thread.
+            let _ = answered.send(UnloggedAnswer {
                 who,
                 does,
                 term,
                 reply: head.reply,
                 payload,
                 respond,
+                _room: room,
             });
         });
         self.service.serve(caller, request, noted);

@@ -309,8 +309,11 @@ impl AppendSummary {
         self.resumes = Some(stamp.to_string());
         let stream = stamp.stream();
         let end = log.end_of(&[stream]).await?;
-        // Search the whole log: a later term may have started below the saved positions.
-        let span = Span::new(Position::FIRST, end.counter);
+        // A later term may have started below the saved positions. Trimmed ones down there are left
+        // out: for a stream that the sequencer does not know, any of them would be a doubt.
+        let lowest = stamp.saved.placed.iter().map(|placed| placed.first).min();
+        let start = log.trimmed().await?.min(lowest.unwrap_or_default());
+        let span = Span::new(start, end.counter);
         let last = end.streams.first().map(|link| &link.backpointers);
         let mut found = 0;
         for entry in log.read_stream(stream, span, last).await? {
