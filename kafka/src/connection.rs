@@ -109,7 +109,7 @@ impl Frontend {
                     clock.within(SEND_MAX, send(&mut writer, answer)).await??;
                     continue;
                 }
-                // Not only at the next request, which its client may not repeat.
+                // Ends it now: otherwise its next request is dropped, and may not be repeated.
                 _ = outages.changed(), if writes.is_empty() => return Err(ConnectionError::Outage),
                 () = clock.sleep(wait.unwrap_or_default()), if wait.is_some() => continue,
                 frame = clock.within(IDLE_TIMEOUT, frames.next()),

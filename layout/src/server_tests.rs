@@ -211,6 +211,8 @@ async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
     let send = |term, request| sent_by(Role::Control, &server, term, Request::Layout(request));
     let (rank, layout) = (rank(5), Box::new(names(&server, 1, "a")));
 
+    // Its answer shows that the queue is done with the first write.
+    ask(&server, 0, LayoutRequest::Confirm).await.unwrap();
     assert_eq!(server.ready(), Ok(()));
     let stall = disk.0.stall();
     let mut accepted = send(1, LayoutRequest::Propose { rank, layout });

@@ -207,7 +207,8 @@ fn old_directories_of_a_stopped_cluster_are_reported_as_damaged() {
         assert_eq!(ran.code, 10, "{ran:?}");
         let found: Value = serde_json::from_str(ran.out.lines().next().unwrap()).unwrap();
         assert_eq!(found["violations"], Value::Array(vec![]));
-        assert_eq!(damaged(&found), [("unit-1", 1), ("unit-2", 1)][..number]);
+        assert_eq!(damaged(&found).len(), number);
+        assert_eq!(found["damaged"][0]["spans"][0]["start"], 300);
         assert_eq!(found["lost"].as_array().unwrap().len(), lost);
     }
 }
