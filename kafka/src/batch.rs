@@ -1,5 +1,5 @@
 //! Record batches: the form in which clients send and get records. They stay as they came,
-//! compressed or not. Pure.
+//! compressed or not, except for a wrong latest time. Pure.
 //!
 //! ```text
 //! 0 base offset · 8 length · 12 leader epoch · 16 version · 17 checksum · 21 attributes · 23 last offset

@@ -107,7 +107,10 @@ impl AppendArguments {
         let mut done = AppendSummary::default();
         let skip = match &self.resume {
             Some(stamp) => match done.resume(&log, stamp).await? {
-                lines if self.has_input() => lines + done.resumed_before(&log, stamp).await?,
+                // Searches the whole log: a later term may have started below the saved positions.
+                lines if self.has_input() => {
+                    lines + done.resumed_before(&log, stamp, Position::FIRST).await?
+                }
                 _ => return done.end(context, &log, stamp).await,
             },
             None => 0,
@@ -304,15 +307,17 @@ impl AppendSummary {
     }
 
     /// Counts the missing records that earlier resumes of this stamp appended. They have a stream
-    /// of their own, in order, so that repeated resumes append each record once.
-    async fn resumed_before(&mut self, log: &Log, stamp: &ResumeStamp) -> Outcome<u64> {
+    /// of their own, in order, so that repeated resumes append each record once. The search begins at
+    /// `start`.
+    async fn resumed_before(
+        &mut self,
+        log: &Log,
+        stamp: &ResumeStamp,
+        start: Position,
+    ) -> Outcome<u64> {
         self.resumes = Some(stamp.to_string());
         let stream = stamp.stream();
         let end = log.end_of(&[stream]).await?;
-        // A later term may have started below the saved positions. Trimmed ones down there are left
-        // out: for a stream that the sequencer does not know, any of them would be a doubt.
-        let lowest = stamp.saved.placed.iter().map(|placed| placed.first).min();
-        let start = log.trimmed().await?.min(lowest.unwrap_or_default());
         let span = Span::new(start, end.counter);
         let last = end.streams.first().map(|link| &link.backpointers);
         let mut found = 0;
@@ -346,8 +351,11 @@ impl AppendSummary {
             .map(|placed| u64::from(placed.count))
             .sum();
         if self.appended < saved {
-            // A resume with input may have appended them, and later lines.
-            self.resumed_before(log, stamp).await?;
+            // A resume with input may have appended them, and later lines. Trimmed positions below
+            // the saved ones are left out: each would be a doubt if the sequencer forgot the stream.
+            let lowest = stamp.saved.placed.iter().map(|placed| placed.first).min();
+            let start = log.trimmed().await?.min(lowest.unwrap_or_default());
+            self.resumed_before(log, stamp, start).await?;
             self.appended = self.appended.min(saved);
         }
         let outcome = match self.appended {
