@@ -98,6 +98,14 @@ fn units_that_are_lost_are_replaced_and_nothing_is_lost_with_them() {
     }
 }
 
+/// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of later copies.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn trims_of_copied_records_take_no_later_ones_along() {
+    hold("late_trims", "calm", 1, 7);
+    hold("late_trims", "swarm", 1, 4);
+}
+
 /// I1 to I14, over wide links, while any region is lost and comes back.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

@@ -313,6 +313,7 @@ impl Builder<'_> {
 
     fn add_units(&self, names: &[String], replicas: usize) -> (Vec<NodeId>, Drives) {
         let file_bytes = *pick(&self.random, &[64 << 10, 256 << 10, 1 << 20]);
+        let file_bytes = self.profile.file_bytes.unwrap_or(file_bytes);
         // One lying disk per chain, and none in chains of one unit.
         let liar = self.random.below(replicas as u64) as usize;
         let add = |(number, text): (usize, &String)| {

@@ -25,6 +25,7 @@ use super::caretaker::{CaretakerMachine, note};
 use super::cluster::{Cluster, Shape, log};
 use super::drive::Drive;
 use super::inspection::inspect_whole;
+use super::late_trims::OldRecords;
 use super::workload::{ClientMachine, Workload};
 use super::{damage, records};
 use crate::sim::faults::{flip, pick};
@@ -40,12 +41,22 @@ const HEALING_MAX: Duration = Duration::from_secs(120);
 
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
-    play_on(world, profile, false)
+    play_on(world, profile, Variant::LostUnits)
 }
 
-/// Runs the scenario, or with `disks` one in which mostly disks fail, and their units survive.
-pub(super) fn play_on(world: World, profile: Profile, disks: bool) -> BoxFuture<'static, ()> {
+/// The scenarios that share these clients and checks.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Variant {
+    LostUnits,
+    /// Mostly disks fail, and their units survive.
+    SpoiltDisks,
+    /// Trims follow the first failures.
+    LateTrims,
+}
+
+pub(super) fn play_on(world: World, profile: Profile, variant: Variant) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let disks = variant == Variant::SpoiltDisks;
         let random = world.random("scenario");
         // A disk that forgets, beside a unit that failed permanently, would lose data.
         let mut profile = Profile {
@@ -73,7 +84,12 @@ pub(super) fn play_on(world: World, profile: Profile, disks: bool) -> BoxFuture<
             Ok(cluster) => cluster,
             Err(why) => return world.violation(format!("the cluster does not start: {why}")),
         };
-        let workload = Workload::new(&world, &cluster.layout, random.below(4) == 0);
+        let trims = variant != Variant::LateTrims && random.below(4) == 0;
+        let workload = Workload::new(&world, &cluster.layout, trims);
+        let old = match variant {
+            Variant::LateTrims => Some(OldRecords::append(&workload, &cluster).await),
+            Variant::LostUnits | Variant::SpoiltDisks => None,
+        };
         world.start_faults(profile.network.clone());
         let clients = clients(&world, &workload, &profile, &random).await;
         let targets = Targets {
@@ -88,6 +104,9 @@ pub(super) fn play_on(world: World, profile: Profile, disks: bool) -> BoxFuture<
         killer.disks = disks;
         for _ in 0..=random.below(4) {
             killer.strike().await;
+        }
+        if let Some(old) = old {
+            tokio::join!(old.trim(), killer.strike());
         }
         world
             .clock()
@@ -344,7 +363,7 @@ fn moment(random: &Random) -> Option<Moment> {
     }
 }
 
-fn is_copy(request: &Request) -> bool {
+pub(super) fn is_copy(request: &Request) -> bool {
     matches!(
         request,
         Request::Unit(UnitRequest::Write {

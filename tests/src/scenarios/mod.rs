@@ -14,6 +14,7 @@ pub mod echo;
 pub mod from_backup;
 pub mod hostile_writer;
 pub mod inspection;
+pub mod late_trims;
 pub mod lost_region;
 pub mod lost_unit;
 pub mod map_client;
@@ -32,7 +33,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 17] = [
+pub const ALL: [(&str, Scenario); 18] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -41,6 +42,7 @@ pub const ALL: [(&str, Scenario); 17] = [
     ("lost_unit", lost_unit::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
+    ("late_trims", late_trims::play),
     ("stopped_cluster", stopped_cluster::play),
     ("wrong_clocks", wrong_clocks::play),
     ("hostile_writer", hostile_writer::play),

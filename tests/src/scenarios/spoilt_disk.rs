@@ -5,10 +5,10 @@
 
 use milonga_host::BoxFuture;
 
-use super::lost_unit::play_on;
+use super::lost_unit::{Variant, play_on};
 use crate::sim::{Profile, World};
 
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
-    play_on(world, profile, true)
+    play_on(world, profile, Variant::SpoiltDisks)
 }

@@ -17,7 +17,7 @@ use milonga_wire::{Address, Caller, Position, Refusal, Role, ServerName, Span, S
 
 use crate::history::{AppendOutcome, Call, Completion, History, Observation, Value};
 use crate::sim::faults::{chance, pick};
-use crate::sim::{Machine, World};
+use crate::sim::{ENTRY_BYTES_MAX, Machine, World};
 
 /// Streams of records: a client uses none, the first, or both.
 pub const STREAMS: [&str; 2] = ["a", "b"];
@@ -183,7 +183,7 @@ impl Client {
                     self.read_stream(stream, self.random.below(20) == 0).await;
                 }
                 17..19 => drop(self.end().await),
-                _ if self.workload.trims => self.trim().await,
+                _ if self.workload.trims => self.trim_somewhere().await,
                 _ => self.read_somewhere().await,
             }
             let pause = if self.workload.history.acknowledged() < ENOUGH {
@@ -208,7 +208,22 @@ impl Client {
 
     /// Appends records with one token.
     pub async fn append(&self, count: u64, streams: &[StreamId]) {
-        let (values, records) = self.values(count);
+        self.append_values(self.values(count), streams).await;
+    }
+
+    /// Appends records of nearly the largest size with one token.
+    pub async fn append_large(&self, count: u64) {
+        let values: Vec<Value> = (0..count).map(|_| self.workload.history.value()).collect();
+        let size = ENTRY_BYTES_MAX as usize - 100;
+        let records = values.iter().map(|value| value.record(size)).collect();
+        self.append_values((values, records), &[]).await;
+    }
+
+    async fn append_values(
+        &self,
+        (values, records): (Vec<Value>, Vec<Bytes>),
+        streams: &[StreamId],
+    ) {
         let call = Call::Append {
             producer: None,
             streams: streams.to_vec(),
@@ -427,9 +442,13 @@ impl Client {
         (entry.position, what)
     }
 
-    async fn trim(&self) {
+    async fn trim_somewhere(&self) {
         let Some(end) = self.end().await else { return };
-        let to = Position(self.random.below(end.0 / 2 + 1));
+        self.trim(Position(self.random.below(end.0 / 2 + 1))).await;
+    }
+
+    /// Trims the log.
+    pub async fn trim(&self, to: Position) {
         let asked = self.workload.history.ask(self.process, Call::Trim { to });
         let told = match self.log.trim(to).await {
             Ok(achieved) => {

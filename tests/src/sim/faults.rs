@@ -76,6 +76,8 @@ pub struct Profile {
     /// One disk of each group of replicas lies: it reports bytes as synced and forgets them in a
     /// crash.
     pub lying: bool,
+    /// Size of the log units' data files; `None` for small ones.
+    pub file_bytes: Option<u64>,
     /// Number of clients.
     pub clients: u64,
     /// Time for which clients send requests.
@@ -133,6 +135,7 @@ impl Profile {
             set_wall_every: None,
             torn: false,
             lying: false,
+            file_bytes: None,
             clients: 3,
             busy: Duration::from_secs(10),
         }
@@ -189,6 +192,7 @@ impl Profile {
             skew_ppm_max: *pick(random, &[0, 0, 500, 200_000]),
             torn: flip(random),
             lying: chance(random, 300_000),
+            file_bytes: None,
             clients: 1 + random.below(5),
             busy: seconds(random, 3, 20),
             set_wall_every: maybe(random, || seconds(random, 1, 10)),

@@ -322,7 +322,7 @@ pub(super) fn deliver_request(shared: &Arc<Shared>, now: u64, in_flight: FrameIn
 
 /// Wakes a scenario that waits for such a request, and counts it if runs should meet it.
 pub(super) fn note_arrival(state: &mut State, request: &milonga_wire::Request) {
-    state.notify_waiter(request);
+    state.notify_waiters(request);
     let is_down = |node: &Node| node.caller.role == Role::LogUnit && !node.up;
     if request.verb() == "bootstrap" && state.nodes.iter().any(is_down) {
         state.trace.count("bootstrap while a unit is down");

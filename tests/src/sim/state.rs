@@ -47,8 +47,8 @@ pub(super) struct State {
     pub(super) voteless: BTreeSet<NodeId>,
     /// A client of the scenario sends invalid requests, so refusals of them are no violations.
     pub(super) has_invalid_requests: bool,
-    /// The scenario's wait for a request.
-    pub(super) waiter: Option<RequestWaiter>,
+    /// The scenario's waits for requests.
+    pub(super) waiters: Vec<RequestWaiter>,
     pub(super) queue: BinaryHeap<Reverse<ScheduledEvent>>,
     pub(super) sent: u64,
     pub(super) delivered: u64,
@@ -106,19 +106,18 @@ impl State {
     }
 
     /// Wakes the scenario if it waits for `request`.
-    pub(super) fn notify_waiter(&mut self, request: &Request) {
-        let Some(waiter) = self
-            .waiter
-            .as_mut()
-            .filter(|waiter| (waiter.matches)(request))
-        else {
-            return;
-        };
-        if waiter.others > 0 {
-            waiter.others -= 1;
-        } else if let Some(waiter) = self.waiter.take() {
-            waiter.notice.notify_one();
-        }
+    pub(super) fn notify_waiters(&mut self, request: &Request) {
+        self.waiters.retain_mut(|waiter| {
+            if !(waiter.matches)(request) {
+                return true;
+            }
+            let others = waiter.others.checked_sub(1);
+            match others {
+                Some(others) => waiter.others = others,
+                None => waiter.notice.notify_one(),
+            }
+            others.is_some()
+        });
     }
 
     pub(super) fn node(&self, id: NodeId) -> &Node {

@@ -75,7 +75,7 @@ impl World {
                 seals: BTreeMap::new(),
                 voteless: BTreeSet::new(),
                 has_invalid_requests: false,
-                waiter: None,
+                waiters: vec![],
                 queue: BinaryHeap::new(),
                 sent: 0,
                 delivered: 0,
@@ -402,7 +402,7 @@ impl World {
     /// Waits for the arrival of a request that `matches`, after `others` more of its kind.
     pub async fn request(&self, matches: fn(&Request) -> bool, others: u64) {
         let notice = Arc::new(Notify::new());
-        self.0.lock().waiter = Some(RequestWaiter {
+        self.0.lock().waiters.push(RequestWaiter {
             matches,
             others,
             notice: Arc::clone(&notice),
