@@ -13,7 +13,8 @@ SERVERS = {"bootstrap.servers": f"{os.environ['KAFKA_1']},{os.environ['KAFKA_2']
 
 
 def begin(name):
-    producer = Producer(SERVERS | {"transactional.id": name})
+    # With the default strategy, librdkafka 2.16 sometimes hangs in a transaction, beyond its timeout.
+    producer = Producer(SERVERS | {"transactional.id": name, "metadata.recovery.strategy": "none"})
     producer.init_transactions(60)
     return producer
 
