@@ -4,9 +4,9 @@
 #
 #   tests/clients/run.sh [MILONGA_BINARY [CLIENT...]]
 #
-# Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL, Kubernetes micromamba
-# and openssl, kcat Debian, Sarama Go, Kafka's own client Java 17 and unzip. The packages of the clients
-# come from their registries and go to a temporary folder. A client whose programs are missing is skipped.
+# Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
+# CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip. The clients'
+# packages come from their registries and go to a temporary folder. A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
 # the history of Kafka's clients.
 set -euo pipefail
@@ -58,9 +58,16 @@ node_packages() {
     npm install --silent --no-audit --no-fund --prefix "$WORK/node" "$@"
 }
 
+conda_packages() { # folder, packages...
+    micromamba create --quiet --yes --prefix "$WORK/conda/$1" --channel conda-forge "${@:2}"
+}
+
 kubernetes_packages() {
-    openssl version || return
-    micromamba create --quiet --yes --prefix "$WORK/conda" --channel conda-forge "$@"
+    openssl version && conda_packages kubernetes "$@"
+}
+
+coredns_packages() {
+    conda_packages coredns coredns=1.8.4 && python_packages etcd3gw==2.7.0 dnspython==2.7.0
 }
 
 # Debian's client, of the version before. Other distributions may have another.
@@ -159,8 +166,10 @@ try_client python_etcd3gw "$python $here/python_etcd3gw.py" python_packages etcd
 try_client node_etcd3 "node $here/node_etcd3.js" node_packages etcd3@1.1.2
 try_client patroni "$here/patroni.sh" \
     python_packages 'patroni[etcd3]==4.1.5' psycopg2-binary==2.9.13
-try_client kubernetes "$here/kubernetes.sh $WORK/conda/bin" \
+try_client kubernetes "$here/kubernetes.sh $WORK/conda/kubernetes/bin" \
     kubernetes_packages kubernetes-server=1.34.3 kubernetes-client=1.34.3
+try_client vault "$here/vault.sh $WORK/conda/vault/bin" conda_packages vault vault=2.0.1
+try_client coredns "$python $here/coredns.py $WORK/conda/coredns/bin/coredns" coredns_packages
 
 codecs=(python-snappy==0.7.3 lz4==4.4.5 zstandard==0.26.0)
 try_client kafka_python "$python $here/kafka_python.py" python_packages kafka-python==3.0.12 "${codecs[@]}"
