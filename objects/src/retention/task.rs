@@ -98,6 +98,8 @@ impl RetentionTask {
                 host.clock.sleep(host.random.jittered(self.pause)).await;
                 // A mirror gets the snapshots and trims of its source.
                 if self.log().is_mirror() {
+                    // An idle client would never learn of the promotion.
+                    let _ = self.log().newest_layout().await;
                     continue;
                 }
                 if let Err(error) = Box::pin(self.work()).await {

@@ -1,7 +1,7 @@
 //! Tests of retention, on a cluster in memory.
 
-use milonga_client::Log;
-use milonga_client::control::{self, ChangeRequest};
+use milonga_client::control::{self, ChangeRequest, MirrorCopier};
+use milonga_client::{Log, Options};
 use milonga_wire::{Request, Role, Span, Term, UnitRequest};
 use miniature::Slot;
 
@@ -697,6 +697,29 @@ async fn a_full_disk_is_trimmed_by_age_unless_that_needs_large_snapshots() {
         assert_eq!(cluster.trimmed("u-00") > last, is_trimmed);
         assert_eq!(ends[2], ends[3], "the reserve is not used up");
     }
+}
+
+/// Regression: the task of an etcd front end never learnt of the promotion, and the disks filled.
+#[tokio::test(start_paused = true)]
+async fn a_task_that_ran_on_a_mirror_works_after_the_promotion() {
+    let (source, cluster) = (miniature::Cluster::another(1), Cluster::parallel(1));
+    let (log, minute) = (cluster.client(Role::Control), Duration::from_secs(60));
+    let (host, caller) = source.connect(Role::Control);
+    let source = Log::new(host, caller, vec![source.address()], Options::default());
+    MirrorCopier::begin(&source, &log, false).await.unwrap();
+    let idle = Objects::new(&cluster.client(Role::Writer));
+    let running = tokio::spawn(RetentionTask::new(&idle).run());
+    log.host().clock.sleep(minute).await;
+
+    control::promote(&log, None).await.unwrap();
+    let counter = open_counter(&cluster).await;
+    counter.add(1).await.unwrap();
+    retain_for(counter.objects(), minute).await;
+    log.host().clock.sleep(5 * minute).await;
+
+    let snapshots = snapshot::manifests(&log, counter.named()).await;
+    assert!(!snapshots.unwrap().is_empty());
+    running.abort();
 }
 
 /// Regression: it trimmed by the policy that it had read before it waited for the lock.
