@@ -21,6 +21,8 @@ use milonga_host::fs::FsDisk;
 use milonga_logunit::storage::{CommitError, SlotContent, Storage, StorageChange};
 use milonga_logunit::store::view::StoreView;
 use milonga_logunit::store::{StoreOptions, UnitStore};
+use milonga_objects::Objects;
+use milonga_objects::retention::RetentionPolicy;
 use milonga_wire::{ClusterId, EntryHead, Identity, ServerName};
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +109,9 @@ pub(crate) async fn take(
     let end = loop {
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
+        if trimmed > Position::FIRST {
+            check_mirror(log).await?;
+        }
         let end = log.end().await?.counter;
         if store.durable().end > end {
             let text = format!(
@@ -148,6 +153,17 @@ pub(crate) async fn take(
         trimmed_streams,
     };
     publish(dir, &mut store, summary)
+}
+
+/// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records (MIRROR-3).
+async fn check_mirror(log: &Log) -> Outcome {
+    let is_mirror = log.newest_layout().await?.layout.settings.mirror;
+    let policy = RetentionPolicy::of(&Objects::new(log));
+    if is_mirror && policy.has_lost_objects().await? {
+        let text = "the mirror lacks snapshots of objects, so they could not be restored; repeat the backup once it has caught up, or back up its source";
+        return Err(Failure::unavailable(text));
+    }
+    Ok(())
 }
 
 /// Makes the records that `summary` names the backup, and deletes those below them (BACKUP-1).

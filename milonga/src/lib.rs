@@ -34,6 +34,7 @@ mod node;
 mod output;
 mod placement;
 mod probe;
+mod restore;
 mod serve;
 mod status;
 mod tls_listener;

@@ -31,16 +31,21 @@ pub(crate) fn cursor_of(mirror: &Log) -> String {
     name
 }
 
+/// Names of the cursors that mirrors have in a log.
+pub(crate) async fn mirror_cursors(cursors: &Cursors) -> Outcome<Vec<String>> {
+    let is_id = |id: &str| id.len() == CURSOR_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit());
+    let names = cursors.all().await?.into_iter().map(|(name, _)| name);
+    let names = names.filter(|name| name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id));
+    Ok(names.collect())
+}
+
 /// Removes the cursors of all mirrors from a restored log. They follow the original, so their cursors
 /// would never move here, and block retention.
 pub(crate) async fn remove_mirror_cursors(restored: &Log) {
     let cursors = Cursors::of(&Objects::new(restored));
-    let is_id = |id: &str| id.len() == CURSOR_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit());
     let removed = async {
-        for (name, _) in cursors.all().await? {
-            if name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id) {
-                cursors.remove(&name, CursorCondition::Always).await?;
-            }
+        for name in mirror_cursors(&cursors).await? {
+            cursors.remove(&name, CursorCondition::Always).await?;
         }
         Outcome::Ok(())
     };
@@ -200,6 +205,9 @@ impl MirrorProcess {
                     .await
                 {
                     Ok((at, _)) => moved = Some(at),
+                    Err(_) if self.source.is_mirror() => tracing::warn!(
+                        "the source is a mirror, so no cursor keeps uncopied records; copy from the cluster that takes appends"
+                    ),
                     Err(why) => {
                         tracing::warn!(%why, "cannot move the mirror's cursor in the source");
                     }

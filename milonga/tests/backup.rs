@@ -270,6 +270,32 @@ fn a_backup_drops_trimmed_records_on_request() {
     assert_eq!(seen(&restored(&backup, &[]), "30.."), seen(&dev, "30.."));
 }
 
+/// Regression: the restored retention deleted old records before they could be read.
+#[test]
+fn a_restore_removes_the_limits_of_retention_on_request() {
+    let dev = Dev::start(&SMALL);
+    let backup = dev.file("backup");
+    let limit = [
+        "log",
+        "retention",
+        "--age",
+        "7d",
+        "--snapshot-updates",
+        "77",
+    ];
+    dev.run(&limit).done();
+    dev.run(&["cluster", "backup", &backup]).done();
+
+    let policies = [&[][..], &["--keep-all"]].map(|flags| {
+        let show = ["-o", "json", "log", "retention"];
+        let policy = restored(&backup, flags).run(&show).done().json();
+        let updates = policy["snapshots"]["updates"].as_u64();
+        (policy["age_ms"].is_u64(), updates)
+    });
+
+    assert_eq!(policies, [(true, Some(77)), (false, Some(77))]);
+}
+
 /// Regression: with the usual limit of 1,024, a backup of 16 GiB reported a full disk.
 #[test]
 fn a_backup_raises_its_limit_of_open_files() {

@@ -131,7 +131,7 @@ fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
     source.run(&["log", "append", "still takes appends"]).done();
 }
 
-/// Regression: the promotion was silent, and no object could be read or created afterwards.
+/// Regression: a backup and the promotion were silent, and no object could be read or created afterwards.
 #[test]
 fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
     let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
@@ -144,13 +144,41 @@ fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
     let copier = Copier::start_with(&source, &mirror, &["--bytes-per-second", "1"]);
     drop(copier);
 
+    let backup = mirror.run(&["cluster", "backup", &mirror.file("backup")]);
     let promoted = mirror.run(&["cluster", "promote", "--force-lose-data"]);
 
+    backup.refused(3, &["once it has caught up"]);
     let said = promoted.done().err;
     assert!(said.contains("all objects are lost"), "{said}");
     mirror.run(&["kv", "put", "size", "large"]).done();
     assert_eq!(mirror.run(&["kv", "get", "size"]).done().out, "large\n");
     mirror.run(&["log", "retention"]).done();
+}
+
+/// Regression: its source had become a mirror, so the cursor never moved, and silently blocked trims.
+#[test]
+fn a_promotion_names_the_cursors_of_other_mirrors() {
+    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    source.run(&["kv", "put", "colour", "red"]).done();
+    source.run(&["log", "trim", "2", "--snapshots"]).done();
+    let other = ["cursor", "set", "mirror-0123abcd", "2"];
+    source.run(&other).done();
+    let copier = Copier::start(&source, &mirror);
+    catches_up(&mirror, &source);
+    drop(copier);
+    let backup = ["cluster", "backup", &mirror.file("backup")];
+    mirror.run(&backup).done();
+
+    let promote = [
+        "cluster",
+        "promote",
+        "--source",
+        &source.file("milonga.toml"),
+    ];
+    let said = mirror.run(&promote).done().err;
+
+    assert!(said.contains("cursor delete mirror-0123abcd"), "{said}");
+    assert_eq!(said.matches("cursor delete").count(), 1, "{said}");
 }
 
 /// Regression: the cursor never moved there, so the restored log was never trimmed.

@@ -169,6 +169,36 @@ impl Log {
     }
 }
 
+/// The first step of [`init_from_backup`], for callers that append before the restored entries can be
+/// read. `backup` is its identity, and `end` is above the first position. Idempotent.
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn begin_restore<'a>(
+    log: &'a Log,
+    genesis: &'a Genesis,
+    backup: Identity,
+    end: Position,
+) -> BoxFuture<'a, Result<(), RestoreError>> {
+    Box::pin(async move {
+        let restored = BackupSegment { backup, end };
+        let known = match log.shared.layouts.read().await {
+            Ok(known) => known.decided,
+            // An interrupted attempt may have initialised some of the servers.
+            Err(LayoutsError::Blank | LayoutsError::NoMajority { .. }) => {
+                init_with(log, genesis, |layout| restored.insert(layout)).await?
+            }
+            Err(error) => return Err(ChangeError::from(error).into()),
+        };
+        if !restored.is_awaited(&known.layout) {
+            return Err(RestoreError::Taken);
+        }
+        // This finishes a term that an interrupted attempt left unfinished.
+        log.end().await?;
+        Ok(())
+    })
+}
+
 /// Starts a cluster of blank servers with the entries of `backup` below `end`, and returns the
 /// layout that has all of them. `progress` gets the number of copied positions, and the total.
 ///
@@ -185,23 +215,11 @@ pub fn init_from_backup<'a>(
         if end == Position::FIRST {
             return Ok(Arc::new(init(log, genesis).await?));
         }
+        begin_restore(log, genesis, backup.identity(), end).await?;
         let restored = BackupSegment {
             backup: backup.identity(),
             end,
         };
-        let known = match log.shared.layouts.read().await {
-            Ok(known) => known.decided,
-            // An interrupted attempt may have initialised some of the servers.
-            Err(LayoutsError::Blank | LayoutsError::NoMajority { .. }) => {
-                init_with(log, genesis, |layout| restored.insert(layout)).await?
-            }
-            Err(error) => return Err(ChangeError::from(error).into()),
-        };
-        if !restored.is_awaited(&known.layout) {
-            return Err(RestoreError::Taken);
-        }
-        // This finishes a term that an interrupted attempt left unfinished.
-        log.end().await?;
         if log.layout().await?.layout.term == Term::GENESIS {
             // Only entries of earlier terms can be copied, and restored ones count as entries of
             // term 0.

@@ -52,7 +52,9 @@ mod translate;
 mod trimmed_segments;
 
 pub use apply_request::{apply_request, heal_all, plan, positions_to_copy, restore};
-pub use backup::{RestoreError, SavedLog, init_from_backup, is_placeholder, pending_restore};
+pub use backup::{
+    RestoreError, SavedLog, begin_restore, init_from_backup, is_placeholder, pending_restore,
+};
 pub use drive::{change, reconfigure};
 pub use error::ChangeError;
 pub use genesis::{Genesis, InitError, init};

@@ -2,14 +2,12 @@
 
 use std::path::PathBuf;
 
-use milonga_client::control;
-
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
-use crate::backup::{self, StoredBackup};
+use crate::backup;
 use crate::failure::Outcome;
-use crate::mirror::remove_mirror_cursors;
 use crate::output::{progress, show_on};
+use crate::restore::PendingRestore;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArguments {
@@ -28,6 +26,9 @@ pub(super) struct RestoreArguments {
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION")]
     to: Option<u64>,
+    /// Removes the limits of the restored retention, which would delete old records at once.
+    #[arg(long)]
+    keep_all: bool,
     #[command(flatten)]
     servers: InitialServers,
 }
@@ -51,15 +52,12 @@ impl BackupArguments {
 
 impl RestoreArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let mut saved = StoredBackup::open(&self.dir)?;
-        let end = saved.end(self.to)?;
+        let mut restore = PendingRestore::open(&self.dir, self.to, self.keep_all)?;
         let log = context.cluster.connect()?;
         let bar = progress(Some(0), "positions");
         let genesis = self.servers.into();
-        let restored =
-            control::init_from_backup(&log, &genesis, &mut saved, end, &show_on(&bar)).await?;
+        let restored = restore.run(&log, &genesis, &show_on(&bar)).await?;
         bar.finish_and_clear();
-        remove_mirror_cursors(&log).await;
         print_layout(context, &restored.layout, "restored")
     }
 }

@@ -15,7 +15,7 @@ use super::log::report_lost;
 use crate::connect::ClusterAccess;
 use crate::failure::{Failure, Outcome};
 use crate::history::format_seconds;
-use crate::mirror::{MirrorProcess, cursor_of};
+use crate::mirror::{MirrorProcess, cursor_of, mirror_cursors};
 use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
 
@@ -133,11 +133,16 @@ async fn remove_lost_objects(promoted: &Log) {
 }
 
 /// Removes the copied cursor of a promoted mirror: it would keep records for a mirror that no
-/// longer exists.
+/// longer exists. Names the cursors of the source's other mirrors.
 async fn forget_source(promoted: &Log) {
     let cursors = Cursors::of(&Objects::new(promoted));
     let name = cursor_of(promoted);
     let _ = cursors.remove(&name, CursorCondition::Always).await;
+    for other in mirror_cursors(&cursors).await.unwrap_or_default() {
+        notice(format_args!(
+            "the cursor `{other}` of another mirror blocks trims; run its `milonga cluster mirror` with this cluster as the source, or give it up with `milonga cursor delete {other}`"
+        ));
+    }
 }
 
 /// The time of the last record below `end`.

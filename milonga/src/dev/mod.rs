@@ -50,6 +50,9 @@ pub(crate) struct DevOptions {
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION", requires = "restore")]
     to: Option<u64>,
+    /// Removes the limits of the restored retention, which would delete old records at once.
+    #[arg(long, requires = "restore")]
+    keep_all: bool,
     /// Also serves the etcd API [at 127.0.0.1:2379].
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:2379")]
     etcd: Option<SocketAddr>,
@@ -66,7 +69,7 @@ impl DevOptions {
             DevSupervisor::open(dir, self.in_process, self.shape, self.port_base, self.care)
                 .await?;
         if let Some(backup) = &self.restore {
-            supervisor.restore(backup, self.to)?;
+            supervisor.restore(backup, self.to, self.keep_all)?;
         }
         let socket = ControlSocket::open(supervisor.dir())?;
         let tasks = milonga_host::Tasks::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use milonga_client::{ClusterConfig, Log, Position, control};
+use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
 use serde::{Deserialize, Serialize};
@@ -17,11 +17,11 @@ use super::folder::{processes_file, write_file};
 use super::plan::{ClusterShape, DevPlan, PlannedServer};
 use super::process::{self, ServerProcess};
 use super::thread::ServerThread;
-use crate::backup::StoredBackup;
 use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, or_dash};
 use crate::probe::ClusterProbe;
+use crate::restore::PendingRestore;
 use crate::serve::ServerRole;
 
 /// Time until the cluster accepts appends.
@@ -96,8 +96,8 @@ pub(super) struct DevSupervisor {
     /// Running servers, by name.
     live: BTreeMap<String, RunningServer>,
     clock: Clock,
-    /// Backup that a new cluster starts from, and the end of the restored log.
-    backup: Option<(StoredBackup, Position)>,
+    /// Backup that a new cluster starts from.
+    backup: Option<PendingRestore>,
     /// A log unit had no space left at the start.
     pub(super) is_full: bool,
     /// Locks the directory against a second supervisor.
@@ -140,7 +140,7 @@ impl DevSupervisor {
     }
 
     /// Lets a new cluster start with the log of the backup in `dir`.
-    pub(super) fn restore(&mut self, dir: &Path, to: Option<u64>) -> Outcome {
+    pub(super) fn restore(&mut self, dir: &Path, to: Option<u64>, keeps_all: bool) -> Outcome {
         if self.plan.initialised {
             let text = format!(
                 "{} holds a cluster with a log already; expected a new directory; try another --dir",
@@ -148,9 +148,7 @@ impl DevSupervisor {
             );
             return Err(Failure::conflict(text));
         }
-        let saved = StoredBackup::open(dir)?;
-        let end = saved.end(to)?;
-        self.backup = Some((saved, end));
+        self.backup = Some(PendingRestore::open(dir, to, keeps_all)?);
         Ok(())
     }
 
@@ -191,10 +189,7 @@ impl DevSupervisor {
         if !self.plan.initialised {
             let genesis = self.plan.genesis();
             match &mut self.backup {
-                Some((saved, end)) => {
-                    control::init_from_backup(log, &genesis, saved, *end, &|_, _| {}).await?;
-                    crate::mirror::remove_mirror_cursors(log).await;
-                }
+                Some(restore) => drop(restore.run(log, &genesis, &|_, _| {}).await?),
                 None => drop(control::init(log, &genesis).await?),
             }
             // Unlock the backup.

@@ -85,6 +85,22 @@ impl RetentionPolicy {
         })
     }
 
+    /// True if an object cannot be read because its records were trimmed, as in a mirror that has not
+    /// caught up. Appends nothing.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub fn has_lost_objects(&self) -> BoxFuture<'_, Result<bool, PlayError>> {
+        Box::pin(async move {
+            // This replays the objects of the runtime.
+            match self.needs().await {
+                Ok(_) => Ok(!self.find_lost(Position::FIRST).await?.is_empty()),
+                Err(PlayError::Trimmed(_)) => Ok(true),
+                Err(error) => Err(error),
+            }
+        })
+    }
+
     /// Writes snapshots of the runtime's objects among `needs`, and removes them from there.
     async fn save_runtime(&self, needs: &mut Vec<RequiredRange>) -> Result<(), RetentionError> {
         for name in RUNTIME {

@@ -1,0 +1,63 @@
+//! Restores: a new cluster that begins with a backup, and what it does not take over from the original.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use milonga_client::control::{self, Genesis, SavedLog};
+use milonga_client::{Log, Position};
+use milonga_objects::Objects;
+use milonga_objects::retention::{Retention, RetentionPolicy, RetentionState, RetentionUpdate};
+use milonga_wire::DecidedLayout;
+
+use crate::backup::{BackupProgress, StoredBackup};
+use crate::failure::Outcome;
+use crate::mirror::remove_mirror_cursors;
+use crate::output::notice;
+
+/// A checked backup, and the options of its restore.
+pub(crate) struct PendingRestore {
+    saved: StoredBackup,
+    end: Position,
+    keeps_all: bool,
+}
+
+impl PendingRestore {
+    /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`, the new
+    /// log has no retention limit.
+    pub(crate) fn open(dir: &Path, to: Option<u64>, keeps_all: bool) -> Outcome<Self> {
+        let saved = StoredBackup::open(dir)?;
+        let end = saved.end(to)?;
+        Ok(Self {
+            saved,
+            end,
+            keeps_all,
+        })
+    }
+
+    /// Initialises the blank servers of `genesis`, or continues an interrupted restore.
+    pub(crate) async fn run(
+        &mut self,
+        log: &Log,
+        genesis: &Genesis,
+        progress: BackupProgress<'_>,
+    ) -> Outcome<Arc<DecidedLayout>> {
+        let (saved, end) = (&mut self.saved, self.end);
+        if self.keeps_all && end > Position::FIRST {
+            // Before any caretaker can read the restored policy.
+            control::begin_restore(log, genesis, saved.identity(), end).await?;
+            let policy = RetentionPolicy::of(&Objects::new(log));
+            let record = policy.record(&RetentionUpdate::Retain(Retention::default()))?;
+            log.append_batch(&[record], &[policy.stream()]).await?;
+        }
+        let restored = control::init_from_backup(log, genesis, saved, end, progress).await?;
+        remove_mirror_cursors(log).await;
+        let policy = RetentionPolicy::of(&Objects::new(log));
+        let retention = policy.read(RetentionState::retention).await;
+        if retention.is_ok_and(Retention::has_limit) {
+            notice(format_args!(
+                "the restored retention deletes old records within seconds: see `milonga log retention`; a restore with --keep-all keeps them"
+            ));
+        }
+        Ok(restored)
+    }
+}
