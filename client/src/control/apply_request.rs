@@ -377,7 +377,8 @@ fn explain_refusal(layout: &Layout, change: &LayoutEdit, error: PlanError) -> Ch
     };
     ChangeRequestError::Precondition(format!(
         "{} cannot leave: no other unit of the chain {} is sure to hold everything that was acknowledged there; \
-         expected {back}; try `milonga cluster heal --wait` first; an admin can give up what only these units hold with `--force-lose-data`, and a chain that lost all its units with `milonga cluster remove chain N --force-lose-data --instead ADDRESS`",
+         expected {back}; try `milonga cluster heal --wait` first, or `milonga cluster remove unit NAME --wait`, which copies from a unit that still runs; \
+         an admin can give up what only these units hold with `--force-lose-data`, and a chain that lost all its units with `milonga cluster remove chain N --force-lose-data --instead ADDRESS`",
         leaving.join(", "),
         chain.join(" ")
     ))
