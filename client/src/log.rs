@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Host, Moment};
+use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{
     Address, Caller, Chain, ConfirmedEnd, DecidedLayout, HealthReport, Layout, LayoutRequest,
     Refusal, Role, SequencerReply, SequencerRequest, ServerName, Session, Span, Term, TraceId,
@@ -266,7 +266,11 @@ impl Log {
     pub fn newest_layout(&self) -> BoxFuture<'_, Result<Arc<DecidedLayout>, Unavailable>> {
         Box::pin(async move {
             let mut backoff = self.backoff();
-            while let Err(error) = self.shared.layouts.refresh().await {
+            let refresh = || {
+                let shared = Arc::clone(&self.shared);
+                run_unpaused(Box::pin(async move { shared.layouts.refresh().await }))
+            };
+            while let Err(error) = refresh().await {
                 self.on_error(&mut backoff, Term::GENESIS, error.into())
                     .await?;
             }

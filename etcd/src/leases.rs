@@ -318,6 +318,24 @@ pub(crate) mod tests {
         assert!(clock.within(minute, renewals().next()).await.is_err());
     }
 
+    /// Regression: the renewals of a stopped client blocked all reads.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_reads_no_renewals_blocks_no_other() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let clock = front.host().clock.clone();
+        for polls in 1..20 {
+            let ended = iter([Ok(LeaseId { id: 7 })]).chain(pending());
+            let mut renewals = front.clone().keep_leases(ended.boxed());
+            for _ in 0..polls {
+                clock.sleep(Duration::from_millis(1)).await;
+                let _ = futures_util::poll!(renewals.next());
+            }
+
+            let read = clock.within(Duration::from_secs(60), lives(&front));
+            assert!(read.await.is_ok(), "after {polls} polls");
+        }
+    }
+
     /// ETCD-4: a lease ends if its owner could have renewed it, and did not.
     #[tokio::test(start_paused = true)]
     async fn no_lease_ends_while_none_can_be_renewed() {

@@ -1,10 +1,14 @@
 //! Background tasks that end with their owner.
 
-use std::future::Future;
+use std::future::{Future, pending, poll_fn};
+use std::panic::resume_unwind;
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
-use crate::Clock;
+use tokio_util::task::AbortOnDropHandle;
+
 use crate::sync::{JoinSet, Mutex};
+use crate::{BoxFuture, Clock};
 
 /// Background tasks of one node. Dropping the last clone, or [`Tasks::abort_all`], ends them all,
 /// which simulates a crash.
@@ -46,6 +50,21 @@ pub async fn run_blocking(clock: &Clock, work: impl FnOnce() + Send + 'static) {
     }
     // A panic has been reported already.
     let _ = tokio::task::spawn_blocking(work).await;
+}
+
+/// Runs `work` so that it goes on while the returned future is not polled, and ends when that is dropped.
+/// For work that waits for or holds a lock: the caller's future may pause for any time, as in a buffered
+/// stream. Work that does not wait needs no task.
+pub async fn run_unpaused<T: Send + 'static>(mut work: BoxFuture<'static, T>) -> T {
+    if let Poll::Ready(result) = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
+        return result;
+    }
+    match AbortOnDropHandle::new(tokio::spawn(work)).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => pending().await,
+    }
 }
 
 /// Weak handle to the tasks of one node.

@@ -66,6 +66,8 @@ mod objects;
 mod observed_leases;
 mod outcome;
 mod part;
+#[cfg(test)]
+mod paused_tests;
 mod pending_outcomes;
 mod playback;
 mod player;

@@ -9,19 +9,22 @@
 //!   woken; if it is cancelled, when the next one ends. Unchanged objects are not visited.
 //! - O11 A named object without a snapshot is replayed from its creation on. Below that, a stream whose
 //!   past the sequencer does not know may seem to have trimmed records.
+//! - O13 A caller's future that is not polled blocks no other: only tasks wait for locks or hold them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use milonga_client::{End, Log};
+use futures_util::FutureExt;
+use milonga_client::{End, Log, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
-use milonga_host::{BoxFuture, Host, Moment};
+use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::Object;
 use crate::any_object::{AnyObject, ObjectKind, TypedObject};
@@ -61,9 +64,6 @@ struct LoadedObjects {
     log: Log,
     registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
-    /// Locked during a round. Lock order: before `player`.
-    round: tokio::sync::Mutex<()>,
-    /// Wakes all waiters of a round at once. The lock alone would wake them one by one.
     round_ended: Notify,
     /// Locked while records are applied.
     player: tokio::sync::Mutex<Player>,
@@ -98,6 +98,10 @@ pub(crate) struct KnownLosses {
 struct ReplayRounds {
     /// A task that publishes missing decisions is running.
     is_publishing: bool,
+    /// The task that runs rounds. Their waiters keep it alive.
+    task: Weak<AbortOnDropHandle<()>>,
+    /// Highest number of a round that was waited for, and that has begun.
+    wanted: u64,
     began: u64,
     /// Number of the last finished round, and its result.
     ended: u64,
@@ -111,6 +115,25 @@ struct ReplayRounds {
 }
 
 impl ReplayRounds {
+    /// Returns the number of the next round.
+    fn begin(&mut self) -> u64 {
+        self.began += 1;
+        self.began
+    }
+
+    /// Notes the result of a round that began at `start`. Returns true if another one is wanted.
+    fn end(&mut self, number: u64, start: Moment, result: Result<End, PlayError>) -> bool {
+        if number > self.ended {
+            self.confirmed = result.is_ok().then_some(start).or(self.confirmed);
+            (self.ended, self.result) = (number, Some(result));
+        }
+        let is_wanted = self.wanted > self.ended;
+        if !is_wanted {
+            self.task = Weak::new();
+        }
+        is_wanted
+    }
+
     /// Result of the last round, unless it began before round `number`.
     fn result_since(&self, number: u64) -> Option<Result<End, PlayError>> {
         let result = self.result.as_ref();
@@ -140,7 +163,6 @@ impl Objects {
             log: log.clone(),
             registry,
             replay_state,
-            round: tokio::sync::Mutex::default(),
             round_ended: Notify::new(),
             player: tokio::sync::Mutex::new(player),
             rounds: Mutex::default(),
@@ -197,13 +219,13 @@ impl Objects {
     /// stopped at a record of its own stream is not an error here; reads of it return that.
     pub async fn sync(&self) -> Result<End, PlayError> {
         self.catch_up(None).await?;
-        Box::pin(self.round()).await
+        self.round().await
     }
 
     /// Like [`Objects::sync`], for one object and all that have caught up.
     pub(crate) async fn sync_for(&self, object: &ObjectId) -> Result<End, PlayError> {
         self.catch_up(Some(object)).await?;
-        Box::pin(self.round()).await
+        self.round().await
     }
 
     /// Time since the last successful sync began; `None` before the first. Everything that was
@@ -228,41 +250,51 @@ impl Objects {
         self.shared.rounds.lock().syncs_due = SYNCED_AFTER_CONFLICT;
     }
 
+    /// Waits for the first round that begins after this call.
     async fn round(&self) -> Result<End, PlayError> {
-        let shared = &self.shared;
-        // Number of the first round that begins after this point.
-        let mine = shared.rounds.lock().began + 1;
-        let other_round = async {
-            loop {
-                let ended = shared.round_ended.notified();
-                if let Some(result) = shared.rounds.lock().result_since(mine) {
-                    return result;
-                }
-                ended.await;
+        let (mine, _task) = {
+            let mut rounds = self.shared.rounds.lock();
+            let spawn = || {
+                Arc::new(AbortOnDropHandle::new(tokio::spawn(
+                    self.clone().run_rounds(),
+                )))
+            };
+            let task = rounds.task.upgrade().unwrap_or_else(spawn);
+            rounds.task = Arc::downgrade(&task);
+            rounds.wanted = rounds.began + 1;
+            (rounds.wanted, task)
+        };
+        loop {
+            let ended = self.shared.round_ended.notified();
+            if let Some(result) = self.shared.rounds.lock().result_since(mine) {
+                return result;
             }
-        };
-        let _guard = tokio::select! {
-            biased;
-            result = other_round => return result,
-            guard = shared.round.lock() => guard,
-        };
-        // Readers served by the last round may read again. Let them join this round.
-        tokio::task::yield_now().await;
-        shared.rounds.lock().began += 1;
-        let start = self.log().host().clock.now();
-        // Boxed, since the other readers of this round need no memory for it.
-        let result = Box::pin(self.play_round()).await;
-        self.announce_changes();
-        self.publish_missing_decisions();
-        let mut rounds = shared.rounds.lock();
-        if result.is_ok() {
-            rounds.confirmed = Some(start);
+            ended.await;
         }
-        rounds.ended = rounds.began;
-        rounds.result = Some(result.clone());
-        drop(rounds);
-        shared.round_ended.notify_waiters();
-        result
+    }
+
+    /// Runs rounds while any is wanted. A task that was just aborted may still run beside the next one.
+    fn run_rounds(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (shared, mut is_wanted) = (&self.shared, true);
+            while is_wanted {
+                // Readers served by the last round may read again. Let them join this round.
+                tokio::task::yield_now().await;
+                let number = shared.rounds.lock().begin();
+                let start = self.log().host().clock.now();
+                let played = AssertUnwindSafe(async {
+                    let result = self.play_round().await;
+                    self.announce_changes();
+                    self.publish_missing_decisions();
+                    result
+                });
+                let result = played.catch_unwind().await.unwrap_or_else(|_| {
+                    Err(Unavailable::Protocol("the replay of objects panicked".to_owned()).into())
+                });
+                is_wanted = shared.rounds.lock().end(number, start, result);
+                shared.round_ended.notify_waiters();
+            }
+        })
     }
 
     /// Notes that this process appends an update, until the token is dropped. Rounds wait for that.
@@ -275,7 +307,12 @@ impl Objects {
     ///
     /// # Errors
     /// [`PlayError`]: records of other clients could not be read.
-    pub(crate) async fn apply_own(&self, own: &OwnRecords<'_>) -> Result<(), PlayError> {
+    pub(crate) async fn apply_own(&self, own: OwnRecords) -> Result<(), PlayError> {
+        let objects = self.clone();
+        run_unpaused(Box::pin(async move { objects.apply_own_now(&own).await })).await
+    }
+
+    async fn apply_own_now(&self, own: &OwnRecords) -> Result<(), PlayError> {
         let shared = &self.shared;
         self.follow_losses(&shared.log.layout().await?.layout).await;
         let mut player = shared.player.lock().await;
@@ -357,7 +394,11 @@ impl Objects {
         if !self.shared.views.lock().is_pending(which) {
             return Ok(());
         }
-        Box::pin(self.catch_up_now(which)).await
+        let (objects, which) = (self.clone(), which.cloned());
+        run_unpaused(Box::pin(async move {
+            objects.catch_up_now(which.as_ref()).await
+        }))
+        .await
     }
 
     async fn catch_up_now(&self, which: Option<&ObjectId>) -> Result<(), PlayError> {

@@ -67,21 +67,17 @@ struct DecisionScan {
 }
 
 /// Records that this process has appended together.
-pub(crate) struct OwnRecords<'a> {
-    appended: &'a Appended,
-    streams: &'a [StreamId],
-    records: &'a [Bytes],
+pub(crate) struct OwnRecords {
+    appended: Appended,
+    streams: Vec<StreamId>,
+    records: Vec<Bytes>,
 }
 
-impl<'a> OwnRecords<'a> {
-    pub(crate) fn new(
-        appended: &'a Appended,
-        streams: &'a [StreamId],
-        records: &'a [Bytes],
-    ) -> Self {
+impl OwnRecords {
+    pub(crate) fn new(appended: Appended, streams: &[StreamId], records: Vec<Bytes>) -> Self {
         Self {
             appended,
-            streams,
+            streams: streams.to_vec(),
             records,
         }
     }
@@ -211,7 +207,7 @@ impl Player {
     /// that needs a confirmed end.
     pub(crate) async fn apply_own(
         &mut self,
-        own: &OwnRecords<'_>,
+        own: &OwnRecords,
         term: Term,
     ) -> Result<bool, PlayError> {
         if let Some(before) = &own.appended.before
@@ -225,7 +221,7 @@ impl Player {
             backpointers: Backpointers::Unknown,
         });
         let links: Vec<StreamLink> = links.collect();
-        let numbered = own.appended.positions.iter().zip(own.records).zip(0..);
+        let numbered = own.appended.positions.iter().zip(&own.records).zip(0..);
         let numbered: Vec<_> = numbered.collect();
         for batch in numbered.chunks(RECORDS_PER_LOCK) {
             let mut state = self.replay_state.lock();

@@ -198,8 +198,8 @@ impl Objects {
         let undecided = |why| DecideError::Undecided { position, why };
         let mut verdict = waiter.take(position);
         if verdict.is_none() {
-            let own = OwnRecords::new(&appended, streams, records);
-            self.apply_own(&own).await.map_err(undecided)?;
+            let own = OwnRecords::new(appended, streams, records.to_vec());
+            self.apply_own(own).await.map_err(undecided)?;
             verdict = waiter.take(position);
         }
         drop(update);

@@ -273,9 +273,10 @@ impl<O: Object> View<O> {
         let mut stuck = None;
         let (positions, error) = match appended {
             Ok(appended) => {
-                let own = OwnRecords::new(&appended, &streams, records);
-                stuck = self.objects().apply_own(&own).await.err();
-                (appended.positions.into_iter().map(Some).collect(), None)
+                let positions = appended.positions.iter().copied().map(Some).collect();
+                let own = OwnRecords::new(appended, &streams, records.to_vec());
+                stuck = self.objects().apply_own(own).await.err();
+                (positions, None)
             }
             Err(error) => {
                 let positions = match &error {
@@ -356,12 +357,12 @@ impl<O: Object> View<O> {
         if let Some(applied) = waiter.take(position) {
             return Ok((position, applied));
         }
-        let own = match &shared {
-            Some(batch) => OwnRecords::new(&batch.appended, streams, &batch.records),
-            None => OwnRecords::new(&appended, streams, records),
+        let own = match shared {
+            Some(batch) => OwnRecords::new(batch.appended, streams, batch.records),
+            None => OwnRecords::new(appended, streams, records.to_vec()),
         };
         // Boxed, since most callers have returned by now, and need no memory for these steps.
-        let applied = Box::pin(self.objects().apply_own(&own)).await;
+        let applied = Box::pin(self.objects().apply_own(own)).await;
         applied.map_err(|why| DecideError::Undecided { position, why })?;
         drop(update);
         Box::pin(self.await_outcome(&waiter, position)).await
