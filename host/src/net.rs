@@ -253,6 +253,11 @@ pub trait ReplySender: Send + Sync + 'static {
 
     /// Records the end of a request of `bytes`, answered or not.
     fn over(&self, bytes: usize);
+
+    /// True if too many answers wait for the client to read them.
+    fn is_congested(&self) -> bool {
+        false
+    }
 }
 
 /// Takes the answer to one request. If it is dropped without one, the caller waits for its
@@ -280,6 +285,11 @@ impl Responder {
         let to = Arc::clone(&self.to);
         self.to = Arc::new(TracedAnswers { to, span });
         self
+    }
+
+    /// True if too many answers wait for the client to read them: a large one should be refused (FLOW-2).
+    pub fn is_congested(&self) -> bool {
+        self.to.is_congested()
     }
 
     /// Answers with `reply`.
@@ -316,6 +326,10 @@ impl ReplySender for TracedAnswers {
 
     fn over(&self, bytes: usize) {
         self.to.over(bytes);
+    }
+
+    fn is_congested(&self) -> bool {
+        self.to.is_congested()
     }
 }
 

@@ -499,6 +499,9 @@ impl UnitService {
                 *self.status.lock() = UnitStatus::of(core);
                 respond.send(reset.map(Reply::Unit));
             }
+            UnitRequest::Read { .. } if respond.is_congested() => {
+                respond.send(Err(Refusal::busy("replies that the client has not read")));
+            }
             query => self.answer(core, recipient, (term, query, trusted), respond),
         }
     }

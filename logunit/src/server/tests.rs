@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_host::net::{NetworkResponse, Peer};
+use milonga_host::net::{NetworkResponse, Peer, ReplySender};
 use milonga_host::{BoxFuture, CallError, Random, Tasks};
 use milonga_wire::{
     Address, BatchSlice, Chain, ClusterId, ClusterSettings, DecidedLayout, Layout, LayoutOrigin,
@@ -11,7 +11,7 @@ use milonga_wire::{
     ServerKind, Session, Span, Stamp, Stripes, TermProgress, UnitReply, UnitRequest, WriteKind,
     WriteOutcome,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use std::task::Poll;
 
@@ -482,6 +482,34 @@ async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
     for (read, is_served) in reads.into_iter().zip([false, false, true]) {
         assert_eq!(read.await.unwrap().0.is_ok(), is_served);
     }
+}
+
+/// FLOW-2. Regression: the reads of one stopped client took hundreds of megabytes.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_reads_no_replies_gets_no_more_records() {
+    struct Congested(mpsc::UnboundedSender<Answered>);
+    impl ReplySender for Congested {
+        fn answer(&self, head: ReplyHead, _: Payload) {
+            self.0.send(head.reply).unwrap();
+        }
+        fn over(&self, _: usize) {}
+        fn is_congested(&self) -> bool {
+            true
+        }
+    }
+    let node = Node::start().announced().await;
+    let (to, mut answers) = mpsc::unbounded_channel();
+    let (spans, bytes_max) = (vec![Span::new(Position(0), Position(SMALL_READ + 1))], 9);
+    let head = node.head(0, WireRequest::Unit(UnitRequest::Read { spans, bytes_max }));
+    let caller = Caller::new(CLUSTER, Role::Reader, "app".parse().unwrap());
+
+    let payload = Payload::new();
+    let respond = Responder::of(Arc::new(Congested(to)), head.id, 0);
+    node.server
+        .serve(&caller, NetworkRequest { head, payload }, respond);
+
+    let answer = answers.recv().await.unwrap();
+    assert!(matches!(answer, Err(Refusal::Busy { .. })), "{answer:?}");
 }
 
 /// The number of waiting requests is bounded.

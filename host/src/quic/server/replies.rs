@@ -1,8 +1,8 @@
 //! Requests in progress on one connection, and the replies that wait to be written.
 //!
 //! - FLOW-2 Bytes of requests in progress and of unwritten replies stay near the connection's
-//!   limit: above it, nothing more is read. (One frame may exceed it, and replies may be larger
-//!   than their requests.)
+//!   limit: above it, nothing more is read. One frame may exceed it. Replies may be far larger
+//!   than their requests, so services refuse reads while replies alone exceed it.
 //! - FLOW-3 A request that is never answered frees its bytes when the service drops it.
 
 use std::pin::pin;
@@ -195,6 +195,11 @@ impl ReplySender for ReplyStream {
         }
         self.release(bytes);
     }
+
+    fn is_congested(&self) -> bool {
+        let queue = &self.state.lock().queue;
+        queue.queued() - queue.taken() > self.limit as u64
+    }
 }
 
 #[cfg(test)]
@@ -203,6 +208,19 @@ mod tests {
 
     fn no() -> Result<milonga_wire::Reply, Refusal> {
         Err(Refusal::DiskFull)
+    }
+
+    /// FLOW-2.
+    #[test]
+    fn only_unwritten_replies_congest_a_stream() {
+        let replies = Arc::new(ReplyStream::new(100));
+        let (large, next) = (replies.responder(1, 200), replies.responder(2, 1));
+        let traced = next.within(tracing::Span::none());
+        assert!(!traced.is_congested());
+
+        large.send_with(no(), Bytes::from(vec![0; 200]).into());
+
+        assert!(traced.is_congested());
     }
 
     /// FLOW-2, FLOW-3: every way to end a request frees its bytes, and lets a drain finish.
