@@ -1,6 +1,8 @@
 //! The log over HTTP, for scripts and for languages without a client. `log_api/openapi.json`
 //! describes it.
 
+mod tail;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,6 +27,7 @@ use milonga_wire::{Caller, Position, Role, Span, StreamId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::tail::SharedTail;
 use crate::entry::{PrintedEntry, belongs_to, check_start, lacks_name};
 use crate::failure::{Failure, FailureKind};
 use crate::output;
@@ -51,6 +54,7 @@ pub(crate) struct LogApi {
     log: Log,
     cursors: Cursors,
     names: Arc<Mutex<KnownNames>>,
+    tail: Arc<SharedTail>,
 }
 
 /// Names of streams, as the layout servers know them.
@@ -85,6 +89,7 @@ impl LogApi {
             log: log.clone(),
             cursors: Cursors::of(&Objects::new(log)),
             names: Arc::default(),
+            tail: Arc::default(),
         }
     }
 
@@ -389,12 +394,12 @@ async fn follow(
     let resumed = headers
         .get(LAST_EVENT)
         .map(|last| next(last.to_str().ok()?));
+    let end = api.log.end().await?.counter;
     let (start, first) = match (resumed, parameters.number("from")?) {
         (Some(None), _) => return Err(ApiError::bad_request("`Last-Event-ID` is not a position")),
         (Some(Some(from)), _) | (None, Some(from)) => (Position(from), None),
         (None, None) => {
             // Without an id, a client that reconnects before its first record would begin later.
-            let end = api.log.end().await?.counter;
             let last = i128::from(end.0) - 1;
             (end, Some(Event::default().id(last.to_string())))
         }
@@ -404,12 +409,15 @@ async fn follow(
         let gap = output::json(&PrintedEntry::trimmed(start, trimmed));
         Event::default().event("trimmed").data(gap)
     });
-    let following = (api.clone(), api.log.follow(start.max(trimmed)));
+    let following = (
+        api.clone(),
+        api.tail.follow(&api.log, start.max(trimmed), end),
+    );
     let events = stream::unfold(Some(following), move |following| async move {
         let (api, mut follower) = following?;
         loop {
             // After an error, or a trim that has overtaken it, the client connects again.
-            let entry = follower.next().await.ok()?;
+            let entry = follower.next().await?;
             match entry.kind {
                 EntryKind::Trimmed => return None,
                 EntryKind::Unknown => {

@@ -129,7 +129,8 @@ impl Follower {
     ///
     /// # Errors
     /// As [`Follower::next`].
-    pub(crate) async fn next_some(&mut self) -> Result<Vec<Entry>, Unavailable> {
+    #[doc(hidden)] // For the crates beside this one.
+    pub async fn next_some(&mut self) -> Result<Vec<Entry>, Unavailable> {
         let mut some = vec![self.next().await?];
         some.extend(self.ready.drain(..));
         self.next = some[some.len() - 1].position.next();
