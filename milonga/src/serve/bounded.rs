@@ -1,7 +1,7 @@
 //! Serves the admin endpoint with a limited number and lifetime of connections. Clients need no
 //! certificate there and must not use up the descriptors that a server needs for its files.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use axum::Router;
@@ -11,9 +11,9 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use milonga_host::Clock;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 
-/// Concurrent connections; more have to wait.
+/// Concurrent connections; above that, the oldest ends.
 const CONNECTIONS_MAX: usize = 64;
 /// Lifetime of a connection, longer than any answer takes.
 pub(super) const LIFETIME: Duration = Duration::from_secs(10);
@@ -25,60 +25,76 @@ pub(super) async fn serve(
     clock: Clock,
     lifetime: Duration,
 ) {
-    let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
     let server = Builder::new(TokioExecutor::new());
     loop {
-        let permit = free.clone().acquire_owned().await;
-        let permit = permit.expect("the semaphore is never closed");
         let (stream, _) = Listener::accept(&mut listener).await;
+        connections.retain(|task| !task.is_finished());
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+            // Its descriptor is closed then.
+            let _ = oldest.await;
+        }
         let (server, clock) = (server.clone(), clock.clone());
         let service = TowerToHyperService::new(routes.clone());
-        tokio::spawn(async move {
+        connections.push_back(tokio::spawn(async move {
             let served = server.serve_connection(TokioIo::new(stream), service);
             // A client that leaves or is too slow needs no answer.
             let _ = clock.within(lifetime, served).await;
-            drop(permit);
-        });
+        }));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
     use super::*;
 
-    /// Found red: idle connections used up all descriptors, and the log unit could not open its
-    /// next data file.
-    #[tokio::test]
-    async fn idle_connections_are_bounded_and_end() {
+    async fn start(lifetime: Duration) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let routes = Router::new().route("/", get(|| async { "here" }));
-        let lifetime = Duration::from_millis(50);
-        let served = tokio::spawn(serve(listener, routes, Clock::real(), lifetime));
+        tokio::spawn(serve(listener, routes, Clock::real(), lifetime));
+        address
+    }
+
+    /// Fails instead of waiting forever.
+    async fn read_all(stream: &mut TcpStream) -> String {
+        let (mut answer, clock) = (String::new(), Clock::real());
+        let read = clock.within(Duration::from_secs(20), stream.read_to_string(&mut answer));
+        let _ = read.await.expect("the connection ends");
+        answer
+    }
+
+    /// Regression: idle connections used up all descriptors, and the log unit could not open its
+    /// next data file. With a limit, they delayed health checks.
+    #[tokio::test]
+    async fn idle_connections_give_way_to_new_ones() {
+        let address = start(Duration::from_secs(3_600)).await;
         let mut idle = vec![];
-        for _ in 0..2 * CONNECTIONS_MAX {
+        for _ in 0..CONNECTIONS_MAX {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
 
-        // This connection waits until earlier ones have ended.
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
         stream.write_all(request).await.unwrap();
-        let mut answer = String::new();
-        let answered = stream.read_to_string(&mut answer);
-        // Fail instead of waiting forever if they do not end.
-        let clock = Clock::real();
-        let answered = clock.within(Duration::from_secs(20), answered);
-        answered.await.expect("it has its turn").unwrap();
 
-        assert!(answer.ends_with("here"), "{answer}");
-        let mut first = String::new();
-        let _ = idle[0].read_to_string(&mut first).await;
-        assert_eq!(first, "", "it was ended without an answer");
-        served.abort();
+        assert!(read_all(&mut stream).await.ends_with("here"));
+        assert_eq!(read_all(&mut idle[0]).await, "");
+    }
+
+    #[tokio::test]
+    async fn an_idle_connection_ends() {
+        let address = start(Duration::from_millis(50)).await;
+        let mut idle = TcpStream::connect(address).await.unwrap();
+        assert_eq!(read_all(&mut idle).await, "");
     }
 }
