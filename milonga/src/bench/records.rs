@@ -5,8 +5,9 @@ use milonga_client::{Log, Position, Span};
 
 use crate::failure::Outcome;
 
-/// Records per append during preparation.
-const RUN: u64 = 512;
+/// Records per append during preparation, and their bytes.
+const BATCH_RECORDS: u64 = 512;
+const BATCH_BYTES: u64 = 4 << 20;
 
 /// Creates a record of `size` bytes without a short period.
 pub(super) fn record(size: u32) -> Bytes {
@@ -34,7 +35,9 @@ pub(super) async fn write_missing(log: &Log, among: u64, size: u32) -> Outcome<S
     }
     let mut lacking = among.saturating_sub(end.since(fit));
     while lacking > 0 {
-        let count = lacking.min(RUN);
+        let count = (BATCH_BYTES / u64::from(size.max(1)))
+            .clamp(1, BATCH_RECORDS)
+            .min(lacking);
         let records = vec![record(size); count as usize];
         log.append_batch(&records, &[]).await?;
         lacking -= count;
