@@ -13,7 +13,7 @@
 //!   acquired the lock.
 //! - J2 A holder that renewed is not expired by an observer that missed the renewal.
 //! - J3 Waiting owners get the lock in the order in which they asked, with the lease that they
-//!   asked for.
+//!   first asked for.
 //!
 //! Source: Burrows, *The Chubby lock service* (OSDI '06), "Locks and sequencers", for fences; Tango
 //! (SOSP '13) for the rest.
@@ -272,7 +272,8 @@ impl Lock {
 
     /// Acquires the lock, and waits for it as long as necessary, behind earlier callers. Holders
     /// that don't renew lose the lock when their lease expires. After dropping this future, call
-    /// [`Lock::forget`]; otherwise the owner still gets its turn, for one lease.
+    /// [`Lock::forget`]; otherwise the owner still gets its turn, for one lease. Calls with the same
+    /// `owner` share the lock, and must use the same `lease`.
     ///
     /// # Errors
     /// [`LockError`].
@@ -301,6 +302,8 @@ impl Lock {
             self.check_named()?;
             match holder {
                 Some(holder) if holder.owner == owner => {
+                    // An owner that was waiting already keeps its first lease (J3).
+                    let lease = Duration::from_millis(holder.lease_ms);
                     let held = LockGuard::new(self, holder.fence, lease, began);
                     // The turn may have expired before this client noticed it. Then it asks again.
                     if held.renew().await? {

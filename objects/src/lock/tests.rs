@@ -245,3 +245,31 @@ async fn a_removed_lock_is_lost_and_cannot_be_acquired() {
     let again = first.try_acquire("a", LEASE).await;
     assert!(matches!(again, Err(LockError::Removed)));
 }
+
+/// J3. Regression: the guard counted with the longer lease, while others expired it by the shorter one.
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_asks_again_with_a_longer_lease_renews_in_time() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (a, b, c) = (
+        lock(&cluster).await,
+        lock(&cluster).await,
+        lock(&cluster).await,
+    );
+    let (clock, moment) = (a.log().host().clock.clone(), Duration::from_millis(100));
+    let first = a.try_acquire("a", LEASE).await.unwrap().unwrap();
+    assert!(clock.within(moment, b.acquire("b", LEASE)).await.is_err());
+
+    let release = async {
+        clock.sleep(moment).await;
+        first.release().await.unwrap();
+    };
+    let (second, ()) = join(b.acquire("b", 100 * LEASE), release).await;
+
+    assert!(
+        clock
+            .within(5 * LEASE, c.acquire("c", LEASE))
+            .await
+            .is_err()
+    );
+    assert!(second.unwrap().is_held());
+}
