@@ -140,7 +140,10 @@ impl<O: Object> TypedObject<O> {
 
     fn restored(from: Position, mut image: ImageReader) -> Result<Self, ImageError> {
         let (changed, once) = read_header(&mut image)?;
-        let state = O::restore(&mut image)?;
+        let state = confined(|| Ok(O::restore(&mut image)));
+        let state = state.map_err(|why| ImageError {
+            why: why.to_string(),
+        })??;
         Ok(Self {
             from,
             changed,
@@ -154,15 +157,7 @@ impl<O: Object> TypedObject<O> {
     fn apply(&mut self, at: Position, update: &[u8]) -> Option<O::Outcome> {
         self.unsaved.updates += 1;
         self.unsaved.bytes += update.len() as u64;
-        let applied = decode(update).and_then(|update| {
-            let state = AssertUnwindSafe(&mut self.state);
-            let apply = move || {
-                let AssertUnwindSafe(state) = { state };
-                state.apply(at, update)
-            };
-            catch_unwind(AssertUnwindSafe(apply))
-                .map_err(|panic| OperationError::Panicked(panic_message(panic.as_ref())))
-        });
+        let applied = confined(|| Ok(self.state.apply(at, decode(update)?)));
         match applied {
             Ok(outcome) => {
                 self.changed = Some(at);
@@ -174,6 +169,12 @@ impl<O: Object> TypedObject<O> {
             }
         }
     }
+}
+
+/// Runs code of an object's type, and turns its panic into an error.
+fn confined<T>(code: impl FnOnce() -> Result<T, OperationError>) -> Result<T, OperationError> {
+    let result = catch_unwind(AssertUnwindSafe(code));
+    result.map_err(|panic| OperationError::Panicked(panic_message(panic.as_ref())))?
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {
@@ -226,7 +227,8 @@ impl<O: Object> AnyObject for TypedObject<O> {
             }
         } else if let Some(outcome) = self.apply(at, update) {
             if let Some(once) = once {
-                self.once.remember(at, once, Some(bytes_of(&outcome)));
+                let encoded = confined(|| Ok(bytes_of(&outcome)));
+                self.once.remember(at, once, encoded.ok());
             }
             UpdateOutcome::First(outcome)
         } else {
@@ -239,17 +241,16 @@ impl<O: Object> AnyObject for TypedObject<O> {
 
     fn reset(&mut self, at: Position, image: ImageReader) {
         let mut image = image;
-        let restored = read_header(&mut image).and_then(|_| O::restore(&mut image));
-        match restored {
+        let reset = confined(|| {
+            let restored = read_header(&mut image).and_then(|_| O::restore(&mut image));
             // Idempotency keys survive a roll-back: a retry must not take place again.
-            Ok(state) => {
-                self.state.reset(at, state);
-                self.changed = Some(at);
-            }
-            Err(why) => {
-                let why = OperationError::malformed(why);
-                self.stop(PlayError::Operation { position: at, why });
-            }
+            self.state
+                .reset(at, restored.map_err(OperationError::malformed)?);
+            Ok(())
+        });
+        match reset {
+            Ok(()) => self.changed = Some(at),
+            Err(why) => self.stop(PlayError::Operation { position: at, why }),
         }
     }
 

@@ -101,7 +101,7 @@ async fn a_waiter_is_woken_by_changes_of_its_object_alone() {
         assert!(waiting.as_mut().now_or_never().is_none());
         checks.replace(0) > 0
     };
-    assert!(is_woken(), "the first check");
+    assert!(!is_woken(), "a copy that is not loaded");
 
     here.catch_up(None).await.unwrap();
     assert!(is_woken(), "a load");

@@ -129,6 +129,13 @@ pub enum UpdateError {
 }
 
 impl UpdateError {
+    /// Refuses an update or a snapshot that would stop its object on all replicas.
+    pub(crate) fn undecodable(why: impl std::fmt::Display) -> Self {
+        Self::NotAppended(Unavailable::Protocol(format!(
+            "the object's type cannot decode what it has encoded ({why}); see the documentation of `Object`"
+        )))
+    }
+
     /// Refuses more than `limit` bytes.
     pub(crate) fn check_size(what: &'static str, asked: usize, limit: usize) -> Result<(), Self> {
         if asked > limit {

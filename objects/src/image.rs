@@ -44,6 +44,12 @@ impl ImageWriter {
         }
     }
 
+    /// A reader of the items so far, unless they exceed `bytes_max`.
+    pub(crate) fn read_back(&self, bytes_max: u64) -> Option<ImageReader> {
+        let parts = || [&self.parts[..], &[self.open.clone().into()]].concat();
+        (self.bytes <= bytes_max).then(|| ImageReader::new(parts()))
+    }
+
     /// Returns the parts and their total size in bytes.
     pub fn finish(mut self) -> (Vec<Bytes>, u64) {
         if !self.open.is_empty() {

@@ -54,6 +54,8 @@ pub mod counter;
 pub mod cursors;
 pub mod directory;
 mod error;
+#[cfg(test)]
+mod faulty_type_tests;
 mod idempotency;
 mod image;
 mod keys;

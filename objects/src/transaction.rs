@@ -47,8 +47,11 @@ impl Writes {
 
     /// Updates `object`.
     pub fn update<O: Object>(&mut self, object: &View<O>, update: &O::Update) {
-        let number = self.number(object.named());
-        let change = EncodedChange::Update(Bytes::from(bytes_of(update)));
+        let (number, encoded) = (self.number(object.named()), bytes_of(update));
+        if let Err(why) = codec::decode::<O::Update>(&encoded) {
+            self.refused.get_or_insert(UpdateError::undecodable(why));
+        }
+        let change = EncodedChange::Update(encoded.into());
         self.all.push(ObjectWrite {
             object: number,
             change,

@@ -7,10 +7,13 @@ use tokio::sync::Notify;
 
 use crate::any_object::{AnyObject, ObjectKind, UpdateVolume};
 use crate::codec::ObjectId;
-use crate::error::{PlayError, SnapshotError};
+use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::objects::Objects;
 use crate::player::append_decision;
 use crate::snapshot::{self, Snapshot};
+
+/// Snapshots up to this size are restored once before they are written. Larger ones would double the memory.
+const CHECKED_BYTES_MAX: u64 = 4 << 20;
 
 /// Keeps an object loaded. It is unloaded when its last view is dropped.
 pub(crate) struct UntypedView {
@@ -76,6 +79,14 @@ impl UntypedView {
             (behind, image, refers_to, object.unsaved(), unpublished)
         };
         let (log, object) = (self.objects.log(), self.object.clone());
+        if let Some((kind, copy)) = self
+            .objects
+            .kind(&object.kind)
+            .zip(image.read_back(CHECKED_BYTES_MAX))
+        {
+            // Otherwise a trim would delete the only readable history.
+            (kind.restored)(as_of, copy).map_err(|error| UpdateError::undecodable(error.why))?;
+        }
         // R5.
         for (streams, decision) in unpublished {
             append_decision(log, &streams, decision).await?;

@@ -156,7 +156,7 @@ impl<O: Object> View<O> {
     }
 
     /// Reads the state of this process's copy, however old, without a request. Before the first
-    /// [`View::sync`] that is the empty state.
+    /// [`View::sync`] that is the empty state. `read` runs under the same lock as in [`View::read`].
     pub fn read_stale<T>(&self, read: impl FnOnce(&O) -> T) -> T {
         let state = self.objects().replay_state();
         match state.typed::<O>(self.stream()) {
@@ -183,7 +183,7 @@ impl<O: Object> View<O> {
     pub async fn wait_local(&self, mut is_met: impl FnMut(&O) -> bool) {
         loop {
             let changed = self.untyped.changed.notified();
-            if self.read_stale(&mut is_met) {
+            if self.read_local(&mut is_met).unwrap_or(false) {
                 return;
             }
             changed.await;
@@ -204,12 +204,18 @@ impl<O: Object> View<O> {
     /// one token.
     ///
     /// # Errors
-    /// [`UpdateError::TooLarge`].
+    /// [`UpdateError::TooLarge`], or [`UpdateError::NotAppended`] if it could not be decoded.
     pub fn record(&self, update: &O::Update) -> Result<Bytes, UpdateError> {
-        Ok(codec::update(update)?)
+        self.check_decodable(codec::update(update)?)
     }
 
-    /// Appends an update and replays up to it. Returns its position and outcome (O6).
+    fn check_decodable(&self, record: Bytes) -> Result<Bytes, UpdateError> {
+        self.updates_in(&record).map_err(UpdateError::undecodable)?;
+        Ok(record)
+    }
+
+    /// Appends an update and replays up to it. Returns its position and outcome (O6). It may take
+    /// place although this future was dropped.
     ///
     /// # Errors
     /// [`DecideError`].
@@ -252,6 +258,7 @@ impl<O: Object> View<O> {
     ) -> Result<(Position, UpdateOutcome<O::Outcome>), DecideError> {
         check_key_length(&once)?;
         let record = codec::once(once, update).map_err(UpdateError::from)?;
+        let record = self.check_decodable(record)?;
         Box::pin(self.append_and_play(record, &[self.stream()])).await
     }
 
