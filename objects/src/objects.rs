@@ -21,7 +21,7 @@ use milonga_client::{End, Log, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Position, Span, StreamId};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -71,7 +71,7 @@ struct LoadedObjects {
     /// Starts background work for the objects of the streams that have changed.
     on_change: fn(&Objects, &BTreeSet<StreamId>),
     /// Locked while new objects catch up.
-    loading: tokio::sync::Mutex<()>,
+    loading: Arc<tokio::sync::Mutex<()>>,
     /// Lock order: before `replay_state`.
     views: Mutex<ViewTable>,
     /// Cached values that are stored in the log. Never locked together with others.
@@ -100,8 +100,9 @@ struct ReplayRounds {
     is_publishing: bool,
     /// The task that runs rounds. Their waiters keep it alive.
     task: Weak<AbortOnDropHandle<()>>,
-    /// Highest number of a round that was waited for, and that has begun.
+    /// Highest number of a round that a caller has waited for.
     wanted: u64,
+    /// Number of the last round that began.
     began: u64,
     /// Number of the last finished round, and its result.
     ended: u64,
@@ -167,7 +168,7 @@ impl Objects {
             player: tokio::sync::Mutex::new(player),
             rounds: Mutex::default(),
             on_change,
-            loading: tokio::sync::Mutex::default(),
+            loading: Arc::default(),
             views: Mutex::default(),
             cache: Mutex::default(),
             losses: Mutex::default(),
@@ -288,9 +289,8 @@ impl Objects {
                     self.publish_missing_decisions();
                     result
                 });
-                let result = played.catch_unwind().await.unwrap_or_else(|_| {
-                    Err(Unavailable::Protocol("the replay of objects panicked".to_owned()).into())
-                });
+                let result = played.catch_unwind().await;
+                let result = result.unwrap_or_else(|_| Err(interrupted()));
                 is_wanted = shared.rounds.lock().end(number, start, result);
                 shared.round_ended.notify_waiters();
             }
@@ -342,7 +342,11 @@ impl Objects {
     /// Publishes transaction outcomes that their writers failed to publish. Replicas that cannot
     /// decide them would wait forever (X4).
     fn publish_missing_decisions(&self) {
-        let missing = self.replay_state().unpublished(None, Position(u64::MAX));
+        let missing = {
+            let mut state = self.replay_state();
+            state.forget_unloaded_outcomes();
+            state.unpublished(None, Position(u64::MAX))
+        };
         if missing.is_empty() || !self.log().caller().may_resolve() {
             return;
         }
@@ -404,14 +408,20 @@ impl Objects {
     async fn catch_up_now(&self, which: Option<&ObjectId>) -> Result<(), PlayError> {
         let shared = &self.shared;
         shared.views.lock().mark_awaited(which);
-        let _guard = shared.loading.lock().await;
         loop {
+            let guard = Arc::clone(&shared.loading).lock_owned().await;
             let Some(batch) = shared.views.lock().next_load(which) else {
                 return Ok(());
             };
-            let loaded = self.load(&batch).await;
-            self.announce_changes();
-            loaded?;
+            // The load outlasts callers that time out, or a large object would never be loaded.
+            let (objects, (done, loaded)) = (self.clone(), oneshot::channel());
+            self.log().host().tasks.spawn(Box::pin(async move {
+                let loaded = objects.load(&batch).await;
+                objects.announce_changes();
+                drop(guard);
+                let _ = done.send(loaded);
+            }) as BoxFuture<'static, ()>);
+            loaded.await.unwrap_or_else(|_| Err(interrupted()))?;
         }
     }
 
@@ -589,6 +599,10 @@ impl Objects {
     pub(super) fn downgrade(&self) -> WeakObjects {
         WeakObjects(Arc::downgrade(&self.shared))
     }
+}
+
+fn interrupted() -> PlayError {
+    Unavailable::Protocol("the replay of objects has panicked, or was shut down".to_owned()).into()
 }
 
 /// Publishes the outcomes of transactions in `positions` that are still missing after a while.

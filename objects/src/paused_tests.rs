@@ -1,4 +1,4 @@
-//! Futures that are no longer polled, like those of a buffered stream while its consumer does other work.
+//! Futures that are dropped, or no longer polled, like those of a buffered stream while its consumer does other work.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::Role;
 
 use crate::testing::Cluster;
+use crate::transact::tests::process;
 use crate::{Map, Objects};
 
 type Operation = fn(Map) -> BoxFuture<'static, ()>;
@@ -70,4 +71,20 @@ async fn an_operation_that_pauses_at_any_step_blocks_no_other() {
             paused.await;
         }
     }
+}
+
+/// Regression: each timeout ended the load, so a large object was never served.
+#[tokio::test(start_paused = true)]
+async fn an_object_is_loaded_although_each_caller_times_out() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (_, [writer]) = process(&cluster, ["m"]);
+    writer.put("k", "v").await.unwrap();
+    let (_, [map]) = process(&cluster, ["m"]);
+
+    for _ in 0..100 {
+        let clock = &map.log().host().clock;
+        let _ = clock.within(Duration::from_millis(2), map.sync()).await;
+    }
+
+    assert!(map.applied().is_some());
 }

@@ -297,6 +297,13 @@ impl ReplayState {
         self.add_decision(streams.to_vec(), decision);
     }
 
+    /// Forgets the unpublished outcomes of transactions on streams that are no longer replayed: their
+    /// publication would never be seen here.
+    pub(crate) fn forget_unloaded_outcomes(&mut self) {
+        let is_loaded = |stream: &StreamId| self.objects.contains_key(stream);
+        (self.unpublished).retain(|_, (streams, _)| streams.iter().any(is_loaded));
+    }
+
     /// Unpublished outcomes of transactions below `as_of`, in `stream` or in any.
     pub(crate) fn unpublished(
         &self,

@@ -590,6 +590,25 @@ async fn an_object_that_stops_stops_no_other() {
     assert_eq!(other.get(b"k").await.unwrap().unwrap().value, "w");
 }
 
+/// Regression: a process that opens its maps per request published each outcome again and again.
+#[tokio::test(start_paused = true)]
+async fn outcomes_of_objects_that_were_closed_are_not_published_again() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (objects, [other, a, b]) = process(&cluster, ["other", "a", "b"]);
+    move_one(&objects, [&a, &b], "k").await;
+    drop((a, b));
+    let log = objects.log();
+    log.host().clock.sleep(Duration::from_secs(5)).await;
+    let before = log.end().await.unwrap().counter;
+
+    for _ in 0..3 {
+        other.get(b"k").await.unwrap();
+        log.host().clock.sleep(Duration::from_secs(5)).await;
+    }
+
+    assert_eq!(log.end().await.unwrap().counter, before);
+}
+
 /// An object whose code panics stops there. The process and its other objects go on.
 #[tokio::test(start_paused = true)]
 async fn an_object_whose_code_panics_is_stopped_there() {
