@@ -74,7 +74,7 @@ pub(crate) struct LogState {
     /// long a hole is left to its writer.
     latency_us: AtomicU64,
     /// Allows one attempt to change the layout at a time.
-    attempt_lock: Arc<tokio::sync::Mutex<()>>,
+    attempt_lock: tokio::sync::Mutex<()>,
     /// Number of attempts that have ended.
     attempts_ended: AtomicU64,
     pub(crate) changes: ChangeHistory,
@@ -122,7 +122,7 @@ impl Log {
             round_trips: RoundTrips::default(),
             metrics: ClientMetrics::new(),
             latency_us: AtomicU64::new(2_000),
-            attempt_lock: Arc::default(),
+            attempt_lock: tokio::sync::Mutex::default(),
             attempts_ended: AtomicU64::new(0),
             changes: ChangeHistory::default(),
             checked_term: AtomicU64::new(u64::MAX),
@@ -143,12 +143,14 @@ impl Log {
         }
     }
 
-    /// The same client with other options.
+    /// The same client with other options. Appends that share a batch use those of one of them, except the deadline.
     pub fn with_options(&self, options: Options) -> Self {
-        Self {
-            options: Arc::new(options),
-            ..self.clone()
+        let mut log = self.clone();
+        if options.call != self.options.call {
+            log.calls = Arc::new(self.calls.with_timeout(options.call));
         }
+        log.options = Arc::new(options);
+        log
     }
 
     /// The same client with tracing: its requests carry `trace`, and both sides log a span for each
@@ -452,20 +454,21 @@ impl Log {
         let shared = &self.shared;
         let limit = backoff.remaining().max(self.grace());
         let made = shared.attempts_ended.load(Ordering::Relaxed);
-        let waited = shared.host.clock.within(limit, async {
-            let alone = shared.attempt_lock.clone().lock_owned().await;
-            if self.is_newer_than(term) || shared.attempts_ended.load(Ordering::Relaxed) != made {
-                return;
+        let (mut done, ended) = oneshot::channel::<()>();
+        // A caller that is not polled must not be in line for the lock.
+        self.background(|log| async move {
+            let shared = &log.shared;
+            let _alone = tokio::select! {
+                biased;
+                () = done.closed() => return,
+                alone = shared.attempt_lock.lock() => alone,
+            };
+            if !log.is_newer_than(term) && shared.attempts_ended.load(Ordering::Relaxed) == made {
+                (shared.supervisor)(log.clone(), trouble).await;
+                shared.attempts_ended.fetch_add(1, Ordering::Relaxed);
             }
-            let (done, ended) = oneshot::channel::<()>();
-            self.background(|log| async move {
-                (log.shared.supervisor)(log.clone(), trouble).await;
-                log.shared.attempts_ended.fetch_add(1, Ordering::Relaxed);
-                drop((alone, done));
-            });
-            let _ = ended.await;
         });
-        if waited.await.is_err() {
+        if shared.host.clock.within(limit, ended).await.is_err() {
             tracing::debug!(%term, "the change outlasts the operation that began it, and continues");
         }
     }

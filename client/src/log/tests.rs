@@ -357,3 +357,14 @@ async fn background_work_ends_when_the_last_user_drops_the_client() {
     let dropped = clock.within(Duration::from_secs(1), dropped).await;
     dropped.expect("the work has ended").unwrap_err();
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_options_change_the_timeout_of_calls() {
+    let call = Duration::from_secs(77);
+    let log = Cluster::new(1, 1, 1).client(Role::Reader);
+    let log = log.with_options(Options {
+        call,
+        ..Options::default()
+    });
+    assert_eq!(log.calls.within, call);
+}

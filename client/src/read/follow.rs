@@ -28,10 +28,10 @@ pub struct Follower {
     /// Set if the last round returned entries: there may be more.
     is_behind: bool,
     /// The next round, already requested. The lock makes followers `Sync`.
-    prefetched: Mutex<Option<Prefetch>>,
+    requested: Mutex<Option<RequestedRound>>,
 }
 
-type Prefetch = Pin<Box<MaybeDone<BoxFuture<'static, Result<ReadRound, Unavailable>>>>>;
+type RequestedRound = Pin<Box<MaybeDone<BoxFuture<'static, Result<ReadRound, Unavailable>>>>>;
 
 impl Log {
     /// Follows the log from `position` on.
@@ -42,7 +42,7 @@ impl Log {
             ready: VecDeque::new(),
             pause: PAUSES.0,
             is_behind: false,
-            prefetched: Mutex::default(),
+            requested: Mutex::default(),
         }
     }
 }
@@ -71,7 +71,7 @@ impl Follower {
     }
 
     /// The next entry: data, junk, trimmed or lost, without gaps. At the end of the log it waits
-    /// for as long as necessary.
+    /// for as long as necessary. Dropping the call loses nothing.
     ///
     /// # Errors
     /// [`Unavailable`] if reads failed until the client's deadline. The follower keeps its position:
@@ -95,9 +95,11 @@ impl Follower {
     pub fn next_ready(&mut self) -> BoxFuture<'_, Result<Option<Entry>, Unavailable>> {
         Box::pin(async move {
             if self.ready.is_empty() {
-                let mut found = self.take_prefetched().await;
+                // Any other result of an earlier request is outdated.
+                let mut found = self.finish_round().await.ok().flatten();
                 if found.is_none() {
-                    found = entries(read_from(self.log.clone(), self.next).await?);
+                    self.begin_round(self.next).await;
+                    found = self.finish_round().await?;
                 }
                 let Some(found) = found else {
                     self.is_behind = false;
@@ -105,8 +107,10 @@ impl Follower {
                 };
                 self.pause = PAUSES.0;
                 self.ready = found.into();
-                if std::mem::replace(&mut self.is_behind, true) {
-                    self.prefetch().await;
+                if std::mem::replace(&mut self.is_behind, true)
+                    && let Some(last) = self.ready.back()
+                {
+                    self.begin_round(last.position.next()).await;
                 }
             }
             let entry = self.ready.pop_front();
@@ -117,12 +121,19 @@ impl Follower {
         })
     }
 
-    /// The prefetched entries. Any other result is outdated, and is requested again.
-    async fn take_prefetched(&mut self) -> Option<Vec<Entry>> {
-        let prefetched = self.prefetched.get_mut().ok().and_then(Option::take);
-        let mut prefetched = prefetched?;
-        prefetched.as_mut().await;
-        entries(prefetched.as_mut().take_output()?.ok()?)
+    /// The entries of the requested round, if there is one. It stays if this call is dropped, or a wait at
+    /// a hole would begin again.
+    async fn finish_round(&mut self) -> Result<Option<Vec<Entry>>, Unavailable> {
+        let Ok(requested) = self.requested.get_mut() else {
+            return Ok(None);
+        };
+        if let Some(round) = requested {
+            round.as_mut().await;
+        }
+        let round = requested
+            .take()
+            .and_then(|mut it| it.as_mut().take_output());
+        Ok(round.transpose()?.and_then(entries))
     }
 
     /// The next entries, at least one: those that a single read found.
@@ -137,16 +148,12 @@ impl Follower {
         Ok(some)
     }
 
-    /// Requests the entries after `ready`. The reply is collected later.
-    async fn prefetch(&mut self) {
-        let Some(last) = self.ready.back() else {
-            return;
-        };
-        let next: BoxFuture<'static, _> =
-            Box::pin(read_from(self.log.clone(), last.position.next()));
-        let mut prefetched = Box::pin(maybe_done(next));
-        let _ = futures_util::poll!(prefetched.as_mut());
-        self.prefetched = Mutex::new(Some(prefetched));
+    /// Requests the entries from `next` on. The reply is collected later.
+    async fn begin_round(&mut self, next: Position) {
+        let round: BoxFuture<'static, _> = Box::pin(read_from(self.log.clone(), next));
+        let mut round = Box::pin(maybe_done(round));
+        let _ = futures_util::poll!(round.as_mut());
+        self.requested = Mutex::new(Some(round));
     }
 }
 

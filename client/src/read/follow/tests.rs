@@ -122,3 +122,53 @@ async fn a_follower_that_was_left_alone_sees_what_came_meanwhile() {
     assert_eq!(entry.map(|entry| entry.position), Some(late));
     assert_eq!(follower.next_ready().await.unwrap(), None);
 }
+
+/// Regression: beside a busy branch of `select!`, the wait at a hole began again and again.
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_calls_are_dropped_passes_a_hole() {
+    let cluster = Cluster::new(1, 1, 1);
+    let log = cluster.client(Role::Writer);
+    cluster.burn(1, &[]);
+    log.append("a").await.unwrap();
+    let (mut follower, mut seen) = (log.follow(Position::FIRST), vec![]);
+
+    for _ in 0..1_000 {
+        let next = log
+            .host()
+            .clock
+            .within(Duration::from_millis(5), follower.next());
+        seen.extend(next.await.map(|entry| entry.unwrap().position.0));
+    }
+
+    assert_eq!(seen, [0, 1]);
+}
+
+/// Regression: a follower that was not polled kept its client from following any later failover.
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_pauses_during_a_failure_blocks_no_other_operation() {
+    for polls in 1..60 {
+        let cluster = Cluster::new(1, 1, 1);
+        let log = cluster.client(Role::Writer);
+        log.append("a").await.unwrap();
+        cluster.rule(|server, _| server.starts_with('u').then_some(Fault::Down));
+        let mut followers = [(); 4].map(|()| log.follow(Position::FIRST));
+        let mut paused = followers
+            .each_mut()
+            .map(Follower::next_ready)
+            .map(maybe_done)
+            .map(Box::pin);
+        for _ in 0..polls {
+            log.host().clock.sleep(Duration::from_millis(1)).await;
+            for next in &mut paused {
+                let _ = futures_util::poll!(next.as_mut());
+            }
+        }
+
+        cluster.heal();
+        log.host().clock.sleep(Duration::from_secs(60)).await;
+        cluster.restart_sequencer("q-0");
+        cluster.next_term().await;
+
+        assert!(log.append("b").await.is_ok(), "after {polls} polls");
+    }
+}
