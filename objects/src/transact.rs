@@ -146,7 +146,7 @@ impl Objects {
     /// The body may read and write any objects opened here. It runs under the lock that readers
     /// take. So it must be short, must not wait, and must neither drop objects nor access them
     /// except through its [`Transaction`]. It may run several times, so it should have no other
-    /// effects. If it returns an error, nothing is written.
+    /// effects. If it returns an error, nothing is written. It may commit although this future was dropped.
     ///
     /// # Errors
     /// [`TransactError`].

@@ -115,7 +115,7 @@ impl Map {
     ///
     /// Conditional writes need the state before them. If this process's copy is below `from`, the
     /// watch starts with a copy of it, which takes a moment. Otherwise it replays the map from a
-    /// snapshot or its start. Sends no request yet.
+    /// snapshot or its start. Each watch keeps its own copy of the whole map. Sends no request yet.
     pub fn watch(&self, keys: Keys, from: Position) -> Watch {
         Watch {
             map: self.clone(),
@@ -160,7 +160,8 @@ impl Watch {
         })
     }
 
-    /// Waits for the next change.
+    /// Waits for the next change. Dropping the call loses no change, but its request: beside a busy
+    /// branch of `select!`, keep the future, or use a task.
     ///
     /// # Errors
     /// [`PlayError`]. The watch keeps its position: after [`PlayError::Unavailable`], call again;
