@@ -158,8 +158,13 @@ pub(crate) async fn take(
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records (MIRROR-3).
 async fn check_mirror(log: &Log) -> Outcome {
     let is_mirror = log.newest_layout().await?.layout.settings.mirror;
-    let policy = RetentionPolicy::of(&Objects::new(log));
-    if is_mirror && policy.has_lost_objects().await? {
+    let has_lost = async || {
+        RetentionPolicy::of(&Objects::new(log))
+            .has_lost_objects()
+            .await
+    };
+    // Twice: an object that is removed or trimmed during a check looks lost.
+    if is_mirror && has_lost().await? && has_lost().await? {
         let text = "the mirror lacks snapshots of objects, so they could not be restored; repeat the backup once it has caught up, or back up its source";
         return Err(Failure::unavailable(text));
     }

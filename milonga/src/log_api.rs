@@ -391,19 +391,19 @@ async fn follow(
     let parameters = Parameters::read(query, &["from", "stream"])?;
     let stream = parameters.streams()?.first().copied();
     let next = |last: &str| u64::try_from(last.parse::<i64>().ok()?.checked_add(1)?).ok();
+    let not_a_position = || ApiError::bad_request("`Last-Event-ID` is not a position");
     let resumed = headers
         .get(LAST_EVENT)
         .map(|last| next(last.to_str().ok()?));
+    let resumed = resumed
+        .map(|next| next.ok_or_else(not_a_position))
+        .transpose()?;
+    let from = resumed.or(parameters.number("from")?);
     let end = api.log.end().await?.counter;
-    let (start, first) = match (resumed, parameters.number("from")?) {
-        (Some(None), _) => return Err(ApiError::bad_request("`Last-Event-ID` is not a position")),
-        (Some(Some(from)), _) | (None, Some(from)) => (Position(from), None),
-        (None, None) => {
-            // Without an id, a client that reconnects before its first record would begin later.
-            let last = i128::from(end.0) - 1;
-            (end, Some(Event::default().id(last.to_string())))
-        }
-    };
+    let start = from.map_or(end, Position);
+    // Without an id, a client that reconnects before its first record would begin later.
+    let last = (i128::from(end.0) - 1).to_string();
+    let first = from.is_none().then(|| Event::default().id(last));
     let trimmed = api.log.trimmed().await?;
     let gap = (start < trimmed).then(|| {
         let gap = output::json(&PrintedEntry::trimmed(start, trimmed));

@@ -43,7 +43,7 @@ impl PendingRestore {
     ) -> Outcome<Arc<DecidedLayout>> {
         let (saved, end) = (&mut self.saved, self.end);
         if self.keeps_all && end > Position::FIRST {
-            // Before any caretaker can read the restored policy.
+            // This comes first, so that no caretaker reads the restored policy without it.
             control::begin_restore(log, genesis, saved.identity(), end).await?;
             let policy = RetentionPolicy::of(&Objects::new(log));
             let record = policy.record(&RetentionUpdate::Retain(Retention::default()))?;
@@ -55,7 +55,7 @@ impl PendingRestore {
         let retention = policy.read(RetentionState::retention).await;
         if retention.is_ok_and(Retention::has_limit) {
             notice(format_args!(
-                "the restored retention deletes old records within seconds: see `milonga log retention`; a restore with --keep-all keeps them"
+                "the restored retention may delete old records within seconds: see `milonga log retention`; to keep them, restore to blank servers with --keep-all"
             ));
         }
         Ok(restored)

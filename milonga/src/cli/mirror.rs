@@ -101,6 +101,7 @@ impl PromoteArguments {
             remove_lost_objects(&mirror).await;
         }
         forget_source(&mirror).await;
+        name_other_mirrors(&mirror).await;
         let last = last_time(&mirror, end.0).await?;
         let promoted = printed! {
             term: decided.layout.term,
@@ -133,11 +134,16 @@ async fn remove_lost_objects(promoted: &Log) {
 }
 
 /// Removes the copied cursor of a promoted mirror: it would keep records for a mirror that no
-/// longer exists. Names the cursors of the source's other mirrors.
+/// longer exists.
 async fn forget_source(promoted: &Log) {
     let cursors = Cursors::of(&Objects::new(promoted));
     let name = cursor_of(promoted);
     let _ = cursors.remove(&name, CursorCondition::Always).await;
+}
+
+/// Names the copied cursors of the source's other mirrors: those cannot move them here.
+async fn name_other_mirrors(promoted: &Log) {
+    let cursors = Cursors::of(&Objects::new(promoted));
     for other in mirror_cursors(&cursors).await.unwrap_or_default() {
         notice(format_args!(
             "the cursor `{other}` of another mirror blocks trims; run its `milonga cluster mirror` with this cluster as the source, or give it up with `milonga cursor delete {other}`"
