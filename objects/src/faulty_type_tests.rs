@@ -64,6 +64,18 @@ async fn updates_and_snapshots_that_cannot_be_decoded_are_refused() {
     view.snapshot().await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_roll_back_to_a_state_that_cannot_be_decoded_is_refused() {
+    let (objects, []) = process(&Cluster::new(1, 1, 1), []);
+    let view: View<OptionalNote> = objects.open("n").await.unwrap();
+    let before = objects.log().append("before").await.unwrap();
+    view.update(&OptionalNote { note: Some(1) }).await.unwrap();
+
+    assert!(objects.roll_back(&["n"], before).await.is_err());
+
+    assert_eq!(view.read(|state| state.note).await.unwrap(), Some(1));
+}
+
 /// Regression: every transaction of the process panicked.
 #[tokio::test(start_paused = true)]
 async fn a_panic_in_a_restore_stops_no_other_object() {

@@ -252,6 +252,7 @@ impl Lock {
 
     /// Acquires the lock if it is free. Returns `None` if it is held, even by a process that died:
     /// its lease must expire first. Caretakers and waiting clients ([`Lock::acquire`]) expire it.
+    /// Calls with the same `owner` share the lock, and must use the same `lease`.
     ///
     /// # Errors
     /// [`LockError`].

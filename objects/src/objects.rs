@@ -17,18 +17,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use milonga_client::{End, Log, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::{Notify, oneshot};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::Object;
 use crate::any_object::{AnyObject, ObjectKind, TypedObject};
-use crate::codec::ObjectId;
+use crate::codec::{ObjectId, TransactionDecision};
 use crate::error::{AtError, PlayError};
 use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
@@ -99,7 +100,7 @@ struct ReplayRounds {
     /// A task that publishes missing decisions is running.
     is_publishing: bool,
     /// The task that runs rounds. Their waiters keep it alive.
-    task: Weak<AbortOnDropHandle<()>>,
+    task: Weak<DropGuard>,
     /// Highest number of a round that a caller has waited for.
     wanted: u64,
     /// Number of the last round that began.
@@ -255,12 +256,7 @@ impl Objects {
     async fn round(&self) -> Result<End, PlayError> {
         let (mine, _task) = {
             let mut rounds = self.shared.rounds.lock();
-            let spawn = || {
-                Arc::new(AbortOnDropHandle::new(tokio::spawn(
-                    self.clone().run_rounds(),
-                )))
-            };
-            let task = rounds.task.upgrade().unwrap_or_else(spawn);
+            let task = rounds.task.upgrade().unwrap_or_else(|| self.start_rounds());
             rounds.task = Arc::downgrade(&task);
             rounds.wanted = rounds.began + 1;
             (rounds.wanted, task)
@@ -274,7 +270,17 @@ impl Objects {
         }
     }
 
-    /// Runs rounds while any is wanted. A task that was just aborted may still run beside the next one.
+    /// Starts a task for rounds, which ends when the result is dropped.
+    fn start_rounds(&self) -> Arc<DropGuard> {
+        let (unwanted, rounds) = (CancellationToken::new(), self.clone().run_rounds());
+        let task = Arc::new(unwanted.clone().drop_guard());
+        self.log().host().tasks.spawn(async move {
+            unwanted.run_until_cancelled(rounds).await;
+        });
+        task
+    }
+
+    /// Runs rounds while any is wanted. A task that was just cancelled may still run beside the next one.
     fn run_rounds(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (shared, mut is_wanted) = (&self.shared, true);
@@ -342,12 +348,11 @@ impl Objects {
     /// Publishes transaction outcomes that their writers failed to publish. Replicas that cannot
     /// decide them would wait forever (X4).
     fn publish_missing_decisions(&self) {
-        let missing = {
-            let mut state = self.replay_state();
-            state.forget_unloaded_outcomes();
-            state.unpublished(None, Position(u64::MAX))
-        };
-        if missing.is_empty() || !self.log().caller().may_resolve() {
+        if !self.log().caller().may_resolve() {
+            return self.replay_state().forget_unloaded_outcomes();
+        }
+        let missing = self.replay_state().unpublished(None, Position(u64::MAX));
+        if missing.is_empty() {
             return;
         }
         if std::mem::replace(&mut self.shared.rounds.lock().is_publishing, true) {
@@ -356,6 +361,14 @@ impl Objects {
         let open = missing.into_iter().map(|(_, decision)| decision.of);
         let publishing = publish_later(self.downgrade(), self.log().host().clone(), open.collect());
         self.log().host().tasks.spawn(publishing);
+    }
+
+    /// Publishes the outcome of a transaction, once: its streams may no longer be replayed here.
+    pub(crate) async fn publish(&self, streams: &[StreamId], decision: TransactionDecision) {
+        let of = decision.of;
+        if publish_decision(self.log(), streams, decision).await {
+            self.replay_state().note_published(of);
+        }
     }
 
     /// Queries the end and replays up to it. Meanwhile own updates may be applied.
@@ -408,21 +421,39 @@ impl Objects {
     async fn catch_up_now(&self, which: Option<&ObjectId>) -> Result<(), PlayError> {
         let shared = &self.shared;
         shared.views.lock().mark_awaited(which);
-        loop {
+        while shared.views.lock().is_pending(which) {
             let guard = Arc::clone(&shared.loading).lock_owned().await;
             let Some(batch) = shared.views.lock().next_load(which) else {
-                return Ok(());
+                break;
             };
+            let (done, loaded) = oneshot::channel();
+            let load = self.clone().load_while_open(batch);
             // The load outlasts callers that time out, or a large object would never be loaded.
-            let (objects, (done, loaded)) = (self.clone(), oneshot::channel());
-            self.log().host().tasks.spawn(Box::pin(async move {
-                let loaded = objects.load(&batch).await;
-                objects.announce_changes();
+            self.log().host().tasks.spawn(async move {
+                let loaded = load.await;
                 drop(guard);
                 let _ = done.send(loaded);
-            }) as BoxFuture<'static, ()>);
+            });
             loaded.await.unwrap_or_else(|_| Err(interrupted()))?;
         }
+        Ok(())
+    }
+
+    /// Loads objects, unless all of them are closed first.
+    fn load_while_open(
+        self,
+        batch: BTreeMap<ObjectId, ObjectKind>,
+    ) -> BoxFuture<'static, Result<(), PlayError>> {
+        Box::pin(async move {
+            let closed = self.shared.views.lock().notice_closing(batch.keys());
+            let loaded = tokio::select! {
+                biased;
+                _ = join_all(closed.iter().map(CancellationToken::cancelled)) => Ok(()),
+                loaded = self.load(&batch) => loaded,
+            };
+            self.announce_changes();
+            loaded
+        })
     }
 
     async fn load(&self, opened: &BTreeMap<ObjectId, ObjectKind>) -> Result<(), PlayError> {
@@ -623,7 +654,7 @@ fn publish_later(
             let missing = objects.replay_state().unpublished(None, Position(u64::MAX));
             for (streams, decision) in missing {
                 if positions.contains(&decision.of) {
-                    publish_decision(objects.log(), &streams, decision).await;
+                    objects.publish(&streams, decision).await;
                 }
             }
         }

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use milonga_host::BoxFuture;
 use milonga_wire::Role;
 
-use crate::testing::Cluster;
+use crate::testing::{Cluster, Fault, Gate, once};
 use crate::transact::tests::process;
 use crate::{Map, Objects};
 
@@ -87,4 +87,28 @@ async fn an_object_is_loaded_although_each_caller_times_out() {
     }
 
     assert!(map.applied().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_load_of_a_closed_object_ends() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (_, [writer]) = process(&cluster, ["closed"]);
+    writer.put("k", "v").await.unwrap();
+    let (objects, [closed, other]) = process(&cluster, ["closed", "other"]);
+    let (clock, gate) = (&objects.log().host().clock, Gate::new());
+    cluster.rule(once("u-00", "read", Fault::Hold(gate.clone())));
+    tokio::select! {
+        biased;
+        synced = closed.sync() => panic!("{synced:?}"),
+        () = gate.arrived() => {}
+    }
+
+    drop(closed);
+
+    assert!(
+        clock
+            .within(Duration::from_millis(100), other.sync())
+            .await
+            .is_ok()
+    );
 }

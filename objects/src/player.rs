@@ -542,12 +542,18 @@ pub(crate) fn parse_commit(entry: &Entry) -> Option<CommitRecord> {
     }
 }
 
-/// Publishes the outcome of a transaction in all streams that it writes. After a failure, other
-/// replicas decide it again.
-pub(crate) async fn publish_decision(log: &Log, streams: &[StreamId], found: TransactionDecision) {
-    if let Err(error) = append_decision(log, streams, found).await {
+/// Publishes the outcome of a transaction in all streams that it writes. Returns false after a
+/// failure: other replicas decide it again.
+pub(crate) async fn publish_decision(
+    log: &Log,
+    streams: &[StreamId],
+    found: TransactionDecision,
+) -> bool {
+    let appended = append_decision(log, streams, found).await;
+    if let Err(error) = &appended {
         tracing::debug!(%error, "could not publish a decision");
     }
+    appended.is_ok()
 }
 
 /// Like [`publish_decision`], but returns the error.

@@ -247,7 +247,7 @@ impl Queue {
     }
 
     /// Removes and returns the first element, if there is one. Appends nothing if the queue is
-    /// empty, or cannot be read. Dropping this future may lose the element; a claim is safe from that.
+    /// empty, or cannot be read. Dropping this future may lose the element; use a claim to avoid that.
     ///
     /// # Errors
     /// [`DecideError`]; after [`DecideError::Undecided`] an element may have been taken:

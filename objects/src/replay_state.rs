@@ -297,6 +297,11 @@ impl ReplayState {
         self.add_decision(streams.to_vec(), decision);
     }
 
+    /// Notes that this process has published the outcome of the transaction at `of`.
+    pub(crate) fn note_published(&mut self, of: Position) {
+        self.unpublished.remove(&of);
+    }
+
     /// Forgets the unpublished outcomes of transactions on streams that are no longer replayed: their
     /// publication would never be seen here.
     pub(crate) fn forget_unloaded_outcomes(&mut self) {

@@ -155,6 +155,7 @@ impl Objects {
         let views: Vec<UntypedView> = all.iter().map(view).collect();
         let mut writes = Writes::new();
         for (view, (image, refers_to)) in views.iter().zip(images) {
+            view.check_image(&image)?;
             let object = view.object().clone();
             let (log, as_of) = (self.log(), to.next());
             let written = snapshot::write(log, object, as_of, true, image, refers_to).await?;

@@ -33,7 +33,7 @@ use crate::error::{DecideError, PlayError, UpdateError};
 use crate::map::in_log;
 use crate::map::value::{ValueDigest, ValueRef};
 use crate::objects::Objects;
-use crate::player::{OwnRecords, publish_decision};
+use crate::player::OwnRecords;
 use crate::transaction::{Isolation, Transaction, TransactionRecord, Writes};
 use crate::view::check_key_length;
 use crate::{ObjectPart, PartVersion};
@@ -221,7 +221,7 @@ impl Objects {
                 of: position,
                 verdict: verdict.clone(),
             };
-            publish_decision(log, &encoded.streams, decision).await;
+            self.publish(&encoded.streams, decision).await;
         }
         Ok((position, verdict))
     }

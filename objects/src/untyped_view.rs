@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use milonga_wire::StreamId;
+use milonga_wire::{Position, StreamId};
 use tokio::sync::Notify;
 
 use crate::any_object::{AnyObject, ObjectKind, UpdateVolume};
 use crate::codec::ObjectId;
 use crate::error::{PlayError, SnapshotError, UpdateError};
+use crate::image::ImageWriter;
 use crate::objects::Objects;
 use crate::player::append_decision;
 use crate::snapshot::{self, Snapshot};
@@ -67,6 +68,16 @@ impl UntypedView {
         object.map_or(UpdateVolume::default(), AnyObject::unsaved)
     }
 
+    /// Refuses a small snapshot that cannot be restored: a trim or roll-back to it would destroy the object.
+    pub(crate) fn check_image(&self, image: &ImageWriter) -> Result<(), UpdateError> {
+        let kind = self.objects.kind(&self.object.kind);
+        if let Some((kind, copy)) = kind.zip(image.read_back(CHECKED_BYTES_MAX)) {
+            let restored = (kind.restored)(Position::FIRST, copy);
+            restored.map_err(|error| UpdateError::undecodable(error.why))?;
+        }
+        Ok(())
+    }
+
     /// Writes a snapshot of the current state into the log.
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
         self.sync().await?;
@@ -79,14 +90,7 @@ impl UntypedView {
             (behind, image, refers_to, object.unsaved(), unpublished)
         };
         let (log, object) = (self.objects.log(), self.object.clone());
-        if let Some((kind, copy)) = self
-            .objects
-            .kind(&object.kind)
-            .zip(image.read_back(CHECKED_BYTES_MAX))
-        {
-            // Otherwise a trim would delete the only readable history.
-            (kind.restored)(as_of, copy).map_err(|error| UpdateError::undecodable(error.why))?;
-        }
+        self.check_image(&image)?;
         // R5.
         for (streams, decision) in unpublished {
             append_decision(log, &streams, decision).await?;

@@ -31,6 +31,8 @@ struct OpenObject {
     changed: Arc<Notify>,
     /// Ends its background task.
     task: Option<DropGuard>,
+    /// Tells its last load that it was closed.
+    load: Option<DropGuard>,
 }
 
 impl ViewTable {
@@ -120,6 +122,19 @@ impl ViewTable {
         let mut streams = BTreeSet::new();
         batch.retain(|object, _| streams.insert(object.stream));
         Some(batch)
+    }
+
+    /// Tokens for a load, one for each of `objects` that is open. Each is cancelled with the last view.
+    pub(crate) fn notice_closing<'a>(
+        &mut self,
+        objects: impl Iterator<Item = &'a ObjectId>,
+    ) -> Vec<CancellationToken> {
+        let token_for = |object| {
+            let closed = CancellationToken::new();
+            self.open.get_mut(object)?.load = Some(closed.clone().drop_guard());
+            Some(closed)
+        };
+        objects.filter_map(token_for).collect()
     }
 
     /// Notes a task for `object`, unless it has one or is not open. The token is cancelled with the

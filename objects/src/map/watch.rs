@@ -160,7 +160,7 @@ impl Watch {
         })
     }
 
-    /// Waits for the next change. Dropping the call loses no change, but its request: beside a busy
+    /// Waits for the next change. Dropping the call loses no change, but cancels its request: beside a busy
     /// branch of `select!`, keep the future, or use a task.
     ///
     /// # Errors

@@ -609,6 +609,32 @@ async fn outcomes_of_objects_that_were_closed_are_not_published_again() {
     assert_eq!(log.end().await.unwrap().counter, before);
 }
 
+/// X4.
+#[tokio::test(start_paused = true)]
+async fn an_unpublished_outcome_is_published_once_although_its_objects_were_closed() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (objects, [other, a, b]) = process(&cluster, ["other", "a", "b"]);
+    let untold = append_untold(&objects, |txn| {
+        txn.get(&a, b"k").unwrap();
+        txn.put(&b, "k", "v");
+    });
+    let at = untold.await;
+    objects.sync().await.unwrap();
+
+    drop((a, b));
+    for _ in 0..3 {
+        other.get(b"k").await.unwrap();
+        objects
+            .log()
+            .host()
+            .clock
+            .sleep(Duration::from_secs(5))
+            .await;
+    }
+
+    assert_eq!(objects.log().end().await.unwrap().counter, at.plus(2));
+}
+
 /// An object whose code panics stops there. The process and its other objects go on.
 #[tokio::test(start_paused = true)]
 async fn an_object_whose_code_panics_is_stopped_there() {
