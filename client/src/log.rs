@@ -143,7 +143,7 @@ impl Log {
         }
     }
 
-    /// The same client with other options. Appends that share a batch use those of one of them, except the deadline.
+    /// The same client with other options. A shared batch uses the options of one of its appends; each keeps its deadline.
     pub fn with_options(&self, options: Options) -> Self {
         let mut log = self.clone();
         if options.call != self.options.call {
@@ -455,7 +455,7 @@ impl Log {
         let limit = backoff.remaining().max(self.grace());
         let made = shared.attempts_ended.load(Ordering::Relaxed);
         let (mut done, ended) = oneshot::channel::<()>();
-        // A caller that is not polled must not be in line for the lock.
+        // A caller that is not polled must not queue for the lock.
         self.background(|log| async move {
             let shared = &log.shared;
             let _alone = tokio::select! {

@@ -3,12 +3,13 @@
 //! A follower that is behind requests the next entries while it hands out the ones before.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{MaybeDone, maybe_done};
-use milonga_host::BoxFuture;
+use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{Position, Span};
 
 use crate::cluster::retry::{Backoff, Unavailable};
@@ -29,6 +30,8 @@ pub struct Follower {
     is_behind: bool,
     /// The next round, already requested. The lock makes followers `Sync`.
     requested: Mutex<Option<RequestedRound>>,
+    /// Time at which that round was last polled.
+    polled_at: Moment,
 }
 
 type RequestedRound = Pin<Box<MaybeDone<BoxFuture<'static, Result<ReadRound, Unavailable>>>>>;
@@ -43,6 +46,7 @@ impl Log {
             pause: PAUSES.0,
             is_behind: false,
             requested: Mutex::default(),
+            polled_at: self.host().clock.now(),
         }
     }
 }
@@ -95,8 +99,8 @@ impl Follower {
     pub fn next_ready(&mut self) -> BoxFuture<'_, Result<Option<Entry>, Unavailable>> {
         Box::pin(async move {
             if self.ready.is_empty() {
-                // Any other result of an earlier request is outdated.
-                let mut found = self.finish_round().await.ok().flatten();
+                let mut found = self.finish_round().await?;
+                // An end that an earlier call asked for is outdated.
                 if found.is_none() {
                     self.begin_round(self.next).await;
                     found = self.finish_round().await?;
@@ -121,14 +125,21 @@ impl Follower {
         })
     }
 
-    /// The entries of the requested round, if there is one. It stays if this call is dropped, or a wait at
-    /// a hole would begin again.
+    /// The entries of the requested round, if there is one. The round is kept if this call is dropped;
+    /// otherwise a wait at a hole would restart.
     async fn finish_round(&mut self) -> Result<Option<Vec<Entry>>, Unavailable> {
         let Ok(requested) = self.requested.get_mut() else {
             return Ok(None);
         };
+        let clock = &self.log.host().clock;
+        // A round whose time passed unused would report a record as lost without trying to recover it.
+        requested.take_if(|_| clock.now().since(self.polled_at) > self.log.options.deadline / 2);
         if let Some(round) = requested {
-            round.as_mut().await;
+            let polled = poll_fn(|cx| {
+                self.polled_at = clock.now();
+                round.as_mut().poll(cx)
+            });
+            polled.await;
         }
         let round = requested
             .take()
@@ -154,6 +165,7 @@ impl Follower {
         let mut round = Box::pin(maybe_done(round));
         let _ = futures_util::poll!(round.as_mut());
         self.requested = Mutex::new(Some(round));
+        self.polled_at = self.log.host().clock.now();
     }
 }
 

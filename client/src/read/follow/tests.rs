@@ -172,3 +172,24 @@ async fn a_follower_that_pauses_during_a_failure_blocks_no_other_operation() {
         assert!(log.append("b").await.is_ok(), "after {polls} polls");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_whose_calls_are_dropped_reports_an_outage_only_while_it_lasts() {
+    let cluster = Cluster::new(1, 1, 1);
+    let log = cluster.client(Role::Writer);
+    let (clock, deadline) = (&log.host().clock, log.options().deadline);
+    log.append("a").await.unwrap();
+    cluster.rule(|_, _| Some(Fault::Down));
+    let (mut follower, mut errors) = (log.follow(Position::FIRST), 0);
+
+    for _ in 0..1_500 {
+        let next = clock.within(deadline / 1_000, follower.next()).await;
+        errors += usize::from(matches!(next, Ok(Err(_))));
+    }
+    cluster.heal();
+    cluster.rule(once("u-00", "read", Fault::Down));
+    clock.sleep(2 * deadline).await;
+
+    assert_eq!(errors, 1);
+    assert_eq!(follower.next().await.unwrap().position, Position::FIRST);
+}
