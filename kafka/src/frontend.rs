@@ -311,7 +311,8 @@ impl Frontend {
             let mut running = catalog.brokers();
             running.find_map(|(id, _, renewed)| (id == self.broker_id()).then_some(renewed))
         });
-        if let Some(renewed) = own {
+        // The entry of a front end that was replaced belongs to its replacement.
+        if let Some(renewed) = own.filter(|_| !self.shared.is_replaced.load(Ordering::Relaxed)) {
             let broker = self.broker_id();
             let leave = CatalogUpdate::Leave { broker, renewed };
             let _ = self.change(&leave).await;
@@ -385,6 +386,13 @@ impl Frontend {
         if let Err(error) = self.shared.catalog.sync().await {
             tracing::debug!(%error, "the log cannot be followed");
             return PAUSE;
+        }
+        // A trim may have overtaken that copy, too. Only its own sync loads it again.
+        let transactions = &self.shared.transactions;
+        if transactions.read_local(|_| ()).is_err()
+            && let Err(error) = transactions.sync().await
+        {
+            tracing::debug!(%error, "the transactions cannot be followed");
         }
         if self.online_period().is_none() {
             self.shared.outages.send_modify(|count| *count += 1);

@@ -196,3 +196,57 @@ async fn all_offsets_of_a_group_are_listed_by_topic() {
     let expected = [("t".to_owned(), vec![(0, 7), (1, 7)])];
     assert_eq!(response.topics(offset).unwrap(), expected);
 }
+
+/// Regression: its copy stayed stopped, so the offsets of a group were unstable forever, or never.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let (behind, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let producer = other.begin_producer("p", 900_000, None).await.unwrap();
+    let added = other.add_offsets("p", producer, "g".to_owned(), vec![offset_of(0)]);
+    added.await.unwrap();
+    behind.objects().sync().await.unwrap();
+    let sequencer = cluster.layout().sequencer.name.to_string();
+    cluster.cut(behind.log().caller().name.as_str(), &sequencer);
+    other.end_transaction("p", producer, true).await.unwrap();
+    trim(&cluster).await;
+
+    cluster.heal();
+    other.log().host().clock.sleep(SECOND * 30).await;
+
+    let transactions = &behind.shared.transactions;
+    assert_eq!(
+        transactions.read_stale(|all| all.get("p").unwrap().began),
+        None
+    );
+}
+
+/// Regression: the restarted consumer waited for the session of the old one to time out.
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_leaving_is_saved_late_does_not_return() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let (id, _) = join(&front).await;
+    cluster.rule(|_, request| (request.verb() == "take tokens").then_some(Fault::Down));
+
+    let heals = async {
+        front.log().host().clock.sleep(SECOND * 3).await;
+        cluster.heal();
+    };
+    let (left, ()) = tokio::join!(biased; front.leave_group("g", &id), heals);
+
+    left.unwrap();
+    assert_eq!(front.describe_group("g").await.unwrap().1, "Empty");
+}
+
+/// Regression: it refused all requests until it was restarted.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_serves_again_once_its_replacement_has_died() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let old = front_end(&cluster, 1).await;
+
+    drop(front_end(&cluster, 1).await);
+    old.log().host().clock.sleep(SECOND * 60).await;
+
+    assert!(!old.is_offline());
+}

@@ -77,7 +77,9 @@ fn find_due(
         let silence = now.since(since);
         if *broker == own {
             is_due = silence >= HEARTBEAT;
-        } else if silence >= BROKER_TIMEOUT {
+        }
+        // Its own entry, too: a process that took its address over may have died.
+        if silence >= BROKER_TIMEOUT {
             ended.push((*broker, *renewed));
         }
     }
@@ -532,6 +534,6 @@ mod tests {
         assert_eq!(find(&[(0, 6), (1, 5)], 0), (false, vec![]));
         assert_eq!(find(&[(0, 6), (1, 5)], 3), (true, vec![]));
         assert_eq!(find(&[(0, 7), (1, 5)], 10), (false, vec![(1, Position(5))]));
-        assert_eq!(find(&[(0, 7), (1, 8)], 30), (true, vec![]));
+        assert_eq!(find(&[(0, 7), (1, 8)], 30), (true, vec![(0, Position(7))]));
     }
 }

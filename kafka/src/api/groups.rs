@@ -14,6 +14,7 @@ use crate::coordinator::MemberName;
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::group::JoinAnswer;
+use crate::transactions::Transactions;
 
 /// Kafka's value for authorized operations that are not reported.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
@@ -187,17 +188,22 @@ impl Frontend {
             let group = catalog.groups.get(&group);
             group.map(|group| group.offsets.clone()).unwrap_or_default()
         };
-        let offsets = self.read(read).await;
-        let error = KafkaError::offsets_code_of(&offsets);
-        let offsets = offsets.unwrap_or_default();
         // Offsets that an open transaction is about to change.
-        let unstable: BTreeSet<PartitionName> = self.shared.transactions.read_stale(|all| {
-            let open = all.all().filter(|_| is_stable);
-            let changed = open.filter_map(|(_, entry)| entry.offsets.get(&group));
-            changed
-                .flat_map(|offsets| offsets.keys().cloned())
-                .collect()
-        });
+        let changing = |all: &Transactions| -> BTreeSet<PartitionName> {
+            let changed = all.all().filter_map(|(_, entry)| entry.offsets.get(&group));
+            changed.flat_map(|it| it.keys().cloned()).collect()
+        };
+        let found = async {
+            let mut unstable = BTreeSet::new();
+            if is_stable {
+                // First: otherwise a commit between both reads would make the old offset look stable.
+                unstable = self.shared.transactions.read(changing).await?;
+            }
+            Ok((unstable, self.read(read).await?))
+        };
+        let found: Result<_, KafkaError> = found.await;
+        let error = KafkaError::offsets_code_of(&found);
+        let (unstable, offsets) = found.unwrap_or_default();
         // Each topic and partition once: sarama keeps only the last entry of a topic.
         let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         let all = offsets.keys().filter(|_| asked.is_none());
