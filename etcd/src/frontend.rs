@@ -81,6 +81,8 @@ pub(crate) struct FrontendState {
     term: AtomicU64,
     /// The last sync was fast.
     is_near: AtomicBool,
+    /// Duration of the last successful sync in the background.
+    pub(crate) sync_time: Mutex<Duration>,
     /// Has a token for each [`KeySubscription`].
     subscriptions: TaskTracker,
     watched: Notify,
@@ -107,6 +109,7 @@ impl Frontend {
             member_id: member_id(cluster_id, &info.client_urls),
             term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
             is_near: AtomicBool::new(false),
+            sync_time: Mutex::default(),
             subscriptions: TaskTracker::new(),
             watched: Notify::new(),
             _until_dropped: dropped.clone().drop_guard(),
@@ -218,6 +221,7 @@ impl Frontend {
             tracing::debug!(%error, "the keyspace cannot be followed");
             return PAUSE;
         }
+        *shared.sync_time.lock() = took;
         if shared.subscriptions.is_empty() {
             // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
             // long as this one.

@@ -8,7 +8,7 @@ use milonga_host::Moment;
 use milonga_wire::Position;
 
 use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend, Messages};
+use crate::frontend::{Answer, Frontend, LOST_AFTER, Messages};
 use crate::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateAnswer};
 use crate::proto::{
     Done, Empty, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
@@ -22,6 +22,8 @@ const TTL_MAX: i64 = 9_000_000_000;
 pub(crate) const MEMBER_TTL: i64 = 30;
 /// Time for renewals that come late, and for a record that shows whether any can be written.
 const GRACE: Duration = Duration::from_secs(1);
+/// The same in multiples of a sync's duration, if that is more: an update takes a few round trips.
+const GRACE_SYNCS: u32 = 8;
 /// Time between two checks of the leases that does not count for any of them.
 const STANDSTILL: Duration = Duration::from_secs(10);
 /// Renewals of one client, and ends of leases, that are on their way at a time.
@@ -102,7 +104,7 @@ impl Frontend {
             return;
         }
         // A renewal that waited for the log comes first.
-        self.host().clock.sleep(GRACE).await;
+        self.host().clock.sleep(self.grace()).await;
         if self.shared.view.sync().await.is_err() || !self.join().await {
             return;
         }
@@ -119,6 +121,10 @@ impl Frontend {
             }
         });
         ended.await;
+    }
+
+    fn grace(&self) -> Duration {
+        (*self.shared.sync_time.lock() * GRACE_SYNCS).clamp(GRACE, LOST_AFTER)
     }
 
     fn due_leases(&self) -> Vec<(i64, Position)> {
@@ -139,7 +145,7 @@ impl Frontend {
             member: self.member(),
         };
         let clock = self.host().clock.clone();
-        let joined = clock.within(GRACE, self.update(&update)).await;
+        let joined = clock.within(self.grace(), self.update(&update)).await;
         // A client may have chosen the same number for a lease.
         let has_joined = matches!(joined, Ok(Ok(_) | Err(EtcdError::LeaseExists)));
         shared.leases.lock().note_write(has_joined, clock.now());
@@ -245,7 +251,7 @@ pub(crate) mod tests {
     use milonga_client::{Log, Options};
     use milonga_host::Clock;
     use milonga_wire::{Request, Role, UnitRequest};
-    use miniature::{Cluster, Fault};
+    use miniature::{Cluster, Fault, Gate};
 
     use super::*;
     use crate::frontend::FrontendInfo;
@@ -334,6 +340,30 @@ pub(crate) mod tests {
             let read = clock.within(Duration::from_secs(60), lives(&front));
             assert!(read.await.is_ok(), "after {polls} polls");
         }
+    }
+
+    /// Regression: while updates took more than a second, no lease ended.
+    #[tokio::test(start_paused = true)]
+    async fn leases_end_although_the_log_is_slow() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        let clock = front.host().clock.clone();
+        let grant = LeaseGrantRequest { ttl: 5, id: 7 };
+        front.clone().grant_lease(grant).await.unwrap();
+
+        let slow = clock.clone();
+        cluster.rule(move |_, _| {
+            let (gate, clock) = (Gate::new(), slow.clone());
+            let held = gate.clone();
+            tokio::spawn(async move {
+                clock.sleep(Duration::from_millis(400)).await;
+                gate.open();
+            });
+            Some(Fault::Hold(held))
+        });
+        clock.sleep(Duration::from_secs(60)).await;
+
+        assert!(!lives(&front).await);
     }
 
     /// ETCD-4: a lease ends if its owner could have renewed it, and did not.
