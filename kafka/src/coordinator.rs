@@ -288,13 +288,12 @@ impl Frontend {
     }
 
     async fn maintain_group(&self, name: &str, group: &GroupHandle) {
-        let unsaved = group.change(|group, _| group.unsaved());
+        let unsaved = group.change(|group, _| group.take_unsaved());
         if let Some(saved) = unsaved {
             let number = saved.number;
-            // The group stays open meanwhile, or it would be loaded again with its last member.
-            match self.save_group(name, saved).await {
-                Ok(()) => group.change(|group, _| group.mark_saved(number)),
-                Err(error) => tracing::debug!(?error, name, "an empty group could not be saved"),
+            if let Err(error) = self.save_group(name, saved).await {
+                tracing::debug!(?error, name, "an empty group could not be saved");
+                group.change(|group, _| group.keep_unsaved(number));
             }
         }
         if group.change(|group, _| group.is_idle()) {

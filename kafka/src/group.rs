@@ -451,8 +451,8 @@ impl Group {
     }
 
     /// The generation without members that has yet to be saved.
-    pub(crate) fn unsaved(&self) -> Option<SavedGeneration> {
-        self.is_unsaved.then(|| self.saved(BTreeMap::new()))
+    pub(crate) fn take_unsaved(&mut self) -> Option<SavedGeneration> {
+        std::mem::take(&mut self.is_unsaved).then(|| self.saved(BTreeMap::new()))
     }
 
     /// The generation, and the old and new id of a static member that has restarted.
@@ -461,9 +461,9 @@ impl Group {
         Some((self.generation, from, to))
     }
 
-    /// Notes that a generation without members is in the log.
-    pub(crate) fn mark_saved(&mut self, generation: i32) {
-        self.is_unsaved &= self.generation != generation;
+    /// Puts back a generation that could not be saved.
+    pub(crate) fn keep_unsaved(&mut self, generation: i32) {
+        self.is_unsaved |= self.generation == generation;
     }
 
     /// True if its coordinator need not remember it.

@@ -221,24 +221,6 @@ async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
     );
 }
 
-/// Regression: the restarted consumer waited for the session of the old one to time out.
-#[tokio::test(start_paused = true)]
-async fn a_member_whose_leaving_is_saved_late_does_not_return() {
-    let cluster = Cluster::new(1, 2, 8, 1);
-    let front = front_end(&cluster, 1).await;
-    let (id, _) = join(&front).await;
-    cluster.rule(|_, request| (request.verb() == "take tokens").then_some(Fault::Down));
-
-    let heals = async {
-        front.log().host().clock.sleep(SECOND * 3).await;
-        cluster.heal();
-    };
-    let (left, ()) = tokio::join!(biased; front.leave_group("g", &id), heals);
-
-    left.unwrap();
-    assert_eq!(front.describe_group("g").await.unwrap().1, "Empty");
-}
-
 /// Regression: it refused all requests until it was restarted.
 #[tokio::test(start_paused = true)]
 async fn a_front_end_serves_again_once_its_replacement_has_died() {

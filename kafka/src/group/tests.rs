@@ -142,13 +142,12 @@ async fn silent_members_are_removed_and_an_empty_group_is_saved() {
     rig.pass(SECOND);
     assert_eq!(rig.heartbeat("b", 1), Err(KafkaError::UnknownMember));
     assert_eq!(rig.heartbeat("a", 1), Err(KafkaError::RebalanceInProgress));
-    assert_eq!(rig.group.unsaved(), None);
+    assert_eq!(rig.group.take_unsaved(), None);
     rig.pass(SECOND * 10);
     assert_eq!(rig.group.state(), "Empty");
-    let saved = rig.group.unsaved().unwrap();
+    let saved = rig.group.take_unsaved().unwrap();
     assert_eq!((saved.number, saved.members.len()), (2, 0));
-    rig.group.mark_saved(2);
-    assert_eq!(rig.group.unsaved(), None);
+    assert_eq!(rig.group.take_unsaved(), None);
 }
 
 /// They cannot send heartbeats meanwhile.
