@@ -1,6 +1,6 @@
 //! Leases: their requests, and the clocks by which a front end expires those that are not renewed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{StreamExt, iter};
@@ -104,12 +104,17 @@ impl Frontend {
             return;
         }
         // A renewal that waited for the log comes first.
-        self.host().clock.sleep(self.grace()).await;
+        let clock = self.host().clock.clone();
+        clock.sleep(GRACE).await;
+        // Leases that become due later wait for the next check.
+        let waited: BTreeSet<_> = self.due_leases().into_iter().collect();
+        clock.sleep(self.grace().saturating_sub(GRACE)).await;
         if self.shared.view.sync().await.is_err() || !self.join().await {
             return;
         }
-        let due = iter(self.due_leases());
-        let ended = due.for_each_concurrent(UPDATES_MAX, |(lease, renewed)| {
+        let mut due = self.due_leases();
+        due.retain(|it| waited.contains(it));
+        let ended = iter(due).for_each_concurrent(UPDATES_MAX, |(lease, renewed)| {
             let front = self.clone();
             async move {
                 let expiry = KeyspaceUpdate::Expire { lease, renewed };

@@ -276,9 +276,7 @@ impl Frontend {
 
     /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
     pub fn is_offline(&self) -> bool {
-        self.online_period().is_none()
-            || self.shared.is_replaced.load(Ordering::Relaxed)
-            || self.shared.shutdown.is_cancelled()
+        self.online_period().is_none() || self.is_replaced() || self.shared.shutdown.is_cancelled()
     }
 
     /// Number of the present period between outages; `None` during one. A request of an earlier period
@@ -312,7 +310,7 @@ impl Frontend {
             running.find_map(|(id, _, renewed)| (id == self.broker_id()).then_some(renewed))
         });
         // The entry of a front end that was replaced belongs to its replacement.
-        if let Some(renewed) = own.filter(|_| !self.shared.is_replaced.load(Ordering::Relaxed)) {
+        if let Some(renewed) = own.filter(|_| !self.is_replaced()) {
             let broker = self.broker_id();
             let leave = CatalogUpdate::Leave { broker, renewed };
             let _ = self.change(&leave).await;
@@ -387,6 +385,10 @@ impl Frontend {
             tracing::debug!(%error, "the log cannot be followed");
             return PAUSE;
         }
+        if self.online_period().is_none() {
+            self.shared.outages.send_modify(|count| *count += 1);
+        }
+        *self.shared.synced.lock() = self.log().host().clock.now();
         // A trim may have overtaken that copy, too. Only its own sync loads it again.
         let transactions = &self.shared.transactions;
         if transactions.read_local(|_| ()).is_err()
@@ -394,10 +396,6 @@ impl Frontend {
         {
             tracing::debug!(%error, "the transactions cannot be followed");
         }
-        if self.online_period().is_none() {
-            self.shared.outages.send_modify(|count| *count += 1);
-        }
-        *self.shared.synced.lock() = self.log().host().clock.now();
         if self.shared.catalog.played() > before {
             AWAITED_PAUSES.0
         } else {
@@ -440,6 +438,11 @@ impl Frontend {
             *shared.stopped_since.lock() = since;
             shared.was_mirror.store(false, Ordering::Relaxed);
         }
+    }
+
+    /// True while a later process with this front end's address has its entry in the catalogue.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.shared.is_replaced.load(Ordering::Relaxed)
     }
 
     /// Writes a heartbeat of this front end.

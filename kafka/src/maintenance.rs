@@ -168,7 +168,9 @@ impl Frontend {
         if is_due {
             self.renew().await;
         }
-        for (broker, renewed) in expired {
+        // Its own entry may be silent because of an outage.
+        let is_another = |(broker, _): &(i32, _)| *broker != own || self.is_replaced();
+        for (broker, renewed) in expired.into_iter().filter(is_another) {
             let ended = self.change(&CatalogUpdate::Leave { broker, renewed }).await;
             tracing::info!(broker, ?ended, "a front end timed out");
         }
