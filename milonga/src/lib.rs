@@ -36,6 +36,7 @@ mod placement;
 mod probe;
 mod restore;
 mod serve;
+mod size;
 mod status;
 mod tls_listener;
 mod watch;

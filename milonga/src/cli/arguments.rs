@@ -1,4 +1,4 @@
-//! Arguments that several commands take: sizes, times, streams, cursor names and start positions.
+//! Arguments that several commands take: times, streams, cursor names and start positions.
 
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
@@ -8,25 +8,6 @@ use milonga_objects::cursors::NAME_BYTES_MAX;
 use milonga_wire::{Position, StreamId};
 
 use crate::failure::Outcome;
-
-/// Parses a number of bytes, e.g. `512MiB`.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit());
-    let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
-    let shift = match unit.trim() {
-        "" | "B" => Some(0),
-        "KiB" | "K" => Some(10),
-        "MiB" | "M" => Some(20),
-        "GiB" | "G" => Some(30),
-        "TiB" | "T" => Some(40),
-        _ => None,
-    };
-    let bytes = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
-    match bytes {
-        Some(bytes) if bytes > 0 => Ok(bytes),
-        Some(_) | None => Err("expected a size, e.g. `512MiB` or `20GiB`".to_owned()),
-    }
-}
 
 /// A wall time, or a duration before now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -113,13 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_times_are_read_as_people_write_them() {
-        assert_eq!(parse_size("20GiB"), Ok(20 << 30));
-        assert_eq!(parse_size("512 MiB"), Ok(512 << 20));
-        assert_eq!(parse_size("7"), Ok(7));
-        for bad in ["", "0", "GiB", "1.5GiB", "9999999999TiB", "7 parsecs"] {
-            assert!(parse_size(bad).is_err(), "{bad}");
-        }
+    fn times_are_read_as_people_write_them() {
         let at = |text| parse_time(text).map(|time| time.wall_ms_from(10_000_000));
         assert_eq!(at("1970-01-01T00:00:01"), Ok(1_000));
         assert_eq!(at("1970-01-02 00:00:00"), Ok(86_400_000));

@@ -3,12 +3,12 @@
 use milonga_objects::retention::{MEMORY, RetentionTask};
 use milonga_wire::Position;
 
-use super::arguments::parse_size;
 use super::context::CommandContext;
 use super::log::{SNAPSHOTS_HINT, print_trim};
 use crate::failure::Outcome;
 use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
+use crate::size::parse_size;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

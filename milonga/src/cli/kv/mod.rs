@@ -26,12 +26,12 @@ use self::failures::{check_key, find_map, report_conflict, report_ended_lease};
 use self::options::{FenceOption, IdempotencyOptions, LeaseOption};
 use self::pair::KeyValue;
 use self::read::{ReadOptions, for_each_pair};
-use super::arguments::parse_size;
 use super::context::CommandContext;
 use super::input::{given_value, read_value};
 use crate::entry::check_start;
 use crate::failure::Outcome;
 use crate::output::{json, line, printed};
+use crate::size::parse_size;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

@@ -6,9 +6,9 @@ use milonga_objects::{Map, Object, Objects};
 use serde::Serialize;
 
 use super::failures::find_map;
-use crate::cli::arguments::parse_size;
 use crate::cli::context::CommandContext;
 use crate::failure::Outcome;
+use crate::size::parse_size;
 
 /// New storage of values.
 #[derive(Debug, clap::Args)]

@@ -13,11 +13,12 @@ use milonga_objects::retention::{
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
 
-use crate::cli::arguments::{TimeArgument, parse_size};
+use crate::cli::arguments::TimeArgument;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
+use crate::size::parse_size;
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;
