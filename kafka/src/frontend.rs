@@ -9,7 +9,7 @@ use milonga_client::Log;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::retention::RetentionTask;
-use milonga_objects::{DecideError, Objects, OpenError, Register, View};
+use milonga_objects::{Objects, OpenError, Register, View};
 use milonga_wire::{Caller, Position, Role, StreamId};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -97,18 +97,25 @@ async fn adopt(catalog: &View<Catalog>, name: &str) -> Result<Position, OpenErro
     let running = |catalog: &Catalog| catalog.brokers().map(|(id, _, at)| (id, at)).collect();
     let running: Vec<_> = catalog.read(running).await?;
     let owner = Register::open(catalog.objects(), &format!("{name}/cluster")).await?;
-    match owner.get().await? {
-        Some(known) if known.value == own => return Ok(known.version),
-        Some(_) => {
-            for (broker, renewed) in running {
-                let _ = catalog
-                    .update(&CatalogUpdate::Leave { broker, renewed })
-                    .await?;
+    let mut known = owner.get().await?;
+    loop {
+        match &known {
+            Some(known) if known.value == own => return Ok(known.version),
+            Some(_) => {
+                for &(broker, renewed) in &running {
+                    let leave = CatalogUpdate::Leave { broker, renewed };
+                    let _ = catalog.update(&leave).await?;
+                }
             }
+            None => {}
         }
-        None => {}
+        // Front ends that start together must agree on the position (KAFKA-9).
+        let expected = known.map(|known| known.version);
+        match owner.set_if(expected, own.clone()).await? {
+            Ok(position) => return Ok(position),
+            Err(now) => known = now,
+        }
     }
-    Ok(owner.set(own).await.map_err(DecideError::from)?)
 }
 
 /// Checks that clients of this front end reach the others, and theirs this one.
@@ -155,8 +162,8 @@ pub(crate) struct FrontendState {
     pub(crate) groups: Mutex<BTreeMap<String, Arc<GroupHandle>>>,
     /// Distinguishes this front end from others at the same address.
     incarnation: u64,
-    /// The cluster was a mirror, so the catalogue may list another one's front ends.
-    was_mirror: AtomicBool,
+    /// Position since which the catalogue is this cluster's; `None` once the cluster has been a mirror.
+    pub(crate) adopted: Mutex<Option<Position>>,
     /// Another front end has taken over its address.
     is_replaced: AtomicBool,
     /// Cancelled when it begins to shut down.
@@ -217,7 +224,7 @@ impl Frontend {
             response_budget: Arc::new(Semaphore::new(RESPONSE_BUDGET_BYTES)),
             incarnation,
             is_replaced: AtomicBool::new(false),
-            was_mirror: AtomicBool::new(false),
+            adopted: Mutex::new(Some(adopted)),
             shutdown: CancellationToken::new(),
             synced: Mutex::new(log.host().clock.now()),
             outages: watch::Sender::new(0),
@@ -430,13 +437,12 @@ impl Frontend {
     /// Takes the catalogue back once this cluster has been a mirror, and is promoted again.
     async fn adopt_after_promotion(&self) {
         let shared = &self.shared;
+        let was_mirror = shared.adopted.lock().is_none();
         if self.log().is_mirror() {
-            shared.was_mirror.store(true, Ordering::Relaxed);
-        } else if shared.was_mirror.load(Ordering::Relaxed)
-            && let Ok(since) = adopt(&shared.catalog, &shared.options.name).await
-        {
+            *shared.adopted.lock() = None;
+        } else if was_mirror && let Ok(since) = adopt(&shared.catalog, &shared.options.name).await {
             *shared.stopped_since.lock() = since;
-            shared.was_mirror.store(false, Ordering::Relaxed);
+            *shared.adopted.lock() = Some(since);
         }
     }
 

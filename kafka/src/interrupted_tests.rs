@@ -232,3 +232,34 @@ async fn a_front_end_serves_again_once_its_replacement_has_died() {
 
     assert!(!old.is_offline());
 }
+
+/// KAFKA-9. Regression: it committed the half of its transaction that had been copied.
+#[tokio::test(start_paused = true)]
+async fn a_promoted_mirror_fences_the_producers_of_its_source() {
+    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let theirs = front_end(&original, 1).await;
+    create(&theirs, "t").await;
+    let open = theirs.begin_producer("p", 60_000, None).await.unwrap();
+    let idle = theirs.begin_producer("q", 60_000, None).await.unwrap();
+    begin_transaction(&theirs, open).await;
+    let source = connect_as(&original, Role::Control);
+    let mirror = connect_as(&copy, Role::Control);
+    let mut copier = MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+    while copier.position() < theirs.shared.transactions.played() {
+        copier.copy().await.unwrap();
+    }
+    promote(&mirror, None).await.unwrap();
+
+    let (own, other) = tokio::join!(front_end(&copy, 2), front_end(&copy, 3));
+
+    let fenced = Err(KafkaError::InvalidProducerEpoch);
+    let added = own.add_partitions("p", open, vec![("t".to_owned(), 0)]);
+    assert_eq!(added.await, fenced);
+    assert_eq!(own.add_offsets("p", open, "g".into(), vec![]).await, fenced);
+    assert_eq!(own.end_transaction("p", open, true).await, fenced);
+    assert_eq!(own.end_transaction("q", idle, true).await, fenced);
+    assert_eq!(*own.shared.adopted.lock(), *other.shared.adopted.lock());
+    let next = own.begin_producer("p", 60_000, None).await.unwrap();
+    begin_transaction(&other, next).await;
+    other.end_transaction("p", next, true).await.unwrap();
+}

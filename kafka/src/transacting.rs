@@ -87,6 +87,7 @@ impl Frontend {
         if !added.iter().all(|(topic, _)| self.may_write(topic)) {
             return Err(KafkaError::TopicForbidden);
         }
+        self.check_cluster(id).await?;
         let named = added
             .iter()
             .map(|(topic, number)| (topic.as_str(), *number));
@@ -133,6 +134,7 @@ impl Frontend {
         group: String,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
+        self.check_cluster(id).await?;
         let extend = TransactionUpdate::Extend {
             id: id.to_owned(),
             producer,
@@ -170,6 +172,7 @@ impl Frontend {
         committed: bool,
     ) -> Result<(), KafkaError> {
         let (period, mut began) = (self.online_period(), None);
+        self.check_cluster(id).await?;
         loop {
             let find = |all: &Transactions| all.of(id, producer).cloned();
             let found = self.shared.transactions.read(find).await??;
@@ -191,6 +194,21 @@ impl Frontend {
                 return Ok(());
             }
         }
+    }
+
+    /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no entry,
+    /// so theirs stay older than the adoption.
+    async fn check_cluster(&self, id: &str) -> Result<(), KafkaError> {
+        let adopted = *self.shared.adopted.lock();
+        let adopted = adopted.ok_or(KafkaError::NotCoordinator)?;
+        let is_foreign = |all: &Transactions| all.get(id).map(|it| it.is_older_than(adopted));
+        let transactions = &self.shared.transactions;
+        if transactions.read_stale(is_foreign) != Some(false)
+            && transactions.read(is_foreign).await? == Some(true)
+        {
+            return Err(KafkaError::InvalidProducerEpoch);
+        }
+        Ok(())
     }
 
     /// Checks that this front end has had the log since a request arrived in `period`. Otherwise the

@@ -9,6 +9,8 @@
 //!   none ever does.
 //! - KAFKA-6 A producer aborts the transaction of the previous one with the same transactional id,
 //!   and fences it.
+//! - KAFKA-9 A restored backup or a promoted mirror fences the producers of the original cluster: it may
+//!   lack some of their batches, or their aborts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,9 +64,14 @@ pub(crate) struct ProducerTransaction {
 }
 
 impl ProducerTransaction {
+    /// True if its last change lies below a position.
+    pub(crate) fn is_older_than(&self, position: Position) -> bool {
+        self.changed < position
+    }
+
     /// True if nothing has happened since a position.
     pub(crate) fn is_idle(&self, since: Position) -> bool {
-        self.began.is_none() && self.changed < since
+        self.began.is_none() && self.is_older_than(since)
     }
 
     pub(crate) fn timeout(&self) -> Duration {
