@@ -257,6 +257,7 @@ impl Frontend {
             front.abort_timed_out().await;
             front.update_feeds();
         });
+        front.repeat(PAUSE, Self::reload_transactions);
         front.repeat(SNAPSHOT_CHECK, |front| async move {
             front.save_partitions().await;
         });
@@ -396,17 +397,20 @@ impl Frontend {
             self.shared.outages.send_modify(|count| *count += 1);
         }
         *self.shared.synced.lock() = self.log().host().clock.now();
-        // A trim may have overtaken that copy, too. Only its own sync loads it again.
+        if self.shared.catalog.played() > before {
+            AWAITED_PAUSES.0
+        } else {
+            (pause * 2).clamp(AWAITED_PAUSES.0, AWAITED_PAUSES.1)
+        }
+    }
+
+    /// Loads the transactions again if a trim has overtaken this copy: only its own sync does that.
+    async fn reload_transactions(self) {
         let transactions = &self.shared.transactions;
         if transactions.read_local(|_| ()).is_err()
             && let Err(error) = transactions.sync().await
         {
             tracing::debug!(%error, "the transactions cannot be followed");
-        }
-        if self.shared.catalog.played() > before {
-            AWAITED_PAUSES.0
-        } else {
-            (pause * 2).clamp(AWAITED_PAUSES.0, AWAITED_PAUSES.1)
         }
     }
 
