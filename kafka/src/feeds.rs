@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use futures_util::future::try_join_all;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Writes};
 use milonga_wire::Position;
@@ -160,6 +161,23 @@ fn shorten(mut record: TopicRecord) -> TopicRecord {
     record
 }
 
+/// Returns the last change that a topic has got. A partition that was lost and began anew skips to
+/// there, or it would ignore all later ones.
+async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<ChangeId, KafkaError> {
+    let all = partitions.iter().map(|it| it.view.read(Partition::fed));
+    let all = try_join_all(all).await?;
+    let upto = all.iter().copied().max().unwrap_or_default();
+    for (partition, after) in partitions.iter().zip(all) {
+        if after < upto {
+            // No effect if it only seemed behind, since another front end feeds it.
+            let batch = None;
+            let skip = PartitionUpdate::Feed { after, upto, batch };
+            partition.view.update(&skip).await?.1?;
+        }
+    }
+    Ok(upto)
+}
+
 /// Copies changes into a topic until its front end stops.
 async fn feed(
     front: &Weak<FrontendState>,
@@ -181,8 +199,7 @@ async fn feed(
     }
     let first = partitions.first().ok_or("the topic has no partition")?;
     let objects = first.view.objects();
-    let fed = first.view.read(Partition::fed).await;
-    let mut fed = fed.map_err(|error| error.to_string())?;
+    let mut fed = align(&partitions).await.map_err(failed)?;
     let known = Some(fed.at).filter(|_| fed != ChangeId::default());
     let mut changes = opening.open_source(name, first, source, known).await?;
     drop(opening);
@@ -227,6 +244,9 @@ async fn feed(
             }
             if now.map_err(|error| error.to_string())? != upto {
                 return Err("another front end feeds it".to_owned());
+            }
+            if partitions.iter().any(|it| it.view.is_removed()) {
+                return Err("a partition was removed".to_owned());
             }
             fed = upto;
         }

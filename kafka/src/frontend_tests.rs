@@ -501,6 +501,39 @@ async fn a_change_feed_has_the_changes_of_a_map() {
     assert_eq!(bounds(&other, "changes").await, (0, 3));
 }
 
+/// KAFKA-7. Regression: a partition that began anew ignored all later changes, or the others did.
+#[tokio::test(start_paused = true)]
+async fn a_change_feed_goes_on_after_the_loss_of_a_partition() {
+    for lost in 0..2 {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = front_end(&cluster, 1).await;
+        let objects = Objects::new(&connect(&cluster));
+        let stock = Map::open(&objects, "stock").await.unwrap();
+        let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
+        front.create_topic("t", Some(2), source).await.unwrap();
+        let records_after_puts = async || {
+            for key in 0..10 {
+                stock.put(key.to_string(), "").await.unwrap();
+            }
+            front.log().host().clock.sleep(SECOND * 10).await;
+            let mut records = 0;
+            for number in 0..2 {
+                let partition = front.partition("t", number).await.unwrap();
+                records += partition.view.read(Partition::bounds).await.unwrap().1;
+            }
+            records
+        };
+        assert_eq!(records_after_puts().await, 10);
+
+        let created = front.topic("t", |topic| topic.created).unwrap();
+        let name = object_of("kafka", "t", lost, created);
+        objects.remove(&name).await.unwrap().unwrap();
+
+        let before = records_after_puts().await;
+        assert_eq!(records_after_puts().await, before + 10, "{lost}");
+    }
+}
+
 /// KAFKA-7. Regression: changes were kept only from the start of the feed on, half a second later.
 #[tokio::test(start_paused = true)]
 async fn changes_are_kept_once_their_topic_is_created() {
