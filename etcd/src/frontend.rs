@@ -41,8 +41,6 @@ pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5);
 const JOIN_EVERY: Duration = Duration::from_secs(MEMBER_TTL as u64 / 3);
 /// Automatic compactions within the time for which history is kept, as in etcd.
 pub(crate) const COMPACTIONS_PER_AGE: u32 = 10;
-/// Largest snapshot of the keys. With more, the log is not trimmed any more.
-const SNAPSHOT_BYTES_MAX: u64 = 3 << 30;
 /// Snapshots for etcd's tools that are sent at a time. Each holds a list of all versions.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
 
@@ -191,7 +189,8 @@ impl Frontend {
     /// they are many: run it on another thread, with a client of its own.
     pub fn retention(log: &Log, name: &str) -> RetentionTask {
         let task = RetentionTask::new(&Objects::new(log)).named(name);
-        task.only::<Keyspace>().memory(SNAPSHOT_BYTES_MAX)
+        // With a limit, one large snapshot would be the last, and block all trims.
+        task.only::<Keyspace>().memory(u64::MAX)
     }
 
     /// Makes the type of keyspaces known to `objects`, for snapshots without a front end.

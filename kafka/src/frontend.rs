@@ -45,8 +45,6 @@ const OFFLINE_AFTER: Duration = Duration::from_secs(8);
 
 /// Bytes of batches in all responses that are being read or sent. Beyond that, responses are small.
 const RESPONSE_BUDGET_BYTES: usize = 256 << 20;
-/// Largest snapshot of a partition's index. With more, the log is not trimmed any more.
-const SNAPSHOT_BYTES_MAX: u64 = 3 << 30;
 
 /// Charges a client, by the name in its certificate or its address, for bytes that it has written. If
 /// it has to wait, returns for how long, and charges nothing.
@@ -345,7 +343,8 @@ impl Frontend {
     /// end starts soon. Run it beside the connections.
     pub async fn run_retention(&self) {
         let objects = self.shared.catalog.objects();
-        let task = RetentionTask::new(objects).memory(SNAPSHOT_BYTES_MAX);
+        // With a limit, one large snapshot would be the last, and block all trims.
+        let task = RetentionTask::new(objects).memory(u64::MAX);
         let task = task.only::<Catalog>().only::<Partition>();
         task.only::<Transactions>().run().await;
     }

@@ -1,6 +1,6 @@
 //! Encoding of a snapshot: items in sequence, cut into parts that fit a record each. Pure.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,10 +24,20 @@ impl ImageWriter {
     }
 
     pub(crate) fn write_bytes(&mut self, item: &[u8]) {
-        let length =
-            u32::try_from(item.len()).expect("an item is in memory at once, and far smaller");
-        self.push(&length.to_le_bytes());
+        self.push_length(item.len());
         self.push(item);
+    }
+
+    /// Writes numbers of four bytes whose sum is `length`; all but the last are `u32::MAX`.
+    fn push_length(&mut self, mut length: usize) {
+        loop {
+            let part = u32::try_from(length).unwrap_or(u32::MAX);
+            self.push(&part.to_le_bytes());
+            length -= part as usize;
+            if part < u32::MAX {
+                return;
+            }
+        }
     }
 
     fn push(&mut self, mut bytes: &[u8]) {
@@ -76,6 +86,11 @@ pub struct ImageError {
     pub why: String,
 }
 
+fn cut_off() -> ImageError {
+    let why = "its end is missing".to_owned();
+    ImageError { why }
+}
+
 impl ImageReader {
     /// Reads the output of an [`ImageWriter`], however it was cut into parts.
     pub fn new(parts: Vec<Bytes>) -> Self {
@@ -114,14 +129,23 @@ impl ImageReader {
     }
 
     pub(crate) fn read_bytes(&mut self) -> Result<Option<Bytes>, ImageError> {
-        let Some(length) = self.take(4)? else {
+        let Some(length) = self.take_length()? else {
             return Ok(None);
         };
-        let length = u32::from_le_bytes(length.as_ref().try_into().expect("four bytes were taken"));
-        let cut = || ImageError {
-            why: "its end is missing".to_owned(),
-        };
-        self.take(length as usize)?.ok_or_else(cut).map(Some)
+        self.take(length)?.ok_or_else(cut_off).map(Some)
+    }
+
+    /// Takes the length of the next item; `None` at the end.
+    fn take_length(&mut self) -> Result<Option<usize>, ImageError> {
+        let mut length = 0_usize;
+        while let Some(mut part) = self.take(4)? {
+            let part = part.get_u32_le();
+            length = length.saturating_add(part as usize);
+            if part < u32::MAX {
+                return Ok(Some(length));
+            }
+        }
+        (length == 0).then_some(None).ok_or_else(cut_off)
     }
 
     /// Takes the next `count` bytes; `None` at the end.
@@ -133,12 +157,7 @@ impl ImageReader {
         self.open = Bytes::new();
         while taken.len() < count {
             let Some(mut part) = self.parts.next() else {
-                return match taken.len() {
-                    0 => Ok(None),
-                    _ => Err(ImageError {
-                        why: "its end is missing".to_owned(),
-                    }),
-                };
+                return taken.is_empty().then_some(None).ok_or_else(cut_off);
             };
             let now = part.split_to(part.len().min(count - taken.len()));
             taken.extend_from_slice(&now);
@@ -180,6 +199,21 @@ mod tests {
             let mut reader = ImageReader::new(parts.into_iter().map(Bytes::from).collect());
             while let Ok(Some(_)) = reader.read::<(u64, Vec<u8>)>() {}
         }
+    }
+
+    /// Regression: the history of one etcd key with 4 GiB ended its front end, after each restart.
+    #[test]
+    fn an_item_may_have_any_length() {
+        let limit = u32::MAX as usize;
+        for (length, bytes) in [(0, 4), (limit - 1, 4), (limit, 8), (2 * limit + 1, 12)] {
+            let mut writer = ImageWriter::default();
+            writer.push_length(length);
+            let (parts, written) = writer.finish();
+            let read = ImageReader::new(parts).take_length();
+            assert_eq!((read, written), (Ok(Some(length)), bytes));
+        }
+        let cut = ImageReader::new(vec![vec![0xff; 4].into()]).take_length();
+        assert_eq!(cut, Err(cut_off()));
     }
 
     #[test]
