@@ -217,7 +217,11 @@ impl Keyspace {
         self.bind(&key, lease_before, version.lease);
         self.bytes += version.bytes(&key);
         self.changes.push_back((version.revision, key.clone()));
-        self.keys.entry(key).or_default().push(version);
+        // Most keys are written once, and the first push would make room for four versions.
+        let versions = self.keys.entry(key);
+        versions
+            .or_insert_with(|| Vec::with_capacity(1))
+            .push(version);
     }
 
     /// Makes the changes since the last revision visible as one.
@@ -276,6 +280,8 @@ impl Keyspace {
             self.bytes -= gone.map(|version| version.bytes(&key)).sum::<usize>();
             if versions.is_empty() {
                 self.keys.remove(&key);
+            } else {
+                versions.shrink_to(2 * versions.len());
             }
         }
     }
