@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "the mirror kept by {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
           fix: "check the log of `milonga cluster mirror`, and the network between the clusters"
+      - alert: MilongaEtcdQuota
+        expr: milonga_etcd_quota_used_ratio > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the etcd keys of {{ $labels.instance }} use {{ $value | humanizePercentage }} of their quota"
+          fix: "`etcdctl compact`, or start the front ends with `--keep-history` or a higher `--quota`"
       - alert: MilongaCertificateEnds
         expr: milonga_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

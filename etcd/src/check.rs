@@ -12,9 +12,8 @@ use crate::proto::{
     TxnRequest,
 };
 
-/// Most conditions, and most operations of a branch, in a transaction.
-const OPERATIONS_MAX: usize = 128;
-/// Most conditions and operations of a transaction and all nested ones. etcd allows some 70,000.
+/// Most conditions and operations of a transaction and all nested ones, unless one without nesting
+/// may have more. etcd allows some 70,000.
 const NESTED_OPERATIONS_MAX: usize = 1_024;
 
 pub(crate) fn range(request: &RangeRequest) -> Result<(), EtcdError> {
@@ -39,9 +38,9 @@ pub(crate) fn delete(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
     has_key(&request.key)
 }
 
-pub(crate) fn txn(request: &TxnRequest) -> Result<(), EtcdError> {
-    operations(request, OPERATIONS_MAX)?;
-    if count_nested(request) > NESTED_OPERATIONS_MAX {
+pub(crate) fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
+    operations(request, operations_max)?;
+    if count_nested(request) > NESTED_OPERATIONS_MAX.max(operations_max.saturating_mul(3)) {
         return Err(EtcdError::TooManyOperations);
     }
     writes(&request.success)?;
@@ -80,6 +79,16 @@ pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
         Some(Operation::Put(_) | Operation::DeleteRange(_)) => false,
         Some(Operation::Txn(nested)) => is_read_only(nested),
         Some(Operation::Range(_)) | None => true,
+    })
+}
+
+/// True if a branch of the transaction puts a key.
+pub(crate) fn has_put(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure);
+    operations.any(|operation| match &operation.request {
+        Some(Operation::Put(_)) => true,
+        Some(Operation::Txn(nested)) => has_put(nested),
+        Some(Operation::Range(_) | Operation::DeleteRange(_)) | None => false,
     })
 }
 

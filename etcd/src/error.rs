@@ -58,6 +58,9 @@ pub(crate) enum EtcdError {
     /// sent; nothing was changed.
     #[error("etcdserver: too many requests")]
     TooManyLargeRequests,
+    /// The keyspace exceeds the quota of this front end; nothing was changed.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
 }
 
 impl EtcdError {
@@ -77,7 +80,7 @@ impl EtcdError {
             Self::TimedOut | Self::Unavailable(_) | Self::Importing | Self::LogLost => {
                 Code::Unavailable
             }
-            Self::TooManyLargeRequests => Code::ResourceExhausted,
+            Self::TooManyLargeRequests | Self::NoSpace => Code::ResourceExhausted,
             Self::PermissionDenied => Code::PermissionDenied,
             Self::NoLeader | Self::NotLeader | Self::SessionExpired => Code::Unknown,
         }

@@ -22,6 +22,7 @@ use crate::error::EtcdError;
 use crate::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, Member, ResponseHeader};
+use crate::quota::{CompactedBytes, FrontendLimits};
 use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
@@ -61,6 +62,8 @@ pub struct FrontendInfo {
     pub stale_max: Option<Duration>,
     /// Age at which revisions are compacted. `None`: only clients compact.
     pub history_max: Option<Duration>,
+    /// Its quota, and the size of transactions.
+    pub limits: FrontendLimits,
 }
 
 /// Serves etcd's API. Clones share everything. Any number of front ends serve the same keys.
@@ -88,6 +91,7 @@ pub(crate) struct FrontendState {
     _until_dropped: DropGuard,
     pub(crate) waiters: Arc<Mutex<KeyWaiters>>,
     pub(crate) leases: Mutex<LeaseClocks>,
+    pub(crate) compacted_bytes: Mutex<CompactedBytes>,
     pub(crate) snapshots: Semaphore,
 }
 
@@ -113,6 +117,7 @@ impl Frontend {
             _until_dropped: dropped.clone().drop_guard(),
             waiters: Arc::default(),
             leases: Mutex::default(),
+            compacted_bytes: Mutex::default(),
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
             view,
             info,
@@ -135,13 +140,14 @@ impl Frontend {
         });
         let (expiry, host) = (Arc::downgrade(&shared), log.host().clone());
         log.host().tasks.spawn(async move {
-            let mut joined = None;
+            let (mut joined, mut is_nearly_full) = (None, false);
             while let Some(shared) = expiry.upgrade() {
                 let front = Self::own(shared);
                 let is_due = |at: Moment| host.clock.now().since(at) >= JOIN_EVERY;
                 if joined.is_none_or(is_due) {
                     joined = front.join().await.then(|| host.clock.now());
                 }
+                front.report_quota(&mut is_nearly_full);
                 front.expire_leases().await;
                 drop(front);
                 host.clock.sleep(host.random.jittered(PAUSE)).await;

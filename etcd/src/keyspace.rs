@@ -244,11 +244,32 @@ impl Keyspace {
         if revision > self.revision {
             return Err(EtcdError::FutureRevision);
         }
-        let needed = self.retained.values().min();
-        let upto = needed.map_or(self.compacted, |needed| self.compacted.min(*needed));
-        self.drop_history(upto.max(self.dropped));
+        self.drop_history(self.unneeded());
         self.compacted = revision;
         Ok(())
+    }
+
+    /// The revision below which the next compaction removes the history.
+    pub(crate) fn unneeded(&self) -> i64 {
+        let needed = self.retained.values().copied();
+        needed.fold(self.compacted, i64::min).max(self.dropped)
+    }
+
+    /// Bytes of the deletions up to [`Keyspace::unneeded`], and of the versions replaced up to there.
+    pub(crate) fn unneeded_bytes(&self) -> usize {
+        let upto = self.unneeded();
+        let changes = self.changes.iter().take_while(|(at, _)| *at <= upto);
+        let bytes = changes.filter_map(|(revision, key)| {
+            let versions = self.keys.get(key)?;
+            let found = versions.binary_search_by_key(revision, |version| version.revision);
+            let (earlier, [version, ..]) = versions.split_at(found.ok()?) else {
+                return None;
+            };
+            let deletion = Some(version).filter(|it| it.value.is_none());
+            let unneeded = existing(earlier).into_iter().chain(deletion);
+            Some(unneeded.map(|it| it.bytes(key)).sum::<usize>())
+        });
+        bytes.sum()
     }
 
     /// The next revision to compact on the way to `revision`, so that each record removes about

@@ -73,7 +73,7 @@ impl Frontend {
     pub(crate) async fn txn(self, mut request: TxnRequest) -> Answer<TxnResponse> {
         keep_compared(&mut request);
         check::size(&request)?;
-        check::txn(&request)?;
+        check::txn(&request, self.shared.info.limits.operations_max)?;
         let mut ranges = vec![];
         check::collect_ranges(&request, &mut ranges);
         if !ranges.is_empty() {
@@ -92,6 +92,9 @@ impl Frontend {
     /// Appends a checked transaction.
     pub(crate) async fn commit(&self, request: TxnRequest) -> Answer<TxnResponse> {
         check::size(&request)?;
+        if check::has_put(&request) {
+            self.check_quota().await?;
+        }
         match self.update(&KeyspaceUpdate::Txn(request)).await?.1 {
             UpdateAnswer::Txn(response) => Ok(response),
             UpdateAnswer::Lease { .. } | UpdateAnswer::Done => {

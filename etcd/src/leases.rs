@@ -161,6 +161,7 @@ impl Frontend {
         if request.ttl > TTL_MAX {
             return Err(EtcdError::TtlTooLarge);
         }
+        self.check_quota().await?;
         let random = &self.host().random;
         let lease = match request.id {
             0 => (random.next() >> 1).max(1).cast_signed(),
@@ -259,7 +260,7 @@ pub(crate) mod tests {
     use miniature::{Cluster, Fault, Gate};
 
     use super::*;
-    use crate::frontend::FrontendInfo;
+    use crate::{FrontendInfo, FrontendLimits};
 
     pub(crate) async fn frontend(cluster: &Cluster) -> Frontend {
         let (host, caller) = cluster.connect(Role::Writer);
@@ -269,6 +270,7 @@ pub(crate) mod tests {
             client_urls: vec![],
             stale_max: None,
             history_max: None,
+            limits: FrontendLimits::default(),
         };
         Frontend::open(&log, "etcd", info).await.unwrap()
     }

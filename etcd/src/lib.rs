@@ -19,6 +19,7 @@ mod leases;
 mod locks;
 mod members;
 mod proto;
+mod quota;
 mod routes;
 mod snapshot;
 mod unary;
@@ -28,6 +29,7 @@ mod watch;
 pub use bolt::BoltError;
 pub use changes::{EtcdChange, KeyChanges, KeyChangesError};
 pub use frontend::{Frontend, FrontendInfo};
+pub use quota::FrontendLimits;
 pub use routes::EtcdRoutes;
 pub use snapshot::{EtcdSnapshot, ImportError, ImportedKeys};
 

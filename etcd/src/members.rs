@@ -5,8 +5,9 @@ use crate::error::EtcdError;
 use crate::frontend::{Answer, Frontend, LOST_AFTER};
 use crate::keyspace::Keyspace;
 use crate::proto::{
-    AlarmRequest, Done, Empty, HashKvRequest, HashKvResponse, HealthCheckResponse, Member,
-    MemberListRequest, MemberListResponse, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Done, Empty, HashKvRequest,
+    HashKvResponse, HealthCheckResponse, Member, MemberListRequest, MemberListResponse,
+    StatusResponse,
 };
 
 impl Frontend {
@@ -38,16 +39,16 @@ impl Frontend {
 
     /// There is no leader among front ends; each does all that etcd's leader does.
     pub(crate) async fn status(self, _: Empty) -> Answer<StatusResponse> {
-        let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.bytes);
-        let (revision, bytes) = self.read(read).await?;
+        let read = |keys: &Keyspace| (keys.revision(), keys.bytes as u64, self.bytes_in_use(keys));
+        let (revision, bytes, in_use) = self.read(read).await?;
         let header = self.header(revision);
         let applied = self.shared.view.played().0;
         // etcdctl 3.6 divides by it.
-        let size = i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
+        let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
         Ok(StatusResponse {
             version: API_VERSION.to_owned(),
-            db_size: size,
-            db_size_in_use: size,
+            db_size: size(bytes),
+            db_size_in_use: size(in_use),
             leader: self.shared.member_id,
             raft_index: applied,
             raft_applied_index: applied,
@@ -56,9 +57,20 @@ impl Frontend {
         })
     }
 
-    /// No alarm is ever raised: a full disk refuses writes by itself.
-    pub(crate) async fn alarms(self, _: AlarmRequest) -> Answer<Done> {
-        Ok(self.done(self.read(Keyspace::revision).await?))
+    /// Lists `NOSPACE` while the quota is exceeded. No request raises or ends an alarm.
+    pub(crate) async fn alarms(self, request: AlarmRequest) -> Answer<AlarmResponse> {
+        let read = |keyspace: &Keyspace| (keyspace.revision(), self.is_over_quota(keyspace));
+        let (revision, is_over) = self.read(read).await?;
+        let is_asked = AlarmAction::of(request.action) == Some(AlarmAction::GET)
+            && AlarmType::of(request.alarm) != Some(AlarmType::CORRUPT);
+        let alarm = (is_over && is_asked).then_some(AlarmMember {
+            member_id: self.shared.member_id,
+            alarm: AlarmType::NOSPACE as i32,
+        });
+        Ok(AlarmResponse {
+            header: Some(self.header(revision)),
+            alarms: alarm.into_iter().collect(),
+        })
     }
 
     pub(crate) async fn checksum(self, request: HashKvRequest) -> Answer<HashKvResponse> {
@@ -98,8 +110,8 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
-    use crate::frontend::FrontendInfo;
     use crate::leases::tests::frontend;
+    use crate::{FrontendInfo, FrontendLimits};
 
     #[tokio::test(start_paused = true)]
     async fn an_empty_keyspace_has_a_size() {
@@ -121,6 +133,7 @@ mod tests {
                 client_urls: vec![name.to_owned()],
                 stale_max: None,
                 history_max: None,
+                limits: FrontendLimits::default(),
             };
             let front = Frontend::open(log, "etcd", info).await.unwrap();
             assert!(front.join().await);

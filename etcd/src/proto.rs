@@ -330,6 +330,14 @@ messages! {
         2 member_id: uint64,
         3 alarm: enum "AlarmType",
     }
+    AlarmMember {
+        1 member_id as "memberID": uint64,
+        2 alarm: enum "AlarmType",
+    }
+    AlarmResponse {
+        1 header: ResponseHeader,
+        2 alarms: [AlarmMember],
+    }
     StatusResponse {
         1 header: ResponseHeader,
         2 version: string,

@@ -211,6 +211,10 @@ impl Frontend {
             "milonga_etcd_request_duration_seconds",
             "Time to answer a request, by method and outcome; streams are not counted."
         );
+        metrics::describe_gauge!(
+            "milonga_etcd_quota_used_ratio",
+            "Size of the keys and their history, relative to the quota; above 1, puts are refused."
+        );
         let mut methods = Methods {
             front: self.clone(),
             grpc: BTreeMap::new(),

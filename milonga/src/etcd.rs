@@ -22,7 +22,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use milonga_client::{ClusterConfig, Log};
-use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo};
+use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
 use milonga_host::Clock;
 use milonga_objects::Objects;
 use serde_json::json;
@@ -37,6 +37,7 @@ use crate::failure::{Failure, Outcome};
 use crate::front_ends::{FrontEndRow, keep_listed};
 use crate::log_api::LogApi;
 use crate::serve::admin::MetricsRegistry;
+use crate::size::parse_size;
 
 /// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
 /// stream.
@@ -73,6 +74,13 @@ pub(crate) struct EtcdOptions {
     /// default only clients compact.
     #[arg(long, value_name = "AGE", value_parser = parse_history_age)]
     keep_history: Option<Duration>,
+    /// Refuses puts while the keys and their history are larger, like etcd's
+    /// `--quota-backend-bytes`. Memory can reach several times as much.
+    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = parse_size)]
+    quota: u64,
+    /// Most operations in a branch of a transaction.
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    max_txn_ops: u16,
     /// First imports an `etcdctl` snapshot into a new keyspace.
     #[arg(long, value_name = "FILE")]
     pub(crate) import: Option<PathBuf>,
@@ -127,6 +135,10 @@ impl EtcdServer {
             client_urls: vec![url.clone()],
             stale_max: options.stale,
             history_max: options.keep_history,
+            limits: FrontendLimits {
+                quota_bytes: options.quota,
+                operations_max: options.max_txn_ops.into(),
+            },
         };
         let frontend = Frontend::open(log, &options.keyspace, info).await?;
         Ok(Self {

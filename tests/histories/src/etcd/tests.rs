@@ -8,7 +8,7 @@ use axum::body::Body as HttpBody;
 use axum::http::Request as HttpRequest;
 use futures_util::stream::StreamExt;
 use milonga_client::{Log, Options};
-use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo};
+use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::Role;
@@ -43,6 +43,7 @@ impl InMemory {
             client_urls: vec![format!("http://127.0.0.1:{front_end}")],
             stale_max: None,
             history_max: None,
+            limits: FrontendLimits::default(),
         };
         let opened = loop {
             if let Ok(opened) = Frontend::open(&log, "etcd", info.clone()).await {

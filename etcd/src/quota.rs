@@ -1,0 +1,186 @@
+//! The quota: a front end refuses puts and new leases while the keys and their history are too large.
+//!
+//! It decides before it appends, so front ends with different quotas still have the same keys. Requests in
+//! flight may exceed it.
+
+use crate::error::EtcdError;
+use crate::frontend::Frontend;
+use crate::keyspace::Keyspace;
+
+/// Limits of a front end. The defaults are etcd's.
+#[derive(Clone, Copy, Debug)]
+pub struct FrontendLimits {
+    /// Bytes of the keys and their uncompacted history above which puts and new leases are refused.
+    pub quota_bytes: u64,
+    /// Most conditions, and most operations of a branch, in a transaction.
+    pub operations_max: usize,
+}
+
+impl Default for FrontendLimits {
+    fn default() -> Self {
+        Self {
+            quota_bytes: 2 << 30,
+            operations_max: 128,
+        }
+    }
+}
+
+/// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over those
+/// changes, so the result is kept.
+#[derive(Debug, Default)]
+pub(crate) struct CompactedBytes {
+    /// The dropped and the compacted revision for which they were counted.
+    revisions: (i64, i64),
+    bytes: usize,
+}
+
+impl Frontend {
+    /// Bytes that count for the quota. The keyspace holds compacted history until the next compaction,
+    /// which needs a new revision: if that counted, a full keyspace would stay full.
+    pub(crate) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
+        let mut known = self.shared.compacted_bytes.lock();
+        let revisions = (keyspace.dropped, keyspace.unneeded());
+        if known.revisions != revisions {
+            let bytes = keyspace.unneeded_bytes();
+            *known = CompactedBytes { revisions, bytes };
+        }
+        keyspace.bytes.saturating_sub(known.bytes) as u64
+    }
+
+    pub(crate) fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
+        let quota = self.shared.info.limits.quota_bytes;
+        keyspace.bytes as u64 > quota && self.bytes_in_use(keyspace) > quota
+    }
+
+    /// Checks that the keyspace may grow.
+    pub(crate) async fn check_quota(&self) -> Result<(), EtcdError> {
+        let is_over = |keyspace: &Keyspace| self.is_over_quota(keyspace);
+        // Another front end may just have compacted.
+        if self.shared.view.read_stale(is_over) && Box::pin(self.read(is_over)).await? {
+            return Err(EtcdError::NoSpace);
+        }
+        Ok(())
+    }
+
+    /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
+    pub(crate) fn report_quota(&self, is_nearly_full: &mut bool) {
+        let (view, quota_bytes) = (&self.shared.view, self.shared.info.limits.quota_bytes);
+        let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
+        #[allow(clippy::cast_precision_loss, reason = "a ratio")]
+        let used = bytes as f64 / quota_bytes as f64;
+        metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
+        if !std::mem::replace(is_nearly_full, used > 0.8) && *is_nearly_full {
+            let feeds = view.read_stale(|keyspace| keyspace.retained.clone());
+            tracing::warn!(
+                bytes,
+                quota_bytes,
+                feeds = (!feeds.is_empty()).then(|| tracing::field::debug(feeds)),
+                "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or raise --quota"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::kv::revision_of;
+    use crate::leases::tests::frontend;
+    use crate::proto::{
+        AlarmRequest, CompactionRequest, DeleteRangeRequest, Empty, LeaseGrantRequest, LeaseId,
+        Operation, PutRequest, RequestOp, TxnRequest,
+    };
+
+    async fn limited(cluster: &Cluster, limits: FrontendLimits) -> Frontend {
+        let plain = frontend(cluster).await;
+        let mut info = plain.shared.info.clone();
+        info.limits = limits;
+        let opened = Frontend::open(plain.shared.view.log(), "etcd", info).await;
+        opened.unwrap()
+    }
+
+    fn put(key: u16) -> PutRequest {
+        PutRequest {
+            key: key.to_be_bytes().to_vec().into(),
+            value: vec![0; 1_000].into(),
+            ..PutRequest::default()
+        }
+    }
+
+    fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
+        let operations = operations.into_iter().map(Some);
+        TxnRequest {
+            failure: operations.map(|request| RequestOp { request }).collect(),
+            ..TxnRequest::default()
+        }
+    }
+
+    /// etcd's recipe: delete, and compact to the present revision.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_keyspace_refuses_growth_until_it_is_compacted() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let limits = FrontendLimits {
+            quota_bytes: 10_000,
+            ..FrontendLimits::default()
+        };
+        let front = limited(&cluster, limits).await;
+        let other = frontend(&cluster).await;
+        let grant = |id| front.clone().grant_lease(LeaseGrantRequest { ttl: 60, id });
+        let alarms = async || {
+            let listed = front.clone().alarms(AlarmRequest::default()).await;
+            listed.unwrap().alarms.len()
+        };
+        for _ in 0..3 {
+            grant(7).await.unwrap();
+            for key in 0..10 {
+                assert_eq!(alarms().await, 0);
+                front.clone().put(put(key)).await.unwrap();
+            }
+
+            let nested = Operation::Txn(txn([Operation::Put(put(0))]));
+            let full = Some(EtcdError::NoSpace);
+            assert_eq!(front.clone().put(put(0)).await.err(), full);
+            assert_eq!(front.clone().txn(txn([nested])).await.err(), full);
+            assert_eq!(grant(8).await.err(), full);
+            front.clone().revoke_lease(LeaseId { id: 7 }).await.unwrap();
+            let all = DeleteRangeRequest {
+                key: vec![0].into(),
+                range_end: vec![0].into(),
+                ..DeleteRangeRequest::default()
+            };
+            let revision = revision_of(front.clone().delete_range(all).await.unwrap().header);
+            assert_eq!(alarms().await, 1);
+
+            let physical = false;
+            let compacted = other
+                .clone()
+                .compact(CompactionRequest { revision, physical });
+            compacted.await.unwrap();
+            front.check_quota().await.unwrap();
+            let status = front.clone().status(Empty {}).await.unwrap();
+            assert!(status.db_size_in_use < 10 && status.db_size > 10_000);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transactions_may_have_as_many_operations_as_configured() {
+        let limits = FrontendLimits {
+            operations_max: 2_000,
+            ..FrontendLimits::default()
+        };
+        let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
+        let short = |key| PutRequest {
+            value: "".into(),
+            ..put(key)
+        };
+        let send = |count| {
+            let puts = (0..count).map(short).map(Operation::Put);
+            front.clone().txn(txn(puts))
+        };
+
+        assert!(send(2_000).await.is_ok());
+        assert_eq!(send(2_001).await, Err(EtcdError::TooManyOperations));
+    }
+}
