@@ -131,6 +131,11 @@ async fn remove_lost_objects(promoted: &Log) {
             "objects may lack their snapshots, and could not be checked ({why}); `milonga log trim 0 --force` removes lost ones, and trims nothing"
         )),
     }
+    for name in policy.find_incomplete().await.unwrap_or_default() {
+        notice(format_args!(
+            "object {name} may lack old values or records: the mirror had not copied its newest snapshot"
+        ));
+    }
 }
 
 /// Removes the copied cursor of a promoted mirror: it would keep records for a mirror that no

@@ -85,8 +85,26 @@ impl RetentionPolicy {
         })
     }
 
-    /// True if an object cannot be read because its records were trimmed, as in a mirror that has not
-    /// caught up. Appends nothing.
+    /// Names of the objects whose newest snapshot refers to trimmed records, such as values of a map or
+    /// batches of a partition. Their other contents can be read. Appends nothing.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub fn find_incomplete(&self) -> BoxFuture<'_, Result<Vec<String>, PlayError>> {
+        Box::pin(async move {
+            // First: a later trim follows on newer snapshots.
+            let trimmed = self.log().trimmed().await?;
+            let mut all = self.histories().await?;
+            all.retain(|history| {
+                let lowest = history.newest.as_ref().and_then(|it| it.refers_to);
+                lowest.is_some_and(|lowest| lowest < trimmed)
+            });
+            Ok(all.into_iter().map(|history| history.name).collect())
+        })
+    }
+
+    /// True if all or part of an object cannot be read because its records were trimmed, as in a mirror
+    /// that has not caught up. Appends nothing.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -94,7 +112,8 @@ impl RetentionPolicy {
         Box::pin(async move {
             // This replays the objects of the runtime.
             match self.needs().await {
-                Ok(_) => Ok(!self.find_lost(Position::FIRST).await?.is_empty()),
+                Ok(_) => Ok(!self.find_lost(Position::FIRST).await?.is_empty()
+                    || !self.find_incomplete().await?.is_empty()),
                 Err(PlayError::Trimmed(_)) => Ok(true),
                 Err(error) => Err(error),
             }
@@ -291,6 +310,29 @@ mod tests {
 
         let admin = policy(&cluster, Role::Control);
         assert_eq!(admin.trim_by_force(to).await.unwrap().lost, ["c"]);
+    }
+
+    /// The state of a mirror that has a snapshot of a map, but not the later copies of its values.
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_that_refers_to_trimmed_values_is_found() {
+        let cluster = Cluster::new(1, 1, 1);
+        let admin = policy(&cluster, Role::Control);
+        let map = Map::open(admin.objects(), "m").await.unwrap();
+        map.keep_in_log(Some(0)).await.unwrap();
+        let value = map.put("k", "v").await.unwrap();
+        map.snapshot().await.unwrap();
+        admin.objects().remove("none").await.unwrap();
+        admin.objects().directory().snapshot().await.unwrap();
+
+        admin
+            .save_unused(admin.log().trim(value).await.unwrap())
+            .await;
+        assert!(!admin.has_lost_objects().await.unwrap());
+        admin.log().trim(value.next()).await.unwrap();
+
+        assert!(admin.has_lost_objects().await.unwrap());
+        assert_eq!(admin.find_incomplete().await.unwrap(), ["m"]);
+        assert!(admin.remove_lost().await.unwrap().is_empty());
     }
 
     /// The state of a mirror that was promoted before it had the snapshots of its source.
