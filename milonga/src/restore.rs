@@ -50,8 +50,17 @@ impl PendingRestore {
             log.append_batch(&[record], &[policy.stream()]).await?;
         }
         let restored = control::init_from_backup(log, genesis, saved, end, progress).await?;
-        remove_mirror_cursors(log).await;
         let policy = RetentionPolicy::of(&Objects::new(log));
+        // A stream that begins above `end` seems to have had records below the trim point.
+        match policy.remove_lost().await {
+            Ok(lost) => lost.iter().for_each(|name| {
+                notice(format_args!(
+                    "`{name}` is not in the backup, and begins empty"
+                ));
+            }),
+            Err(why) => notice(format_args!("the objects could not be checked: {why}")),
+        }
+        remove_mirror_cursors(log).await;
         let retention = policy.read(RetentionState::retention).await;
         if retention.is_ok_and(Retention::has_limit) {
             notice(format_args!(

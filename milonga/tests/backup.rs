@@ -296,6 +296,23 @@ fn a_restore_removes_the_limits_of_retention_on_request() {
     assert_eq!(policies, [(true, Some(77)), (false, Some(77))]);
 }
 
+/// Regression: the new policy seemed to follow on trimmed records, and could not be read.
+#[test]
+fn a_log_that_was_trimmed_without_objects_has_a_retention_after_a_restore() {
+    let dev = Dev::start(&SMALL);
+    let backup = dev.file("backup");
+    for record in ["a", "b", "c"] {
+        dev.run(&["log", "append", record]).done();
+    }
+    dev.run(&["log", "trim", "2"]).done();
+    dev.run(&["cluster", "backup", &backup]).done();
+
+    let restored = restored(&backup, &["--keep-all"]);
+
+    restored.run(&["log", "retention"]).done();
+    restored.run(&["log", "trim", "3"]).done();
+}
+
 /// Regression: with the usual limit of 1,024, a backup of 16 GiB reported a full disk.
 #[test]
 fn a_backup_raises_its_limit_of_open_files() {
