@@ -249,6 +249,7 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
         copier.copy().await.unwrap();
     }
     promote(&mirror, None).await.unwrap();
+    let uncopied = theirs.begin_producer("p", 60_000, None).await.unwrap();
 
     let (own, other) = tokio::join!(front_end(&copy, 2), front_end(&copy, 3));
 
@@ -261,5 +262,6 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
     assert_eq!(*own.shared.adopted.lock(), *other.shared.adopted.lock());
     let next = own.begin_producer("p", 60_000, None).await.unwrap();
     begin_transaction(&other, next).await;
+    assert!(other.end_transaction("p", uncopied, true).await.is_err());
     other.end_transaction("p", next, true).await.unwrap();
 }

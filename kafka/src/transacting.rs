@@ -1,7 +1,7 @@
 //! Transactions of producers at a front end. Any front end may serve any transaction: the log decides.
 
 use milonga_objects::{DecideError, TransactError, View};
-use milonga_wire::Role;
+use milonga_wire::{Position, Role};
 
 use crate::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
 use crate::coordinator::MemberName;
@@ -44,7 +44,7 @@ impl Frontend {
             return Err(KafkaError::InvalidRequest);
         }
         let fresh = (self.log().host().random.next() >> 1).cast_signed();
-        let period = self.online_period();
+        let (period, adopted) = (self.online_period(), self.adopted()?);
         loop {
             let find = |all: &Transactions| all.get(id).cloned();
             let before = self.shared.transactions.read(find).await?;
@@ -58,13 +58,8 @@ impl Frontend {
                     .then_some(before.producer)
                     .ok_or(KafkaError::InvalidProducerEpoch);
             }
-            let producer = before.as_ref().map_or(
-                ProducerName {
-                    id: fresh,
-                    epoch: 0,
-                },
-                |before| before.producer.next(fresh),
-            );
+            let next = before.as_ref().map(|it| it.next_producer(adopted, fresh));
+            let producer = next.unwrap_or(ProducerName::first(fresh));
             let begin = TransactionUpdate::Begin {
                 id: id.to_owned(),
                 producer,
@@ -196,11 +191,16 @@ impl Frontend {
         }
     }
 
+    /// The position since which the transactions are this cluster's.
+    fn adopted(&self) -> Result<Position, KafkaError> {
+        let adopted = *self.shared.adopted.lock();
+        adopted.ok_or(KafkaError::NotCoordinator)
+    }
+
     /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no entry,
     /// so theirs stay older than the adoption.
     async fn check_cluster(&self, id: &str) -> Result<(), KafkaError> {
-        let adopted = *self.shared.adopted.lock();
-        let adopted = adopted.ok_or(KafkaError::NotCoordinator)?;
+        let adopted = self.adopted()?;
         let is_foreign = |all: &Transactions| all.get(id).map(|it| it.is_older_than(adopted));
         let transactions = &self.shared.transactions;
         if transactions.read_stale(is_foreign) != Some(false)
@@ -311,6 +311,9 @@ impl Frontend {
 
     /// Aborts transactions that exceed their timeout, and fences their producers.
     pub(crate) async fn abort_timed_out(&self) {
+        let Ok(adopted) = self.adopted() else {
+            return;
+        };
         let now = self.log().host().clock.now();
         let open: Vec<(String, ProducerTransaction)> = self.shared.transactions.read_stale(|all| {
             let open = all.all().filter(|(_, entry)| entry.began.is_some());
@@ -336,7 +339,7 @@ impl Frontend {
             let fresh = (self.log().host().random.next() >> 1).cast_signed();
             let begin = TransactionUpdate::Begin {
                 id: id.clone(),
-                producer: entry.producer.next(fresh),
+                producer: entry.next_producer(adopted, fresh),
                 timeout_ms: entry.timeout().as_millis() as u32,
                 before: None,
             };

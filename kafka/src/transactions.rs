@@ -32,14 +32,15 @@ pub(crate) struct ProducerName {
 }
 
 impl ProducerName {
+    pub(crate) fn first(id: i64) -> Self {
+        Self { id, epoch: 0 }
+    }
+
     /// The producer that replaces this one. `fresh` is for the rare case that the epochs are used up.
     pub(crate) fn next(self, fresh: i64) -> Self {
         match self.epoch.checked_add(1) {
             Some(epoch) if epoch < i16::MAX => Self { epoch, ..self },
-            Some(_) | None => Self {
-                id: fresh,
-                epoch: 0,
-            },
+            Some(_) | None => Self::first(fresh),
         }
     }
 }
@@ -67,6 +68,16 @@ impl ProducerTransaction {
     /// True if its last change lies below a position.
     pub(crate) fn is_older_than(&self, position: Position) -> bool {
         self.changed < position
+    }
+
+    /// The producer that replaces this entry's. An entry from before the position `adopted` gets the id
+    /// `fresh`: the original cluster may have issued its next epoch, too (KAFKA-9).
+    pub(crate) fn next_producer(&self, adopted: Position, fresh: i64) -> ProducerName {
+        if self.is_older_than(adopted) {
+            ProducerName::first(fresh)
+        } else {
+            self.producer.next(fresh)
+        }
     }
 
     /// True if nothing has happened since a position.
