@@ -161,11 +161,16 @@ fn shorten(mut record: TopicRecord) -> TopicRecord {
     record
 }
 
+/// The last change that each partition has learnt of.
+async fn last_changes(partitions: &[Arc<PartitionHandle>]) -> Result<Vec<ChangeId>, KafkaError> {
+    let all = partitions.iter().map(|it| it.view.read(Partition::fed));
+    Ok(try_join_all(all).await?)
+}
+
 /// Returns the last change that a topic has got. A partition that was lost and began anew skips to
 /// there, or it would ignore all later ones.
 async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<ChangeId, KafkaError> {
-    let all = partitions.iter().map(|it| it.view.read(Partition::fed));
-    let all = try_join_all(all).await?;
+    let all = last_changes(partitions).await?;
     let upto = all.iter().copied().max().unwrap_or_default();
     for (partition, after) in partitions.iter().zip(all) {
         if after < upto {
@@ -199,10 +204,12 @@ async fn feed(
     }
     let first = partitions.first().ok_or("the topic has no partition")?;
     let objects = first.view.objects();
-    let mut fed = align(&partitions).await.map_err(failed)?;
+    let fed = first.view.read(Partition::fed).await;
+    let fed = fed.map_err(|error| error.to_string())?;
     let known = Some(fed.at).filter(|_| fed != ChangeId::default());
     let mut changes = opening.open_source(name, first, source, known).await?;
     drop(opening);
+    let mut fed = align(&partitions).await.map_err(failed)?;
     let mut last = ChangeId::default();
     while let Some(next) = changes.try_next().await? {
         let numbered = next.into_iter().map(|(at, record)| {
@@ -236,17 +243,17 @@ async fn feed(
                 };
                 writes.update(&partition.view, &update);
             }
+            if partitions.iter().any(|it| it.view.is_removed()) {
+                return Err("a partition was removed".to_owned());
+            }
             let written = objects.append(writes).await;
             written.map_err(|error| error.to_string())?;
-            let now = first.view.read(Partition::fed).await;
+            let now = last_changes(&partitions).await;
             if front.strong_count() == 0 {
                 return Ok(());
             }
-            if now.map_err(|error| error.to_string())? != upto {
+            if now.map_err(failed)?.iter().any(|now| *now != upto) {
                 return Err("another front end feeds it".to_owned());
-            }
-            if partitions.iter().any(|it| it.view.is_removed()) {
-                return Err("a partition was removed".to_owned());
             }
             fed = upto;
         }

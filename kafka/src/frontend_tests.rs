@@ -525,12 +525,13 @@ async fn a_change_feed_goes_on_after_the_loss_of_a_partition() {
         };
         assert_eq!(records_after_puts().await, 10);
 
-        let created = front.topic("t", |topic| topic.created).unwrap();
-        let name = object_of("kafka", "t", lost, created);
+        let partition = front.partition("t", lost).await.unwrap();
+        let (_, lost_records) = partition.view.read_stale(Partition::bounds);
+        let name = object_of("kafka", "t", lost, partition.created);
         objects.remove(&name).await.unwrap().unwrap();
+        front.log().host().clock.sleep(SECOND).await;
 
-        let before = records_after_puts().await;
-        assert_eq!(records_after_puts().await, before + 10, "{lost}");
+        assert_eq!(records_after_puts().await, 20 - lost_records, "{lost}");
     }
 }
 
