@@ -147,7 +147,7 @@ impl Frontend {
                 if joined.is_none_or(is_due) {
                     joined = front.join().await.then(|| host.clock.now());
                 }
-                front.report_quota(&mut is_nearly_full);
+                front.watch_quota(&mut is_nearly_full).await;
                 front.expire_leases().await;
                 drop(front);
                 host.clock.sleep(host.random.jittered(PAUSE)).await;

@@ -20,6 +20,7 @@ mod tests;
 mod transaction;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
@@ -255,10 +256,12 @@ impl Keyspace {
         needed.fold(self.compacted, i64::min).max(self.dropped)
     }
 
-    /// Bytes of the deletions up to [`Keyspace::unneeded`], and of the versions replaced up to there.
-    pub(crate) fn unneeded_bytes(&self) -> usize {
-        let upto = self.unneeded();
-        let changes = self.changes.iter().take_while(|(at, _)| *at <= upto);
+    /// Bytes of the deletions at these revisions, and of the versions that they replaced.
+    pub(crate) fn replaced_bytes(&self, revisions: Range<i64>) -> usize {
+        let index = |revision| self.changes.partition_point(|(at, _)| *at < revision);
+        let changes = self
+            .changes
+            .range(index(revisions.start)..index(revisions.end));
         let bytes = changes.filter_map(|(revision, key)| {
             let versions = self.keys.get(key)?;
             let found = versions.binary_search_by_key(revision, |version| version.revision);
@@ -266,8 +269,8 @@ impl Keyspace {
                 return None;
             };
             let deletion = Some(version).filter(|it| it.value.is_none());
-            let unneeded = existing(earlier).into_iter().chain(deletion);
-            Some(unneeded.map(|it| it.bytes(key)).sum::<usize>())
+            let replaced = existing(earlier).into_iter().chain(deletion);
+            Some(replaced.map(|it| it.bytes(key)).sum::<usize>())
         });
         bytes.sum()
     }

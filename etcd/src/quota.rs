@@ -29,8 +29,10 @@ impl Default for FrontendLimits {
 /// changes, so the result is kept.
 #[derive(Debug, Default)]
 pub(crate) struct CompactedBytes {
-    /// The dropped and the compacted revision for which they were counted.
-    revisions: (i64, i64),
+    /// The keyspace's dropped and compacted revisions when they were counted.
+    history: (i64, i64),
+    /// The first revision that was not counted.
+    next: i64,
     bytes: usize,
 }
 
@@ -39,11 +41,16 @@ impl Frontend {
     /// which needs a new revision: if that counted, a full keyspace would stay full.
     pub(crate) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
         let mut known = self.shared.compacted_bytes.lock();
-        let revisions = (keyspace.dropped, keyspace.unneeded());
-        if known.revisions != revisions {
-            let bytes = keyspace.unneeded_bytes();
-            *known = CompactedBytes { revisions, bytes };
+        let history = (keyspace.dropped, keyspace.compacted);
+        let next = keyspace.unneeded() + 1;
+        if known.history != history || known.next > next {
+            *known = CompactedBytes {
+                history,
+                ..CompactedBytes::default()
+            };
         }
+        known.bytes += keyspace.replaced_bytes(known.next..next);
+        known.next = next;
         keyspace.bytes.saturating_sub(known.bytes) as u64
     }
 
@@ -63,7 +70,7 @@ impl Frontend {
     }
 
     /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
-    pub(crate) fn report_quota(&self, is_nearly_full: &mut bool) {
+    pub(crate) async fn watch_quota(&self, is_nearly_full: &mut bool) {
         let (view, quota_bytes) = (&self.shared.view, self.shared.info.limits.quota_bytes);
         let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
         #[allow(clippy::cast_precision_loss, reason = "a ratio")]
@@ -78,14 +85,22 @@ impl Frontend {
                 "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or raise --quota"
             );
         }
+        // A compaction would do that, but a full keyspace gets no new revision to compact to.
+        if *is_nearly_full {
+            self.release_history().await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use milonga_objects::Map;
     use miniature::Cluster;
 
     use super::*;
+    use crate::keyspace::KeyspaceUpdate;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
     use crate::proto::{
@@ -162,6 +177,40 @@ mod tests {
             let status = front.clone().status(Empty {}).await.unwrap();
             assert!(status.db_size_in_use < 10 && status.db_size > 10_000);
         }
+    }
+
+    /// ETCD-10.
+    #[tokio::test(start_paused = true)]
+    async fn history_counts_until_its_change_feed_has_it_or_is_deleted() {
+        let limits = FrontendLimits {
+            quota_bytes: 10_000,
+            ..FrontendLimits::default()
+        };
+        let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
+        let objects = front.shared.view.objects();
+        Map::open(objects, "topic").await.unwrap();
+        let in_use_from = async |from| {
+            let (object, from) = ("topic".to_owned(), Some(from));
+            let retain = KeyspaceUpdate::Retain { object, from };
+            front.update(&retain).await.unwrap();
+            front.read(|keys| front.bytes_in_use(keys)).await.unwrap()
+        };
+        in_use_from(1).await;
+        while front.clone().put(put(0)).await.is_ok() {}
+        let (revision, physical) = (11, false);
+        let compacted = front
+            .clone()
+            .compact(CompactionRequest { revision, physical });
+        compacted.await.unwrap();
+
+        let version_bytes = in_use_from(1).await / 10;
+        for (from, versions) in [(3, 9), (7, 5), (2, 10)] {
+            assert_eq!(in_use_from(from).await, versions * version_bytes);
+        }
+        assert_eq!(front.check_quota().await, Err(EtcdError::NoSpace));
+        objects.remove("topic").await.unwrap();
+        front.host().clock.sleep(Duration::from_secs(2)).await;
+        front.check_quota().await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
