@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
 use crate::history::format_seconds;
-use crate::output::json;
+use crate::output::{json, notice};
 
 const SUMMARY: &str = "backup.json";
 const NEXT_SUMMARY: &str = "backup.json.new";
@@ -168,7 +168,21 @@ async fn check_mirror(log: &Log) -> Outcome {
         let text = "the mirror lacks snapshots of objects, so they could not be restored; repeat the backup once it has caught up, or back up its source";
         return Err(Failure::unavailable(text));
     }
+    // No refusal: after a forced trim of the source, that lasts.
+    if is_mirror {
+        name_incomplete_objects(log).await;
+    }
     Ok(())
+}
+
+/// Names the objects of a mirror whose snapshots refer to records that it lacks.
+pub(crate) async fn name_incomplete_objects(mirror: &Log) {
+    let policy = RetentionPolicy::of(&Objects::new(mirror));
+    for name in policy.find_incomplete().await.unwrap_or_default() {
+        notice(format_args!(
+            "object {name} may lack old values or records: the mirror has not caught up, or a trim was forced"
+        ));
+    }
 }
 
 /// Makes the records that `summary` names the backup, and deletes those below them (BACKUP-1).

@@ -12,6 +12,7 @@ use milonga_objects::{Cursors, Objects};
 
 use super::context::CommandContext;
 use super::log::report_lost;
+use crate::backup::name_incomplete_objects;
 use crate::connect::ClusterAccess;
 use crate::failure::{Failure, Outcome};
 use crate::history::format_seconds;
@@ -131,11 +132,7 @@ async fn remove_lost_objects(promoted: &Log) {
             "objects may lack their snapshots, and could not be checked ({why}); `milonga log trim 0 --force` removes lost ones, and trims nothing"
         )),
     }
-    for name in policy.find_incomplete().await.unwrap_or_default() {
-        notice(format_args!(
-            "object {name} may lack old values or records: the mirror had not copied its newest snapshot"
-        ));
-    }
+    name_incomplete_objects(promoted).await;
 }
 
 /// Removes the copied cursor of a promoted mirror: it would keep records for a mirror that no

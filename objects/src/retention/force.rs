@@ -103,8 +103,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// True if all or part of an object cannot be read because its records were trimmed, as in a mirror
-    /// that has not caught up. Appends nothing.
+    /// True if an object cannot be read because its records were trimmed, as in a mirror that has not
+    /// caught up. Appends nothing.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -112,8 +112,7 @@ impl RetentionPolicy {
         Box::pin(async move {
             // This replays the objects of the runtime.
             match self.needs().await {
-                Ok(_) => Ok(!self.find_lost(Position::FIRST).await?.is_empty()
-                    || !self.find_incomplete().await?.is_empty()),
+                Ok(_) => Ok(!self.find_lost(Position::FIRST).await?.is_empty()),
                 Err(PlayError::Trimmed(_)) => Ok(true),
                 Err(error) => Err(error),
             }
@@ -327,10 +326,9 @@ mod tests {
         admin
             .save_unused(admin.log().trim(value).await.unwrap())
             .await;
-        assert!(!admin.has_lost_objects().await.unwrap());
+        assert!(admin.find_incomplete().await.unwrap().is_empty());
         admin.log().trim(value.next()).await.unwrap();
 
-        assert!(admin.has_lost_objects().await.unwrap());
         assert_eq!(admin.find_incomplete().await.unwrap(), ["m"]);
         assert!(admin.remove_lost().await.unwrap().is_empty());
     }
