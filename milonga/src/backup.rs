@@ -5,7 +5,8 @@
 //! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga inspect` reads and checks it
 //! ```
 //! A backup into the same directory continues the earlier one. By default it keeps what has been
-//! trimmed since. It copies damaged records again. If the log was trimmed beyond it, the new one replaces it.
+//! trimmed since. It copies damaged records again. If the log was trimmed beyond it, the new one
+//! replaces it, on request only.
 //!
 //! - BACKUP-1 Once a backup has finished, its directory can be restored at any time: the summary
 //!   names new records after they are durable, and before the earlier ones are trimmed.
@@ -98,6 +99,7 @@ pub(crate) async fn take(
     if before.is_none() {
         check_directory(dir)?;
     }
+    let replaces = drops_trimmed && before.is_some();
     let cluster = log.caller().cluster;
     let mut store = open_store(dir, cluster, &log.host().random)?;
     let (mut from, mut complete_to, mut restorable_from) = match before {
@@ -110,7 +112,7 @@ pub(crate) async fn take(
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
         if trimmed > Position::FIRST {
-            check_mirror(log).await?;
+            check_mirror(log, replaces).await?;
         }
         let end = log.end().await?.counter;
         if store.durable().end > end {
@@ -124,6 +126,14 @@ pub(crate) async fn take(
         // An interrupted run may have left a gap, too.
         let lost_to = trimmed.max(store.durable().trimmed).max(complete_to);
         if !holds_all(&store, Span::new(complete_to, lost_to)) {
+            // After a trim by mistake, it is the only copy.
+            if complete_to > from && !drops_trimmed {
+                let text = format!(
+                    "the log was trimmed to position {lost_to}, beyond the end {complete_to} of the backup in {}, which was kept; back up into an empty directory, or replace it with --drop-trimmed",
+                    dir.display()
+                );
+                return Err(Failure::conflict(text));
+            }
             (from, complete_to, restorable_from) = (lost_to, lost_to, end.0);
         }
         if drops_trimmed && trimmed > from {
@@ -156,7 +166,7 @@ pub(crate) async fn take(
 }
 
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records (MIRROR-3).
-async fn check_mirror(log: &Log) -> Outcome {
+async fn check_mirror(log: &Log, replaces: bool) -> Outcome {
     let is_mirror = log.newest_layout().await?.layout.settings.mirror;
     let has_lost = async || {
         RetentionPolicy::of(&Objects::new(log))
@@ -168,21 +178,24 @@ async fn check_mirror(log: &Log) -> Outcome {
         let text = "the mirror lacks snapshots of objects, so they could not be restored; repeat the backup once it has caught up, or back up its source";
         return Err(Failure::unavailable(text));
     }
-    // No refusal: after a forced trim of the source, that lasts.
-    if is_mirror {
-        name_incomplete_objects(log).await;
+    // After a forced trim of the source this lasts, so other backups go on.
+    if is_mirror && name_incomplete_objects(log).await && replaces {
+        let text = "the earlier backup may have what the mirror lacks; repeat the backup without --drop-trimmed, or into an empty directory";
+        return Err(Failure::unavailable(text));
     }
     Ok(())
 }
 
-/// Names the objects of a mirror whose snapshots refer to records that it lacks.
-pub(crate) async fn name_incomplete_objects(mirror: &Log) {
+/// Names the objects of a mirror whose snapshots refer to records that it lacks. Returns true if there are any.
+pub(crate) async fn name_incomplete_objects(mirror: &Log) -> bool {
     let policy = RetentionPolicy::of(&Objects::new(mirror));
-    for name in policy.find_incomplete().await.unwrap_or_default() {
+    let names = policy.find_incomplete().await.unwrap_or_default();
+    for name in &names {
         notice(format_args!(
             "object {name} may lack old values or records: the mirror has not caught up, or a trim was forced"
         ));
     }
+    !names.is_empty()
 }
 
 /// Makes the records that `summary` names the backup, and deletes those below them (BACKUP-1).

@@ -168,13 +168,15 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     dev.run(&["kv", "put", "colour", "red"]).done();
     let home = tempfile::tempdir().unwrap();
     let backup = home.path().to_str().unwrap();
-    let take = ["cluster", "backup", backup, "-o", "json"];
+    let take = ["cluster", "backup", backup, "-o", "json", "--drop-trimmed"];
     dev.run(&take).done();
     let then = seen(&dev, "0..");
     dev.run(&["log", "append", "x", "--stream", "old"]).done();
     dev.feed(&append, lines(10..100).as_bytes()).done();
     dev.run(&["kv", "put", "colour", "blue"]).done();
     dev.run(&["log", "trim", "50", "--snapshots"]).done();
+
+    dev.run(&take[..5]).refused(4, &["was kept"]);
 
     // It fails after copying all records.
     let obstacle = home.path().join("backup.json.new");
@@ -213,7 +215,7 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     // Without its store, a backup begins anew.
     fs::remove_dir_all(home.path().join("log")).unwrap();
     dev.run(&["log", "trim", "60", "--snapshots"]).done();
-    assert_eq!(dev.run(&take).done().json()["from"], 60);
+    assert_eq!(dev.run(&take[..5]).done().json()["from"], 60);
 }
 
 /// A truncated or missing backup and a directory in use are refused, with one clear message each.

@@ -14,7 +14,8 @@ pub(super) struct BackupArguments {
     /// Backup directory: empty, or with an earlier backup to continue.
     dir: PathBuf,
     /// Deletes the records that the log has trimmed from the backup, too. Without this, a regular
-    /// backup keeps growing. After a deletion, `restore --to` cannot go back before this backup.
+    /// backup keeps growing, and is refused once the log is trimmed beyond its end. After
+    /// a deletion, `restore --to` cannot go back before this backup.
     #[arg(long)]
     drop_trimmed: bool,
 }
