@@ -392,6 +392,14 @@ impl SnapshotWriter {
         {
             return Ok(SnapshotOutcome::HeldAt(history.from));
         }
+        // It could not fit into the reserve, which a forced trim needs.
+        if history.snapshot_bytes() > MEMORY && self.log().has_full_unit().await {
+            let state = objects.replay_state();
+            let (_, bytes) = state.any_playable(&history.object)?.snapshot().finish();
+            if bytes > MEMORY {
+                return Ok(SnapshotOutcome::HeldAt(history.from));
+            }
+        }
         let mut value_bytes = None;
         if let Some(map) = map {
             if candidate.blocks_trim {

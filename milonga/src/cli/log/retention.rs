@@ -140,9 +140,17 @@ fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
     Ok(objects)
 }
 
+/// Loads objects of any size: one that has shrunk since its last snapshot may be all that fills a disk.
+async fn trim_after_snapshots(objects: &Objects, to: Position) -> Outcome<TrimResult> {
+    Ok(RetentionTask::new(objects)
+        .memory(u64::MAX)
+        .trim(to)
+        .await?)
+}
+
 pub(super) async fn trim(context: &CommandContext, to: Position, with_snapshots: bool) -> Outcome {
     if with_snapshots {
-        let kept = Box::pin(RetentionTask::new(&open_on_full_disks(context)?).trim(to)).await?;
+        let kept = trim_after_snapshots(&open_on_full_disks(context)?, to).await?;
         let hint = format!(
             "{NO_SNAPSHOT_HINT}; Kafka's topics need --force, too, which deletes their records below the position, and those that cursors have not read"
         );
@@ -168,7 +176,7 @@ pub(super) async fn trim_by_force(
                 "partition {name} begins at offset {start} now"
             ));
         }
-        let TrimResult { trimmed, .. } = Box::pin(RetentionTask::new(&objects).trim(to)).await?;
+        let TrimResult { trimmed, .. } = trim_after_snapshots(&objects, to).await?;
         if let Some(need) = policy.lacks_snapshot(to).await? {
             let why = explain_short_trim(trimmed, &need, NO_SNAPSHOT_HINT);
             return Err(Failure::conflict(why));
@@ -201,7 +209,7 @@ pub(crate) fn report_lost(names: &[String]) {
     }
 }
 
-const NO_SNAPSHOT_HINT: &str = "no snapshot was written: add space if the disk is full, run `milonga retain --memory SIZE` if the object is large, or else the program that writes it";
+const NO_SNAPSHOT_HINT: &str = "no snapshot was written: add space if the disk is full, or run the program that writes the object";
 pub(crate) const SNAPSHOTS_HINT: &str = "--snapshots writes a snapshot first";
 
 /// Prints the new trim point, and what held the trim back.
