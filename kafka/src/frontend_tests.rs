@@ -556,6 +556,32 @@ async fn changes_are_kept_once_their_topic_is_created() {
     assert_eq!(Cursors::of(front.objects()).all().await.unwrap().len(), 1);
 }
 
+/// Regression: the partitions and cursors of a removed namespace blocked all trims.
+#[tokio::test(start_paused = true)]
+async fn the_parts_of_a_namespace_are_removed_and_no_others() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    for name in ["kafka", "kafka/inner"] {
+        let (log, mut options) = (connect(&cluster), options(1, None));
+        options.name = name.to_owned();
+        let front = Frontend::open(&log, options).await.unwrap();
+        let source = [("milonga.changes".to_owned(), "map:m".to_owned())];
+        front
+            .create_topic("inner", None, source.into())
+            .await
+            .unwrap();
+    }
+    let objects = Objects::new(&connect(&cluster));
+    let mut own = Frontend::parts(&objects).await.unwrap();
+    own.retain(|_, namespace| namespace == "kafka");
+    let own: Vec<_> = own.into_keys().collect();
+
+    Frontend::remove_parts(&objects, &own).await.unwrap();
+
+    let left = Frontend::parts(&objects).await.unwrap();
+    assert_eq!(left.into_values().collect::<Vec<_>>(), ["kafka/inner"; 2]);
+    assert_eq!(Cursors::of(&objects).all().await.unwrap().len(), 1);
+}
+
 /// Writes snapshots of all objects, and trims what nothing needs.
 async fn trim(cluster: &Cluster) {
     let objects = Objects::new(&connect_as(cluster, Role::Control));

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use milonga_client::agreed_time;
 use milonga_host::Moment;
+use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::RetentionState;
-use milonga_objects::{Object, Objects, OpenError, PlayError, RetentionPolicy, UpdateVolume, View};
+use milonga_objects::{
+    Cursors, Object, Objects, OpenError, PlayError, RetentionPolicy, UpdateVolume, View,
+};
 use milonga_wire::Position;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
 
@@ -108,22 +111,41 @@ impl Frontend {
         objects.register::<Transactions>();
     }
 
-    /// The existing namespace whose partition or transactions the object `name` holds.
+    /// The names of the objects with partitions or transactions, each with its namespace, if that exists.
     ///
     /// # Errors
     /// [`PlayError`]: the directory could not be read.
-    pub async fn namespace_of(objects: &Objects, name: &str) -> Result<Option<String>, PlayError> {
-        let all = objects.all().await?;
-        let is_part = |kind: &str| [Partition::KIND, Transactions::KIND].contains(&kind);
-        if !all
-            .iter()
-            .any(|(it, listed)| it == name && is_part(&listed.kind))
-        {
-            return Ok(None);
+    pub async fn parts(objects: &Objects) -> Result<BTreeMap<String, String>, PlayError> {
+        let all: BTreeMap<_, _> = objects.all().await?.into_iter().collect();
+        let parts = all.iter().filter_map(|(name, listed)| {
+            // A namespace may have slashes: `NAME/transactions`, `NAME/TOPIC/NUMBER@POSITION`.
+            let namespace = match listed.kind.as_str() {
+                Transactions::KIND => name.strip_suffix("/transactions")?,
+                Partition::KIND => name.rsplitn(3, '/').nth(2)?,
+                _ => return None,
+            };
+            let exists = all.get(namespace)?.kind == Catalog::KIND;
+            exists.then(|| (name.clone(), namespace.to_owned()))
+        });
+        Ok(parts.collect())
+    }
+
+    /// Removes parts of a namespace whose catalogue was removed, with the cursors of their change feeds.
+    /// Without a front end they would block all trims.
+    ///
+    /// # Errors
+    /// [`OpenError`]. Some of them may have been removed.
+    pub async fn remove_parts(objects: &Objects, names: &[String]) -> Result<(), OpenError> {
+        let cursors = Cursors::of(objects);
+        for (name, _) in cursors.all().await? {
+            if names.contains(&name) {
+                cursors.remove(&name, CursorCondition::Always).await?;
+            }
         }
-        let catalogs = all.into_iter().filter(|(_, it)| it.kind == Catalog::KIND);
-        let mut namespaces = catalogs.map(|(namespace, _)| namespace);
-        Ok(namespaces.rfind(|namespace| name.starts_with(&format!("{namespace}/"))))
+        for some in names.chunks(CONCURRENT_PARTITIONS_MAX) {
+            try_join_all(some.iter().map(|name| objects.remove(name))).await?;
+        }
+        Ok(())
     }
 
     /// Prepares a forced trim up to `position`, without a front end: deletes the records of all

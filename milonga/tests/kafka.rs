@@ -218,7 +218,7 @@ fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {
 
     run(&["object", "remove", "kafka/transactions"]).refused(4, &["Kafka namespace `kafka`"]);
     run(&["object", "remove", "kafka"]).done();
-    run(&["object", "remove", "kafka/transactions"]).done();
+    run(&["object", "remove", "kafka/transactions"]).refused(5, &["there is no object"]);
     assert!(address("the topics or their").contains("the servers keep running"));
     assert_eq!(kafka.stream.read(&mut [0]).unwrap(), 0, "it is closed");
     run(&["log", "append", "x"]).done();

@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use milonga_client::Position;
+use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::lock::LockState;
 use milonga_objects::{Lock, Object, Objects, PlayError};
@@ -77,12 +78,19 @@ impl ObjectCommand {
             (ObjectAction::Remove, None) if names.len() == 1 => {
                 let name = &names[0];
                 check_unused(&objects, check_user_object(name)?).await?;
+                let mut parts = Frontend::parts(&objects).await?;
+                parts.retain(|_, namespace| namespace == name);
                 let Some(removed) = objects.remove(name).await? else {
                     return Err(Failure::not_found(format!(
                         "there is no object `{name}`; see `milonga object list`"
                     )));
                 };
-                let text = format!("removed {name}, which was a {}", removed.kind);
+                let mut text = format!("removed {name}, which was a {}", removed.kind);
+                if !parts.is_empty() {
+                    let parts: Vec<_> = parts.into_keys().collect();
+                    Frontend::remove_parts(&objects, &parts).await?;
+                    text += ", with its topics and transactions";
+                }
                 context.output.one(&shown(name.clone(), removed), || text)
             }
             _ => Err(Failure::usage(
@@ -132,7 +140,7 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
             )));
         }
     }
-    if let Some(namespace) = milonga_kafka::Frontend::namespace_of(objects, name).await? {
+    if let Some(namespace) = Frontend::parts(objects).await?.get(name) {
         return Err(Failure::conflict(format!(
             "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; delete topics with a Kafka client, or remove `{namespace}` with all its topics"
         )));
