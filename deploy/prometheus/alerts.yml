@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "the mirror kept by {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
           fix: "check the log of `milonga cluster mirror`, and the network between the clusters"
+      - alert: MilongaRetentionBlocked
+        expr: max(milonga_retention_blocked) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "the log keeps growing, since records that its retention releases are still needed"
+          fix: "`milonga log retention` shows what needs them (trim-blocked)"
       - alert: MilongaEtcdQuota
         expr: milonga_etcd_quota_used_ratio > 0.8
         for: 5m

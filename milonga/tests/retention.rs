@@ -271,3 +271,29 @@ fn a_held_lock_is_not_removed_and_a_watch_ends_with_its_map() {
     dev.run(&["object", "remove", "default"]).done();
     assert_eq!(watch.wait().unwrap().code(), Some(5));
 }
+
+/// Regression: a forgotten cursor filled the disks, and nothing said so.
+#[test]
+fn a_blocked_retention_is_reported() {
+    let dev = Dev::start(&SMALL);
+    let is_reported = || {
+        dev.run(&["cluster", "status"])
+            .done()
+            .out
+            .contains("trim-blocked")
+    };
+    dev.run(&["cursor", "set", "forgotten", "0"]).done();
+    let append = ["log", "append", "--lines", "-"];
+    dev.feed(&append, "x\n".repeat(2_000).as_bytes()).done();
+    assert!(!is_reported());
+    dev.run(&["log", "retention", "--age", "1ms"]).done();
+
+    dev.run(&["retain", "--once"]).done();
+    let retained = dev.run(&["retain", "--once"]).done();
+
+    assert!(retained.err.contains("cannot trim"), "{}", retained.err);
+    assert!(is_reported());
+    dev.run(&["cursor", "delete", "forgotten"]).done();
+    dev.run(&["retain", "--once"]).done();
+    assert!(!is_reported());
+}

@@ -32,3 +32,13 @@ pub(crate) fn playback_lag() -> Gauge {
     );
     gauge!(name)
 }
+
+/// 1 while a need keeps trims far behind the retention.
+pub(crate) fn retention_blocked() -> Gauge {
+    let name = "milonga_retention_blocked";
+    describe_gauge!(
+        name,
+        "1 while an object or a cursor keeps trims far behind the retention, otherwise 0."
+    );
+    gauge!(name)
+}

@@ -5,17 +5,18 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_objects::Objects;
+use milonga_client::Position;
+use milonga_objects::{Objects, RetentionPolicy};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::front_ends::{FrontEndList, total_lag};
 use crate::output::{json, line, or_dash, table, with_former_keys};
-use crate::status::{ClusterStatus, ServerRow};
+use crate::status::{ClusterIssue, ClusterStatus, ServerRow};
 
 /// Default deadline for a majority of the layout servers.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Deadline for the list of front ends.
+/// Deadline for the list of front ends, and for the retention.
 const FRONT_ENDS_DEADLINE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -28,16 +29,37 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
         if !wait || status.health == "ok" || waited > log.options().deadline {
             if status.end.is_some() {
                 let quick = log.with_deadline(FRONT_ENDS_DEADLINE);
-                let mut listed = FrontEndList::new(&Objects::new(&quick));
+                let (objects, clock) = (Objects::new(&quick), &log.host().clock);
+                let mut listed = FrontEndList::new(&objects);
                 // The deadline holds for each read of the log, and slow units may need many.
-                let read = log.host().clock.within(DEADLINE, listed.read());
-                status.front_ends = read.await.unwrap_or_default();
+                let (front_ends, blocked) = tokio::join!(
+                    biased;
+                    clock.within(DEADLINE, listed.read()),
+                    clock.within(DEADLINE, blocked_trim(&objects, &status))
+                );
+                status.front_ends = front_ends.unwrap_or_default();
+                status.advice.extend(blocked.ok().flatten());
             }
             print(&status, context)?;
             return check_health(&status, wait);
         }
         log.host().clock.sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Advice if trims are far behind the retention; a mirror follows those of its source.
+async fn blocked_trim(objects: &Objects, status: &ClusterStatus) -> Option<ClusterIssue> {
+    let trimmed = Position(status.trimmed.filter(|_| !status.mirror)?);
+    let due = RetentionPolicy::of(objects)
+        .find_overdue(trimmed)
+        .await
+        .ok()??;
+    Some(ClusterIssue {
+        code: "trim-blocked",
+        subject: "the log".to_owned(),
+        text: format!("is trimmed to {trimmed}, but its retention releases all below {due}"),
+        fix: "`milonga log retention` shows what needs those records".to_owned(),
+    })
 }
 
 fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use milonga_client::CLOCKS_APART_MAX;
-use milonga_wire::Position;
+use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ImageError, ImageReader, ImageWriter};
@@ -180,6 +180,23 @@ impl RetentionState {
         let by_age = by_age.map(|(age, now)| self.older_than(age, now));
         let by_size = bytes.map(|bytes| self.position_before(bytes.max(bytes_min)));
         by_age.max(by_size).unwrap_or(Position::FIRST)
+    }
+
+    /// The position up to which a log that has the records `kept` should long have been trimmed, if that
+    /// would delete more than a fifth of them.
+    pub(super) fn overdue(
+        &self,
+        now_ms: Option<u64>,
+        bytes_min: u64,
+        kept: Span,
+    ) -> Option<Position> {
+        /// Positions by which trims may always be behind: snapshots have some.
+        const POSITIONS_MIN: u64 = 1_000;
+        /// Time for the rounds of retention, and for Kafka's copies of old batches.
+        const DELAY_MS: u64 = 10 * 60 * 1_000;
+        let delay_ms = self.retention.age_ms.unwrap_or_default().min(DELAY_MS);
+        let due = self.retained_at_least(now_ms.map(|now| now.saturating_sub(delay_ms)), bytes_min);
+        (due > kept.start.plus(POSITIONS_MIN.max(kept.len() / 5))).then_some(due)
     }
 
     fn add_mark(&mut self, mark: TimedEnd) {

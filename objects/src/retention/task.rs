@@ -7,12 +7,14 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span};
 use tokio_util::sync::CancellationToken;
 
+use super::needs::ObjectHistory;
 use super::size::estimate_bytes;
 use super::snapshots::SnapshotWriter;
 use super::{
-    LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate, TimedEnd,
-    TrimResult,
+    LeaseWatch, Pin, RequiredRange, RetentionError, RetentionPolicy, RetentionState,
+    RetentionUpdate, TimedEnd, TrimResult,
 };
+use crate::metrics::retention_blocked;
 use crate::observed_leases::ObservedLeases;
 use crate::{Object, Objects, PlayError};
 
@@ -29,6 +31,38 @@ const OBJECT_BYTES_FACTOR: u64 = 2;
 /// so, and the smallest reserve has 8 MiB.
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
+/// The least size limit for objects with so many bytes.
+fn size_limit_min(bytes: impl Iterator<Item = u64>) -> u64 {
+    bytes.sum::<u64>().saturating_mul(OBJECT_BYTES_FACTOR)
+}
+
+impl RetentionPolicy {
+    /// The position up to which the log should long have been trimmed, if it is far above `trimmed`:
+    /// something needs old records, or no task runs. Appends nothing.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub fn find_overdue(
+        &self,
+        trimmed: Position,
+    ) -> BoxFuture<'_, Result<Option<Position>, PlayError>> {
+        Box::pin(async move {
+            let now_ms = match self.read(RetentionState::retention).await?.age_ms {
+                Some(_) => agreed_time(self.log()).await,
+                None => None,
+            };
+            let kept = Span::new(trimmed, self.played().max(trimmed));
+            let overdue = |bytes_min| self.read_stale(|it| it.overdue(now_ms, bytes_min, kept));
+            if overdue(0).is_none() {
+                return Ok(None);
+            }
+            let histories = self.histories().await?;
+            let bytes = histories.iter().map(ObjectHistory::snapshot_bytes);
+            Ok(overdue(size_limit_min(bytes)))
+        })
+    }
+}
+
 /// Background task that carries out a [`RetentionPolicy`]. Any number may run at once: a lock lets
 /// one at a time write snapshots, and the other steps are idempotent.
 ///
@@ -43,6 +77,8 @@ pub struct RetentionTask {
     trimmed: Position,
     /// It has written a mark while no disk was full, and not used the reserve since.
     may_use_reserve: bool,
+    /// The need that made the last trim overdue.
+    blocker: Option<String>,
 }
 
 impl RetentionTask {
@@ -55,6 +91,7 @@ impl RetentionTask {
             pins: ObservedLeases::default(),
             trimmed: Position::FIRST,
             may_use_reserve: false,
+            blocker: None,
         }
     }
 
@@ -142,7 +179,7 @@ impl RetentionTask {
             let histories = self.policy.histories().await?;
             self.pause = PAUSE.max(PAUSE_PER_OBJECT * histories.len() as u32);
             let bytes = histories.iter().map(|it| self.snapshots.bytes_of(it));
-            let bytes_min = bytes.sum::<u64>().saturating_mul(OBJECT_BYTES_FACTOR);
+            let bytes_min = size_limit_min(bytes);
             let known = |state: &RetentionState| {
                 (state.retained_at_least(now_ms, bytes_min), state.every())
             };
@@ -151,12 +188,31 @@ impl RetentionTask {
             // Read again: snapshots may take minutes, and an admin may have corrected the policy.
             let to = self.policy.read(|it| it.retained_from(now_ms)).await?;
             if to <= self.trimmed {
+                self.report_blocker(None);
                 return Ok(None);
             }
             let result = self.policy.trim(to).await?;
             self.trimmed = result.trimmed;
+            let kept = Span::new(result.trimmed, end.max(result.trimmed));
+            let overdue = self
+                .policy
+                .read_stale(|it| it.overdue(now_ms, bytes_min, kept));
+            self.report_blocker(overdue.and(result.held_by.as_ref()));
             Ok(Some(result))
         })
+    }
+
+    /// Sets the gauge of overdue trims, and warns once of each need that blocks them.
+    fn report_blocker(&mut self, need: Option<&RequiredRange>) {
+        retention_blocked().set(u8::from(need.is_some()));
+        let before = std::mem::replace(&mut self.blocker, need.map(|need| need.what.clone()));
+        if let Some(need) = need.filter(|_| before != self.blocker) {
+            tracing::warn!(
+                by = need.what,
+                from = %need.from,
+                "retention cannot trim the log; see `milonga log retention`"
+            );
+        }
     }
 
     /// Writes a mark and small snapshots into the reserve, so that later rounds can trim. Once until

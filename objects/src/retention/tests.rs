@@ -995,3 +995,33 @@ async fn the_snapshot_of_an_unused_object_covers_no_unwritten_position() {
     let (_, manifest) = manifests.unwrap().pop_last().unwrap();
     assert!(manifest.as_of <= unwritten);
 }
+
+/// A burst of records that has just become old is no reason to call an operator.
+#[test]
+fn a_trim_is_overdue_once_it_is_late_and_a_large_part_of_the_log() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut state = RetentionState::default();
+    let (age_ms, bytes) = (Some(HOUR_MS), None);
+    state.apply(
+        Position(0),
+        RetentionUpdate::Retain(Retention { age_ms, bytes }),
+    );
+    let (wall_ms, end, bytes) = (HOUR_MS, Position(5_000), 0);
+    state.apply(
+        end,
+        RetentionUpdate::Mark(TimedEnd {
+            wall_ms,
+            end,
+            bytes,
+        }),
+    );
+    let overdue = |minutes: u64, trimmed, end| {
+        let kept = Span::new(Position(trimmed), Position(end));
+        state.overdue(Some(2 * HOUR_MS + minutes * 60_000), 0, kept)
+    };
+
+    assert_eq!(overdue(11, 0, 20_000), Some(end));
+    assert_eq!(overdue(9, 0, 20_000), None);
+    assert_eq!(overdue(11, 0, 30_000), None);
+    assert_eq!(overdue(11, 4_500, 5_000), None);
+}
