@@ -148,6 +148,30 @@ impl Frontend {
         Ok(())
     }
 
+    /// Sets `retention.ms` of all topics of all namespaces to no limit, without a front end: the first
+    /// one on a restored backup would delete its old records.
+    ///
+    /// # Errors
+    /// [`OpenError`]. Some topics may have been changed; call it again.
+    pub async fn keep_old_records(objects: &Objects) -> Result<(), OpenError> {
+        let all = objects.all().await?.into_iter();
+        for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
+            let catalog: View<Catalog> = objects.host(listed.stream);
+            let topics = catalog.read(|it| it.topics.keys().cloned().collect::<Vec<_>>());
+            let unlimited = async |name: &String| {
+                let settings = [("retention.ms".to_owned(), Some("-1".to_owned()))].into();
+                let name = name.clone();
+                catalog
+                    .update(&CatalogUpdate::Configure { name, settings })
+                    .await
+            };
+            for some in topics.await?.chunks(CONCURRENT_PARTITIONS_MAX) {
+                try_join_all(some.iter().map(unlimited)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Prepares a forced trim up to `position`, without a front end: deletes the records of all
     /// partitions up to the last one below it, and makes the types of all objects known to `objects`,
     /// for snapshots. Topics, groups and offsets stay. Returns the partitions that lost records, with

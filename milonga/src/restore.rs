@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use milonga_client::control::{self, Genesis, SavedLog};
 use milonga_client::{Log, Position};
+use milonga_kafka::Frontend;
 use milonga_objects::Objects;
 use milonga_objects::retention::{Retention, RetentionPolicy, RetentionState, RetentionUpdate};
 use milonga_wire::DecidedLayout;
@@ -23,7 +24,7 @@ pub(crate) struct PendingRestore {
 
 impl PendingRestore {
     /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`, the new
-    /// log has no retention limit.
+    /// log has no retention limit, and its topics have no age limit.
     pub(crate) fn open(dir: &Path, to: Option<u64>, keeps_all: bool) -> Outcome<Self> {
         let saved = StoredBackup::open(dir)?;
         let end = saved.end(to)?;
@@ -62,9 +63,13 @@ impl PendingRestore {
         }
         remove_mirror_cursors(log).await;
         let retention = policy.read(RetentionState::retention).await;
-        if retention.is_ok_and(Retention::has_limit) {
+        let kafka = Frontend::parts(policy.objects()).await;
+        if self.keeps_all {
+            Box::pin(Frontend::keep_old_records(policy.objects())).await?;
+        } else if retention.is_ok_and(Retention::has_limit) || kafka.is_ok_and(|it| !it.is_empty())
+        {
             notice(format_args!(
-                "the restored retention may delete old records within seconds: see `milonga log retention`; to keep them, restore to blank servers with --keep-all"
+                "the restored retention, of the log or of Kafka's topics, may delete old records within seconds; to keep them, restore to blank servers with --keep-all"
             ));
         }
         Ok(restored)

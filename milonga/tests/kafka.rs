@@ -153,6 +153,26 @@ fn a_forced_trim_with_snapshots_keeps_topics_and_offsets() {
     front.produce_at(2);
 }
 
+/// Regression: the first front end deleted the records of an old backup, despite `--keep-all`.
+#[test]
+fn a_restore_removes_the_age_limits_of_topics_on_request() {
+    let dev = Dev::start(&SMALL);
+    Frontend::start(&dev).ask((3, 1), TOPIC);
+    let backup = dev.file("backup");
+    dev.run(&["cluster", "backup", &backup]).done();
+
+    let has_limits = [&[][..], &["--keep-all"]].map(|flags| {
+        let restored = Dev::start(&[&SMALL[..], &["--restore", &backup], flags].concat());
+        // `DescribeConfigs` for all settings of the topic.
+        let request = [&TOPIC[..4], &[2], &TOPIC[4..], &[0xff; 4], &[0]].concat();
+        let settings = Frontend::start(&restored).ask((32, 1), &request);
+        assert!(contains(&settings, b"retention.ms"));
+        contains(&settings, b"604800000")
+    });
+
+    assert_eq!(has_limits, [true, false]);
+}
+
 /// Clients print the message, and know nothing else about the refusal.
 #[test]
 fn a_refused_topic_setting_is_named() {

@@ -27,7 +27,8 @@ pub(super) struct RestoreArguments {
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION")]
     to: Option<u64>,
-    /// Removes the limits of the restored retention, which would delete old records at once.
+    /// Removes the limits of the restored retention, and `retention.ms` of Kafka's topics, which
+    /// would delete old records at once.
     #[arg(long)]
     keep_all: bool,
     #[command(flatten)]

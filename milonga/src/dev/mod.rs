@@ -50,7 +50,8 @@ pub(crate) struct DevOptions {
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION", requires = "restore")]
     to: Option<u64>,
-    /// Removes the limits of the restored retention, which would delete old records at once.
+    /// Removes the limits of the restored retention, and `retention.ms` of Kafka's topics, which
+    /// would delete old records at once.
     #[arg(long, requires = "restore")]
     keep_all: bool,
     /// Also serves the etcd API [at 127.0.0.1:2379].
