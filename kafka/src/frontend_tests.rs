@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
-use milonga_client::control::{MirrorCopier, promote};
+use milonga_client::control::{ChangeRequest, MirrorCopier, apply_request, promote};
 use milonga_client::{Log, Options};
 use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
-use milonga_wire::Role;
+use milonga_wire::{Role, Span};
 use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
@@ -209,6 +209,47 @@ async fn a_partition_begins_above_what_a_forced_trim_deleted() {
     front.clean_up_at(0).await.unwrap();
 
     assert_eq!(bounds(&front, "t").await, (2, 4));
+}
+
+/// Regression: consumers stopped at the first lost batch that a snapshot listed.
+#[tokio::test(start_paused = true)]
+async fn consumers_skip_batches_that_were_declared_lost() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    added.await.unwrap();
+    let aborted = transactional((producer.id, producer.epoch, 0), &["a"]);
+    write(&front, "t", aborted).await.unwrap();
+    front.end_transaction("p", producer, false).await.unwrap();
+    for value in ["lost", "last"] {
+        write(&front, "t", batch(PLAIN, 0, &[value])).await.unwrap();
+    }
+    let all = |partition: &Partition| partition.batches_from(0, u64::MAX, usize::MAX).unwrap();
+    let view = front.partition("t", 0).await.unwrap().view.clone();
+    view.snapshot().await.unwrap();
+    front.shared.transactions.snapshot().await.unwrap();
+    let positions: Vec<_> = view
+        .read_stale(all)
+        .iter()
+        .map(|it| it.0.position)
+        .collect();
+    drop((view, front));
+    for lost in &positions[1..3] {
+        cluster.damage("u-00", lost.0);
+        let request = ChangeRequest::DeclareLost(Span::one(*lost));
+        let admin = connect_as(&cluster, Role::Admin);
+        apply_request(&admin, &request, "test").await.unwrap();
+    }
+
+    let front = front_end(&cluster, 1).await;
+    front.clean_up_at(0).await.unwrap();
+
+    let partition = front.partition("t", 0).await.unwrap();
+    let stored = front.stored_batches(&partition, partition.view.read_stale(all));
+    let offsets: Vec<_> = stored.await.unwrap().iter().map(|it| it.0.offset).collect();
+    assert_eq!(offsets, [0, 1, 3], "the marker of the abort stays");
 }
 
 /// Takes over within a moment, however long the history. The one that clients write to saves it.

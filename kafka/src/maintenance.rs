@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use milonga_client::agreed_time;
+use milonga_client::{EntryKind, agreed_time};
 use milonga_host::Moment;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::retention::RetentionState;
@@ -19,7 +19,7 @@ use crate::compaction::{CompactedBatch, Compaction};
 use crate::error::KafkaError;
 use crate::frontend::{Frontend, HEARTBEAT};
 use crate::open_partition::PartitionHandle;
-use crate::partition::{Partition, PartitionUpdate};
+use crate::partition::{BatchEntry, Partition, PartitionUpdate};
 use crate::settings;
 use crate::topics::CONCURRENT_PARTITIONS_MAX;
 use crate::transactions::{TransactionUpdate, Transactions};
@@ -40,6 +40,8 @@ const SAVED_BATCH_BYTES: u64 = 20;
 const RECORD_HEAD_BYTES: u64 = 64;
 /// Batches that one update of a compaction removes.
 const REMOVED_MAX: usize = 20_000;
+/// Batches of a lost range that are read at a time; each may have a megabyte.
+const CHECKED_MAX: usize = 64;
 /// Time after which groups without members, and transactional ids, are forgotten: seven days.
 const UNUSED_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
@@ -308,7 +310,7 @@ impl Frontend {
                 Some((name, topic, number)) => {
                     let done = self.clean_partition(name, topic.created, *number, round);
                     if let Err(error) = done.await {
-                        tracing::info!(?error, object, "partition cleanup failed; retrying later");
+                        tracing::warn!(?error, object, "partition cleanup failed; retrying later");
                     }
                 }
                 // Its topic was deleted, and then something failed.
@@ -374,6 +376,7 @@ impl Frontend {
                 tracing::warn!(topic, number, start, "a forced trim deleted records");
             }
         }
+        self.give_up_lost(&partition).await?;
         self.abort_orphans(&partition.view).await?;
         // The defaults must not stand in for the settings of a topic that this copy lacks.
         let found = self.topic(topic, Topic::clone);
@@ -389,7 +392,7 @@ impl Frontend {
         if let Some(kept_ms) = settings::delete_retention_ms(&settings) {
             let compacted = self.compact(&partition, round.now_ms, kept_ms);
             if let Err(error) = compacted.await {
-                tracing::info!(?error, topic, number, "compaction failed; retrying later");
+                tracing::warn!(?error, topic, number, "compaction failed; retrying later");
             }
         }
         loop {
@@ -403,6 +406,51 @@ impl Frontend {
             let copies = copies.map(|(place, batch)| place.replaced_by(batch));
             write_all(&partition, copies.collect()).await?;
         }
+    }
+
+    /// Removes the batches that were declared lost after a snapshot had listed them. Consumers and
+    /// compactions would stop at them.
+    async fn give_up_lost(&self, partition: &PartitionHandle) -> Result<(), KafkaError> {
+        let decided = self.log().layout().await.map_err(PlayError::from)?;
+        let spans = &decided.layout.lost;
+        if *partition.checked_losses.lock() == *spans {
+            return Ok(());
+        }
+        let suspects = partition.view.read(|it| it.stored_in(spans)).await?;
+        for some in suspects.chunks(CHECKED_MAX) {
+            // A lost range may have records that survived.
+            let positions: BTreeSet<_> = some.iter().map(|it| it.position).collect();
+            let positions: Vec<_> = positions.into_iter().collect();
+            let read = self.log().read_each(&positions).await;
+            let mut lost: Vec<BatchEntry> = vec![];
+            for entry in read.map_err(PlayError::from)? {
+                match entry.kind {
+                    EntryKind::Junk { .. } => {
+                        lost.extend(some.iter().filter(|it| it.position == entry.position));
+                    }
+                    EntryKind::Data { .. } | EntryKind::Trimmed => {}
+                    EntryKind::Unknown | EntryKind::Unwritten => {
+                        return Err(KafkaError::NotReadable);
+                    }
+                }
+            }
+            if let Some(first) = lost.first() {
+                write_all(
+                    partition,
+                    partition.view.read_stale(|it| it.giving_up(&lost)),
+                )
+                .await?;
+                let (topic, from, batches) = (&partition.topic, first.offset, lost.len());
+                tracing::warn!(
+                    topic,
+                    from,
+                    batches,
+                    "consumers skip records that were declared lost"
+                );
+            }
+        }
+        partition.checked_losses.lock().clone_from(spans);
+        Ok(())
     }
 
     /// Removes records with newer ones of the same key, if enough has changed.

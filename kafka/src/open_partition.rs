@@ -7,8 +7,8 @@ use bytes::Bytes;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::View;
-use milonga_wire::Position;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
+use milonga_wire::{Position, Span};
 use tokio::sync::oneshot;
 
 use crate::error::KafkaError;
@@ -32,6 +32,8 @@ pub(crate) struct PartitionHandle {
     pub(crate) topic: String,
     /// Position at which its topic was created.
     pub(crate) created: Position,
+    /// The lost ranges of the log for which its batches were checked.
+    pub(crate) checked_losses: Mutex<Vec<Span>>,
     waiting: Mutex<WaitingBatches>,
 }
 
@@ -56,6 +58,7 @@ impl PartitionHandle {
             view,
             topic: topic.to_owned(),
             created,
+            checked_losses: Mutex::default(),
             waiting: Mutex::default(),
         }
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
-use milonga_wire::Position;
+use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::batch::{self, BatchHeader};
@@ -309,6 +309,29 @@ impl Partition {
         below
             .map(|(index, batch)| (*batch, self.recent(index)))
             .collect()
+    }
+
+    /// The batches at these positions of the log.
+    pub(crate) fn stored_in(&self, spans: &[Span]) -> Vec<BatchEntry> {
+        let is_within = |it: &BatchEntry| spans.iter().any(|span| span.contains(it.position));
+        self.batches.iter().copied().filter(is_within).collect()
+    }
+
+    /// The updates that give up batches. The marker of an abort is written again: without it, consumers
+    /// would discard the producer's later transactions, too.
+    pub(crate) fn giving_up(&self, lost: &[BatchEntry]) -> Vec<PartitionUpdate> {
+        let (mut updates, mut batches) = (vec![], vec![]);
+        for place in lost {
+            match self.aborted.iter().find(|it| it.marker == place.offset) {
+                Some(aborted) => {
+                    let marker = batch::marker(aborted.producer, 0, false, place.latest_ms);
+                    updates.push(place.replaced_by(marker));
+                }
+                None => batches.push((place.offset, place.position)),
+            }
+        }
+        updates.push(PartitionUpdate::Remove { batches });
+        updates
     }
 
     /// The next compaction, once half of the bytes are dirty, as in Kafka. Tombstones stay for
