@@ -270,6 +270,8 @@ impl Partition {
 
     /// The offset below which all records exceed the retention time or size; `None` if none do.
     pub(crate) fn old_below(&self, limits: RetentionLimits, now_ms: i64) -> Option<u64> {
+        /// Times further ahead are mistakes, such as microseconds.
+        const AHEAD_MAX_MS: i64 = 24 * 60 * 60 * 1_000;
         let mut kept = self.bytes();
         let mut below = self.start;
         for (index, batch) in self.batches.iter().enumerate() {
@@ -278,8 +280,8 @@ impl Partition {
                 .age_ms
                 .is_some_and(|age| batch.latest_ms < now_ms - age);
             let is_surplus = limits.bytes.is_some_and(|bytes| kept >= bytes);
-            // A batch without a time goes with the next one that is old.
-            if batch.latest_ms < 0 && !is_surplus {
+            // A batch without a valid time goes with the next one that is old.
+            if !(0..=now_ms + AHEAD_MAX_MS).contains(&batch.latest_ms) && !is_surplus {
                 continue;
             }
             if !is_old && !is_surplus {
@@ -906,6 +908,18 @@ mod tests {
         let one = u64::from(partition.batches[0].bytes);
         assert_eq!(below(None, Some(2 * one)), Some(2));
         assert_eq!(below(None, Some(4 * one)), None);
+    }
+
+    /// Regression: one time in microseconds kept all later records.
+    #[test]
+    fn a_batch_from_the_far_future_goes_with_the_next_old_one() {
+        let mut partition = Partition::default();
+        for (at, time_ms) in (0..).zip([1_000, 1 << 50, 2_000, 1 << 50, 9_000]) {
+            append(&mut partition, at, batch(PLAIN, time_ms, &["a"])).unwrap();
+        }
+        let (age_ms, bytes) = (Some(1_000), None);
+        let below = partition.old_below(RetentionLimits { age_ms, bytes }, 5_000);
+        assert_eq!(below, Some(3));
     }
 
     /// O2: a snapshot gives the same state, except for what is only cached.
