@@ -130,13 +130,16 @@ impl LeaseWatch {
                     free.insert(*stream);
                 }
                 Ok(true) if checks_sizes => {
-                    all += bytes_of(map).await.unwrap_or_default();
-                    if all > MEMORY {
-                        tracing::info!(
-                            "maps with leases are too large for this process; their leases expire only while a client has them open"
+                    let bytes = bytes_of(map).await.unwrap_or_default();
+                    if all + bytes > MEMORY {
+                        tracing::warn!(
+                            %stream,
+                            "a map with leases is too large for this process; they expire only while a client has it open"
                         );
                         free.insert(*stream);
                         self.too_large.insert(*stream);
+                    } else {
+                        all += bytes;
                     }
                 }
                 Ok(true) => {}
