@@ -148,6 +148,33 @@ fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
     dev.run(&["lock", "show", "l"]).refused(5, &["is free"]);
 }
 
+/// Regression: the lock was released once a wrapper had ended, while its worker was shutting down.
+#[test]
+fn a_lock_is_held_until_all_signalled_processes_have_ended() {
+    let dev = Dev::start(&SMALL);
+    // It asks after its wrapper has ended, whose process id it gets.
+    let worker = r#"trap 'while kill -0 $1; do sleep 0.01; done 2>/dev/null; "$0" lock show l; exit' TERM
+        echo started; while :; do sleep 0.1; done"#;
+    let mut running = milonga()
+        .env("MILONGA_CLUSTER", dev.file("milonga.toml"))
+        .args(["lock", "run", "l", "--owner", "anna", "--"])
+        .args(["sh", "-c", r#"sh -c "$0" "$1" $$; true"#, worker])
+        .arg(milonga().get_program())
+        .stdin(std::process::Stdio::null())
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut said = BufReader::new(running.stdout.take().unwrap()).lines();
+    assert_eq!(said.next().unwrap().unwrap(), "started");
+
+    let pid = rustix::process::Pid::from_child(&running);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+
+    assert!(said.any(|line| line.unwrap().contains("anna")));
+    assert_eq!(running.wait().unwrap().code(), Some(143));
+    dev.run(&["lock", "show", "l"]).refused(5, &["is free"]);
+}
+
 /// Regression: two jobs that named their host as the owner ran at once, and a job went on when its
 /// `lock run` was killed.
 #[test]

@@ -10,7 +10,7 @@ use futures_util::future::select_all;
 use milonga_client::{Log, Position};
 use milonga_objects::lock::{LockGuard, LockOutcome, LockOwner, LockState, LockUpdate};
 use milonga_objects::{Lock, Objects};
-use rustix::process::{Pid, Signal, getpgrp, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process, kill_process_group};
 use rustix::termios::tcgetpgrp;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix;
@@ -63,8 +63,8 @@ pub(super) enum LockCommand {
     /// Waits for a lock and runs a command while holding it. The command finds its fence in
     /// `MILONGA_FENCE`, as `--fence` takes it.
     ///
-    /// Signals are passed on to the command and all processes that it started. If the lock cannot
-    /// be renewed, they are killed before its lease expires.
+    /// Signals are passed on to the command and all processes that it started; the lock is held
+    /// until those have ended. If it cannot be renewed, they are killed before its lease expires.
     #[command(after_help = "Example:
   milonga lock run backup -- ./backup.sh
   milonga lock run backup --no-wait -- ./backup.sh     # exits 4 if the lock is held")]
@@ -283,33 +283,39 @@ async fn run_locked(name: &str, held: LockGuard, lease: Duration, command: &[Str
         shares_group,
     };
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
-    let signal_all = |signal| started.signal_all(signal);
     let mut poll = tokio::time::interval(Duration::from_millis(50));
-    let mut is_ending = false;
+    let (mut is_ending, mut ended) = (false, None);
+    // Processes that were asked to end. A shell ends at once, while its worker may still write.
+    let mut signalled = vec![];
     let status = loop {
         tokio::select! {
             biased;
-            status = child.wait() => break status.map_err(Failure::failed)?,
-            // The terminal sends these two to the whole group.
-            signal = signals.next() => if !(shares_group && [Signal::INT, Signal::QUIT].contains(&signal)) {
-                signal_all(signal);
-            },
+            signal = signals.next() => {
+                // The terminal sends these two to the whole group.
+                let is_sent = shares_group && [Signal::INT, Signal::QUIT].contains(&signal);
+                started.signal_all(Some(signal).filter(|_| !is_sent), &mut signalled);
+            }
+            status = child.wait(), if ended.is_none() => ended = Some(status.map_err(Failure::failed)?),
             _ = poll.tick() => {
                 let left = held.remaining();
                 if left.is_zero() {
                     is_ending = true;
-                    signal_all(Signal::KILL);
+                    started.signal_all(Some(Signal::KILL), &mut signalled);
                 } else if left < lease / 4 && !is_ending {
                     is_ending = true;
-                    signal_all(Signal::TERM);
+                    started.signal_all(Some(Signal::TERM), &mut signalled);
                 }
             }
+        }
+        signalled.retain(|process| is_running(*process));
+        if let Some(status) = ended.filter(|_| is_ending || signalled.is_empty()) {
+            break status;
         }
     };
     // The guard may have exited already.
     let _ = writeln!(guard, "ended");
     if is_ending {
-        signal_all(Signal::KILL);
+        started.signal_all(Some(Signal::KILL), &mut signalled);
         let text = format!(
             "the lock `{name}` could not be renewed while `{program}` ran; the command was stopped"
         );
@@ -333,17 +339,24 @@ struct LockedCommand {
 }
 
 impl LockedCommand {
-    /// Sends a signal to the command and its descendants. Some may have exited.
-    fn signal_all(self, signal: Signal) {
+    /// Adds the command and its descendants to the `known` processes, and sends them a signal. Some may
+    /// have exited.
+    fn signal_all(self, signal: Option<Signal>, known: &mut Vec<Pid>) {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return;
         };
+        add_tree(pid, known);
+        let Some(signal) = signal else {
+            return;
+        };
         if self.shares_group {
-            for process in process_tree(pid) {
-                let _ = kill_process(process, signal);
+            for process in known {
+                let _ = kill_process(*process, signal);
             }
         } else {
             let _ = kill_process_group(pid, signal);
+            // Others have left the group, as daemons do, and got no signal.
+            known.retain(|process| getpgid(Some(*process)) == Ok(pid));
         }
     }
 }
@@ -370,7 +383,7 @@ fn run_guard() -> Outcome {
     let mut lines = input.lines();
     let started = lines.next().map(serde_json::from_str::<LockedCommand>);
     if let (Some(Ok(started)), None) = (started, lines.next()) {
-        started.signal_all(Signal::KILL);
+        started.signal_all(Some(Signal::KILL), &mut vec![]);
     }
     Ok(())
 }
@@ -382,9 +395,19 @@ fn has_terminal() -> bool {
     group == Some(getpgrp())
 }
 
-/// A process and its living descendants.
-fn process_tree(first: Pid) -> Vec<Pid> {
-    let mut all = vec![first];
+/// False for a process that has exited, even if it was not waited for: a container may never do that.
+fn is_running(process: Pid) -> bool {
+    let path = format!("/proc/{}/stat", process.as_raw_nonzero());
+    let stat = std::fs::read_to_string(path).unwrap_or_default();
+    let state = stat.rsplit_once(") ");
+    state.is_some_and(|(_, state)| !state.starts_with('Z'))
+}
+
+/// Adds a process to `all`, and the living descendants of all of them.
+fn add_tree(first: Pid, all: &mut Vec<Pid>) {
+    if !all.contains(&first) {
+        all.push(first);
+    }
     let mut at = 0;
     while let Some(pid) = all.get(at).copied() {
         at += 1;
@@ -394,9 +417,12 @@ fn process_tree(first: Pid) -> Vec<Pid> {
         let children = children
             .split_whitespace()
             .filter_map(|child| child.parse().ok());
-        all.extend(children.filter_map(Pid::from_raw));
+        for child in children.filter_map(Pid::from_raw) {
+            if !all.contains(&child) {
+                all.push(child);
+            }
+        }
     }
-    all
 }
 
 /// The signals that ask a command to end.
