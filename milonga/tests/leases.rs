@@ -118,6 +118,8 @@ fn keys_expire_with_their_lease() {
 #[test]
 fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
     let dev = Dev::start(&SMALL);
+    // All callers with an unset variable would be one owner.
+    assert_eq!(dev.run(&["lock", "acquire", "l", "--owner", ""]).code, 2);
     dev.run(&["lock", "acquire", "l", "--lease", "1s"]).done();
     while dev.run(&["lock", "show", "l"]).code == 0 {}
     let owner = ["--owner", "a", "-o", "json"];

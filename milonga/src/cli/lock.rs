@@ -6,6 +6,7 @@ use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
 
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::select_all;
 use milonga_client::{Log, Position};
 use milonga_objects::lock::{LockGuard, LockOutcome, LockOwner, LockState, LockUpdate};
@@ -95,7 +96,7 @@ pub(super) struct HolderOptions {
     lease: Duration,
     /// Name of the holder [default: host, process id and a random suffix]. `acquire` with the same
     /// name renews the lock; two `run` with the same name exclude each other.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     owner: Option<String>,
 }
 
