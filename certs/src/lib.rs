@@ -34,6 +34,8 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
 };
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::retry_on_intr;
 use serde::Serialize;
 use time::{Duration, OffsetDateTime};
 
@@ -315,6 +317,7 @@ pub fn create_authority(
     let pair = new_authority(cluster, Validity { from_ms, days })?;
     let failed = |why| file_error(dir, why, "");
     fs::create_dir_all(dir).map_err(failed)?;
+    let _lock = lock_directory(dir);
     if force {
         back_up_authority(dir).map_err(failed)?;
     } else if let Ok(pem) = fs::read_to_string(dir.join("ca.pem"))
@@ -358,6 +361,7 @@ pub fn issue(
     if name == "ca" {
         return Err(IssueError::ReservedName);
     }
+    let _lock = lock_directory(dir);
     let authority = CertificatePair::load(&dir.join("ca.pem"), &dir.join("ca.key"), HINT)?;
     let from_ms = clock.wall_ms();
     let pair = match new_leaf(&authority, member, Validity { from_ms, days }) {
@@ -537,6 +541,14 @@ fn hex(bytes: &[u8]) -> String {
         write!(text, "{byte:02x}").expect("a string takes all text");
         text
     })
+}
+
+/// Waits for other commands in `dir`, and excludes them until the file is dropped: a key of one would end
+/// up beside a certificate of another. `None` if the directory is missing, or its file system has no locks.
+fn lock_directory(dir: &Path) -> Option<fs::File> {
+    let directory = fs::File::open(dir).ok()?;
+    let locked = retry_on_intr(|| flock(&directory, FlockOperation::LockExclusive));
+    locked.is_ok().then_some(directory)
 }
 
 /// Writes both files, or neither if one exists. The key comes first: a certificate without its key
@@ -817,6 +829,27 @@ mod tests {
             create_authority(&dir, &clock, &random, 30, true).unwrap();
             let kept = fs::read(dir.join(format!("ca.key.old-{number}"))).unwrap();
             assert_eq!(kept, before);
+        }
+    }
+
+    /// Regression: tools that set up several machines at once got keys of other certificates.
+    #[test]
+    fn commands_in_one_directory_take_turns() {
+        let (clock, random) = (Clock::real(), Random::real());
+        let member = ClusterMember::new(Role::Writer, "w".parse().unwrap());
+        for _ in 0..10 {
+            let dir = tempfile::tempdir().unwrap();
+            let set_up = || {
+                let created = create_authority(dir.path(), &clock, &random, 1, false);
+                issue(dir.path(), &member, &clock, 1, true).unwrap();
+                created.is_ok()
+            };
+            let created = std::thread::scope(|scope| {
+                [(); 4]
+                    .map(|()| scope.spawn(set_up))
+                    .map(|it| it.join().unwrap())
+            });
+            assert_eq!(created.iter().filter(|it| **it).count(), 1);
         }
     }
 }

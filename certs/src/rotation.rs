@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::{
     BACKDATED, CertificatePair, DAYS, HINT, IssueError, Validity, cluster_of, details,
-    new_authority, sign, write_new,
+    lock_directory, new_authority, sign, write_new,
 };
 
 /// Files of the new authority, until it issues certificates.
@@ -59,6 +59,7 @@ pub fn rotate(
     clock: &Clock,
     days: u32,
 ) -> Result<RotationResult, IssueError> {
+    let _lock = lock_directory(dir);
     let mut trusted = authorities(dir)?;
     let next = NEXT.map(|name| dir.join(name));
     let is_begun = is_begun(dir);
