@@ -2,12 +2,24 @@
 # Prints secrets with the certificates that milonga.yaml mounts. Each kind of server gets only its
 # own keys; the authority's key stays in ./certs.
 #
+#   milonga certs init       # once, for a new cluster
 #   deploy/kubernetes/certs.sh [DIR] | kubectl -n milonga apply -f -
 set -eu
-dir=${1:-certs}
+dir=${1-certs}
 milonga=${MILONGA:-milonga}
-[ -e "$dir/ca.pem" ] || "$milonga" certs init --dir "$dir" >&2
-issue() { [ -e "$dir/$2.pem" ] || "$milonga" certs issue --dir "$dir" --role "$1" --name "$2" >&2; }
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+# Secrets of a new authority would lock a running cluster out of its volumes.
+[ -s "$dir/ca.pem" ] ||
+    fail "there is no authority in '$dir'; name the cluster's directory, or for a new cluster run: milonga certs init"
+issue() {
+    [ -e "$dir/$2.pem" ] || "$milonga" certs issue --dir "$dir" --role "$1" --name "$2" >&2
+    for file in "$dir/$2.pem" "$dir/$2.key"; do
+        [ -s "$file" ] && [ -r "$file" ] || fail "$file is missing, empty or unreadable"
+    done
+}
 secret() { # name, certificates
     printf -- '---\napiVersion: v1\nkind: Secret\nmetadata: {name: milonga-%s}\ndata:\n' "$1"
     shift

@@ -1,6 +1,7 @@
 # A cluster of three layout servers, two sequencers and two chains of three.
 #
 #   kubectl create namespace milonga
+#   milonga certs init                                              # once: the authority, in ./certs
 #   deploy/kubernetes/certs.sh | kubectl -n milonga apply -f -      # certificates, as secrets
 #   kubectl -n milonga apply -f deploy/kubernetes/milonga.yaml
 #   kubectl -n milonga port-forward service/dashboard 9750          # then open http://127.0.0.1:9750/

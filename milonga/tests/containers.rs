@@ -180,3 +180,31 @@ fn a_cluster_of_containers_goes_on_when_some_are_killed() {
         "{read}"
     );
 }
+
+/// Regression: in another directory it printed secrets of a new authority, which replaced the cluster's.
+#[test]
+fn secrets_for_kubernetes_are_printed_only_from_a_complete_directory() {
+    let home = TempDir::new().unwrap();
+    let program = env!("CARGO_BIN_EXE_milonga");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/kubernetes/certs.sh");
+    let prints = || {
+        let mut command = Command::new(&script);
+        let ran = command
+            .env("MILONGA", program)
+            .current_dir(&home)
+            .output()
+            .unwrap();
+        assert_eq!(ran.status.success(), !ran.stdout.is_empty());
+        ran.status.success()
+    };
+    assert!(!prints());
+    output(
+        Command::new(program)
+            .args(["certs", "init"])
+            .current_dir(&home),
+    )
+    .unwrap();
+    assert!(prints());
+    std::fs::remove_file(home.path().join("certs/unit-0.key")).unwrap();
+    assert!(!prints());
+}
