@@ -572,8 +572,8 @@ fn a_follower_with_a_cursor_goes_on_where_the_last_one_stopped() {
         .refused(4, &["another consumer uses the cursor `c`"]);
     dev.run(&["log", "append", "f"]).done();
     assert_eq!(lines.next().unwrap().unwrap(), "f", "it goes on");
-    first.kill().unwrap();
-    first.wait().unwrap();
+    drop(lines);
+    assert_eq!(first.wait().unwrap().code(), Some(1), "its reader has died");
     dev.run(&["log", "append", "g"]).done();
     let end = dev.run(&["log", "end", "-o", "json"]).done().json();
     assert!(end["end"].as_u64() < Some(40), "moves lead to moves: {end}");

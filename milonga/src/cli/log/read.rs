@@ -58,7 +58,8 @@ pub(crate) struct FollowArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "from")]
     since: Option<TimeArgument>,
     /// Starts at this cursor and moves it past printed entries. Each entry is printed once, or
-    /// again after a crash.
+    /// again after a crash. The reader of a pipe may die with unread ones: if it must handle all,
+    /// let it move the cursor itself (`milonga cursor set`).
     #[arg(long, value_name = "NAME", value_parser = parse_cursor_name)]
     cursor: Option<String>,
     /// Only entries of this stream.
@@ -236,6 +237,9 @@ impl FollowArguments {
             notice("note: the stream has no records yet");
         }
         let mut printer = EntryPrinter::new(context, self.raw, stream);
+        if cursor.is_some() {
+            printer.on_error = left_unread;
+        }
         printer.read_names(&log).await;
         let mut follower = log.follow(from);
         let mut left = self.count.unwrap_or(u64::MAX);
@@ -256,7 +260,7 @@ impl FollowArguments {
                     tokio::select! {
                         biased;
                         next = follower.next() => next,
-                        () = &mut closed => return Ok(()),
+                        () = &mut closed => return (printer.on_error)(io::ErrorKind::BrokenPipe.into()),
                     }
                 }
                 Ok(Some(entry)) => Ok(entry),
@@ -309,6 +313,14 @@ impl FollowArguments {
             None => Ok(()),
         }
     }
+}
+
+/// With a cursor, a closed pipe is a failure: its reader may have died before it had everything.
+#[allow(clippy::needless_pass_by_value)] // Fits `or_else`.
+fn left_unread(error: io::Error) -> Outcome {
+    Err(Failure::failed(format!(
+        "cannot write to stdout: {error}; the cursor may have passed entries that were printed but not read; `milonga cursor set` moves it back"
+    )))
 }
 
 /// A cursor that only one follower may use at a time.
@@ -425,6 +437,8 @@ struct EntryPrinter {
     trimmed: Span,
     /// Names of streams, for JSON.
     names: BTreeMap<StreamId, String>,
+    /// Handles a failed write.
+    on_error: fn(io::Error) -> Outcome,
 }
 
 #[derive(Copy, Clone)]
@@ -449,6 +463,7 @@ impl EntryPrinter {
             lost: None,
             trimmed: Span::new(Position::FIRST, Position::FIRST),
             names: BTreeMap::new(),
+            on_error: ended,
         }
     }
 
@@ -501,7 +516,7 @@ impl EntryPrinter {
                 }
                 EntryFormat::Text => text(out, entry),
             };
-            written.or_else(ended)?;
+            written.or_else(self.on_error)?;
         }
         Ok(())
     }
@@ -530,12 +545,12 @@ impl EntryPrinter {
             EntryFormat::Json => writeln!(self.out, "{}", json(&printed)),
             EntryFormat::Text => writeln!(self.out, "{from:>10}  (trimmed, up to {end})"),
         };
-        written.or_else(ended)
+        written.or_else(self.on_error)
     }
 
     fn flush(&mut self) -> Outcome {
         self.print_trimmed_rest()?;
-        self.out.flush().or_else(ended)
+        self.out.flush().or_else(self.on_error)
     }
 
     fn report_trimmed(&mut self) {
