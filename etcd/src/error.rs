@@ -38,7 +38,9 @@ pub(crate) enum EtcdError {
     PermissionDenied,
     #[error("the keys are being imported; if that has failed, begin it again")]
     Importing,
-    #[error("there are keys already; import into another keyspace")]
+    #[error(
+        "there are keys already; start without --import to serve them, or import into another keyspace"
+    )]
     NotEmpty,
     #[error("another import has begun, and replaces this one")]
     OtherImport,
