@@ -164,6 +164,22 @@ if [ -x "$2/etcd" ]; then # Only one package brings the server.
     move_from_etcd few put colour red # They are in the database in another way.
 fi
 
+echo quota # etcd's way out: delete, compact, and disarm.
+(
+    trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+    export ETCDCTL_ENDPOINTS=127.0.0.1:$(free_ports.sh 1)
+    "$MILONGA" --cluster "$WORK/cluster/milonga.toml" etcd --listen "$ETCDCTL_ENDPOINTS" \
+        --keyspace "small_$1" --quota 1KiB >small.log 2>&1 &
+    wait_for.sh 30 "a front end" etcdctl endpoint health
+    expect OK etcdctl put large "$(seq 1000)"
+    expect "*database space exceeded" etcdctl put fruit none
+    expect "memberID:* alarm:NOSPACE*" etcdctl alarm list
+    expect 1 etcdctl del large
+    expect "compacted revision 3" etcdctl compact 3
+    expect "" etcdctl alarm disarm
+    expect OK etcdctl put fruit none
+)
+
 echo check
 check() { ETCDCTL_ENDPOINTS=127.0.0.1:$PORT_1 etcdctl check perf --load=m | grep -Eo '(PASS|FAIL).*'; }
 # Its pacing never catches up after a late wake-up, so other work on the machine lowers its throughput.
