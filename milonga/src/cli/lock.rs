@@ -64,8 +64,9 @@ pub(super) enum LockCommand {
     /// Waits for a lock and runs a command while holding it. The command finds its fence in
     /// `MILONGA_FENCE`, as `--fence` takes it.
     ///
-    /// Signals are passed on to the command and all processes that it started; the lock is held
-    /// until those have ended. If it cannot be renewed, they are killed before its lease expires.
+    /// Signals are passed on to the command and all processes that it started. After SIGTERM the
+    /// lock is held until all of them have ended, or SIGINT kills them. If it cannot be renewed,
+    /// they are killed before its lease expires.
     #[command(after_help = "Example:
   milonga lock run backup -- ./backup.sh
   milonga lock run backup --no-wait -- ./backup.sh     # exits 4 if the lock is held")]
@@ -284,39 +285,46 @@ async fn run_locked(name: &str, held: LockGuard, lease: Duration, command: &[Str
         shares_group,
     };
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
+    let signal_all = |signal| started.signal_all(signal);
     let mut poll = tokio::time::interval(Duration::from_millis(50));
     let (mut is_ending, mut ended) = (false, None);
-    // Processes that were asked to end. A shell ends at once, while its worker may still write.
-    let mut signalled = vec![];
+    // Processes that got SIGTERM. A shell ends at once, while its worker may still write.
+    let mut stopping = vec![];
     let status = loop {
         tokio::select! {
             biased;
-            signal = signals.next() => {
-                // The terminal sends these two to the whole group.
-                let is_sent = shares_group && [Signal::INT, Signal::QUIT].contains(&signal);
-                started.signal_all(Some(signal).filter(|_| !is_sent), &mut signalled);
-            }
             status = child.wait(), if ended.is_none() => ended = Some(status.map_err(Failure::failed)?),
+            signal = signals.next() => match signal {
+                Signal::INT if ended.is_some() => signal_each(&stopping, Signal::KILL),
+                _ if ended.is_some() => signal_each(&stopping, signal),
+                // The terminal sends these two to the whole group.
+                Signal::INT | Signal::QUIT if shares_group => {}
+                _ => {
+                    stopping.extend(started.processes().filter(|_| signal == Signal::TERM));
+                    signal_all(signal);
+                }
+            },
             _ = poll.tick() => {
                 let left = held.remaining();
                 if left.is_zero() {
                     is_ending = true;
-                    started.signal_all(Some(Signal::KILL), &mut signalled);
+                    signal_all(Signal::KILL);
                 } else if left < lease / 4 && !is_ending {
                     is_ending = true;
-                    started.signal_all(Some(Signal::TERM), &mut signalled);
+                    signal_all(Signal::TERM);
                 }
             }
         }
-        signalled.retain(|process| is_running(*process));
-        if let Some(status) = ended.filter(|_| is_ending || signalled.is_empty()) {
+        stopping.retain(|process| is_running(*process));
+        if let Some(status) = ended.filter(|_| is_ending || stopping.is_empty()) {
             break status;
         }
     };
     // The guard may have exited already.
     let _ = writeln!(guard, "ended");
     if is_ending {
-        started.signal_all(Some(Signal::KILL), &mut signalled);
+        signal_all(Signal::KILL);
+        signal_each(&stopping, Signal::KILL);
         let text = format!(
             "the lock `{name}` could not be renewed while `{program}` ran; the command was stopped"
         );
@@ -340,24 +348,23 @@ struct LockedCommand {
 }
 
 impl LockedCommand {
-    /// Adds the command and its descendants to the `known` processes, and sends them a signal. Some may
-    /// have exited.
-    fn signal_all(self, signal: Option<Signal>, known: &mut Vec<Pid>) {
+    /// The command and its descendants, except daemons that have left its process group.
+    fn processes(self) -> impl Iterator<Item = Pid> {
+        let first = Pid::from_raw(self.pid);
+        let group = getpgid(first).ok();
+        let all = first.into_iter().flat_map(process_tree);
+        all.filter(move |process| getpgid(Some(*process)).ok() == group)
+    }
+
+    /// Sends a signal to the command and its descendants. Some may have exited.
+    fn signal_all(self, signal: Signal) {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return;
         };
-        add_tree(pid, known);
-        let Some(signal) = signal else {
-            return;
-        };
         if self.shares_group {
-            for process in known {
-                let _ = kill_process(*process, signal);
-            }
+            signal_each(&process_tree(pid), signal);
         } else {
             let _ = kill_process_group(pid, signal);
-            // Others have left the group, as daemons do, and got no signal.
-            known.retain(|process| getpgid(Some(*process)) == Ok(pid));
         }
     }
 }
@@ -384,7 +391,7 @@ fn run_guard() -> Outcome {
     let mut lines = input.lines();
     let started = lines.next().map(serde_json::from_str::<LockedCommand>);
     if let (Some(Ok(started)), None) = (started, lines.next()) {
-        started.signal_all(Some(Signal::KILL), &mut vec![]);
+        started.signal_all(Signal::KILL);
     }
     Ok(())
 }
@@ -396,6 +403,12 @@ fn has_terminal() -> bool {
     group == Some(getpgrp())
 }
 
+fn signal_each(processes: &[Pid], signal: Signal) {
+    for process in processes {
+        let _ = kill_process(*process, signal);
+    }
+}
+
 /// False for a process that has exited, even if it was not waited for: a container may never do that.
 fn is_running(process: Pid) -> bool {
     let path = format!("/proc/{}/stat", process.as_raw_nonzero());
@@ -404,11 +417,9 @@ fn is_running(process: Pid) -> bool {
     state.is_some_and(|(_, state)| !state.starts_with('Z'))
 }
 
-/// Adds a process to `all`, and the living descendants of all of them.
-fn add_tree(first: Pid, all: &mut Vec<Pid>) {
-    if !all.contains(&first) {
-        all.push(first);
-    }
+/// A process and its living descendants.
+fn process_tree(first: Pid) -> Vec<Pid> {
+    let mut all = vec![first];
     let mut at = 0;
     while let Some(pid) = all.get(at).copied() {
         at += 1;
@@ -418,12 +429,9 @@ fn add_tree(first: Pid, all: &mut Vec<Pid>) {
         let children = children
             .split_whitespace()
             .filter_map(|child| child.parse().ok());
-        for child in children.filter_map(Pid::from_raw) {
-            if !all.contains(&child) {
-                all.push(child);
-            }
-        }
+        all.extend(children.filter_map(Pid::from_raw));
     }
+    all
 }
 
 /// The signals that ask a command to end.
