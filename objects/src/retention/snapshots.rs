@@ -397,7 +397,7 @@ impl SnapshotWriter {
             let state = objects.replay_state();
             let (_, bytes) = state.any_playable(&history.object)?.snapshot().finish();
             if bytes > MEMORY {
-                return Ok(SnapshotOutcome::HeldAt(history.from));
+                return Ok(SnapshotOutcome::NotDue);
             }
         }
         let mut value_bytes = None;
