@@ -271,7 +271,7 @@ impl Partition {
     /// The offset below which all records exceed the retention time or size; `None` if none do.
     pub(crate) fn old_below(&self, limits: RetentionLimits, now_ms: i64) -> Option<u64> {
         /// Times further ahead are mistakes, such as microseconds.
-        const AHEAD_MAX_MS: i64 = 24 * 60 * 60 * 1_000;
+        const AHEAD_MAX_MS: i64 = 365 * 24 * 60 * 60 * 1_000;
         let mut kept = self.bytes();
         let mut below = self.start;
         for (index, batch) in self.batches.iter().enumerate() {
