@@ -65,7 +65,12 @@ impl PendingRestore {
         let retention = policy.read(RetentionState::retention).await;
         let kafka = Frontend::parts(policy.objects()).await;
         if self.keeps_all {
-            Box::pin(Frontend::keep_old_records(policy.objects())).await?;
+            // No failure: a restore that has finished cannot be repeated.
+            if let Err(why) = Box::pin(Frontend::keep_old_records(policy.objects())).await {
+                notice(format_args!(
+                    "warning: Kafka's topics may have kept their `retention.ms` ({why}); a front end would delete their old records"
+                ));
+            }
         } else if retention.is_ok_and(Retention::has_limit) || kafka.is_ok_and(|it| !it.is_empty())
         {
             notice(format_args!(
