@@ -19,10 +19,11 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
 use crate::error::EtcdError;
-use crate::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult};
+use crate::keyspace::{
+    CompactedBytes, Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult,
+};
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, Member, ResponseHeader};
-use crate::quota::{CompactedBytes, FrontendLimits};
 use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
@@ -64,6 +65,24 @@ pub struct FrontendInfo {
     pub history_max: Option<Duration>,
     /// Its quota, and the size of transactions.
     pub limits: FrontendLimits,
+}
+
+/// Limits of a front end. The defaults are etcd's.
+#[derive(Clone, Copy, Debug)]
+pub struct FrontendLimits {
+    /// Bytes of the keys and their uncompacted history above which puts and new leases are refused.
+    pub quota_bytes: u64,
+    /// Most conditions, and most operations of a branch, in a transaction.
+    pub operations_max: usize,
+}
+
+impl Default for FrontendLimits {
+    fn default() -> Self {
+        Self {
+            quota_bytes: 2 << 30,
+            operations_max: 128,
+        }
+    }
 }
 
 /// Serves etcd's API. Clones share everything. Any number of front ends serve the same keys.

@@ -18,9 +18,9 @@ mod range;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
@@ -36,6 +36,7 @@ pub(crate) use self::history::{HistoryCursor, SortedKeys};
 pub(crate) use self::import::ImportStep;
 pub(crate) use self::lease::Lease;
 pub(crate) use self::range::KeyRange;
+pub(crate) use self::usage::CompactedBytes;
 
 /// First halves that are kept. One stays only if its front end failed before the second.
 const HALVES_MAX: usize = 8;
@@ -251,28 +252,9 @@ impl Keyspace {
     }
 
     /// The revision below which the next compaction removes the history.
-    pub(crate) fn unneeded(&self) -> i64 {
+    fn unneeded(&self) -> i64 {
         let needed = self.retained.values().copied();
         needed.fold(self.compacted, i64::min).max(self.dropped)
-    }
-
-    /// Bytes of the deletions at these revisions, and of the versions that they replaced.
-    pub(crate) fn replaced_bytes(&self, revisions: Range<i64>) -> usize {
-        let index = |revision| self.changes.partition_point(|(at, _)| *at < revision);
-        let changes = self
-            .changes
-            .range(index(revisions.start)..index(revisions.end));
-        let bytes = changes.filter_map(|(revision, key)| {
-            let versions = self.keys.get(key)?;
-            let found = versions.binary_search_by_key(revision, |version| version.revision);
-            let (earlier, [version, ..]) = versions.split_at(found.ok()?) else {
-                return None;
-            };
-            let deletion = Some(version).filter(|it| it.value.is_none());
-            let replaced = existing(earlier).into_iter().chain(deletion);
-            Some(replaced.map(|it| it.bytes(key)).sum::<usize>())
-        });
-        bytes.sum()
     }
 
     /// The next revision to compact on the way to `revision`, so that each record removes about

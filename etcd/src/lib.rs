@@ -28,8 +28,7 @@ mod watch;
 
 pub use bolt::BoltError;
 pub use changes::{EtcdChange, KeyChanges, KeyChangesError};
-pub use frontend::{Frontend, FrontendInfo};
-pub use quota::FrontendLimits;
+pub use frontend::{Frontend, FrontendInfo, FrontendLimits};
 pub use routes::EtcdRoutes;
 pub use snapshot::{EtcdSnapshot, ImportError, ImportedKeys};
 

@@ -7,51 +7,10 @@ use crate::error::EtcdError;
 use crate::frontend::Frontend;
 use crate::keyspace::Keyspace;
 
-/// Limits of a front end. The defaults are etcd's.
-#[derive(Clone, Copy, Debug)]
-pub struct FrontendLimits {
-    /// Bytes of the keys and their uncompacted history above which puts and new leases are refused.
-    pub quota_bytes: u64,
-    /// Most conditions, and most operations of a branch, in a transaction.
-    pub operations_max: usize,
-}
-
-impl Default for FrontendLimits {
-    fn default() -> Self {
-        Self {
-            quota_bytes: 2 << 30,
-            operations_max: 128,
-        }
-    }
-}
-
-/// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over those
-/// changes, so the result is kept.
-#[derive(Debug, Default)]
-pub(crate) struct CompactedBytes {
-    /// The keyspace's dropped and compacted revisions when they were counted.
-    history: (i64, i64),
-    /// The first revision that was not counted.
-    next: i64,
-    bytes: usize,
-}
-
 impl Frontend {
-    /// Bytes that count for the quota. The keyspace holds compacted history until the next compaction,
-    /// which needs a new revision: if that counted, a full keyspace would stay full.
+    /// Bytes that count for the quota.
     pub(crate) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
-        let mut known = self.shared.compacted_bytes.lock();
-        let history = (keyspace.dropped, keyspace.compacted);
-        let next = keyspace.unneeded() + 1;
-        if known.history != history || known.next > next {
-            *known = CompactedBytes {
-                history,
-                ..CompactedBytes::default()
-            };
-        }
-        known.bytes += keyspace.replaced_bytes(known.next..next);
-        known.next = next;
-        keyspace.bytes.saturating_sub(known.bytes) as u64
+        self.shared.compacted_bytes.lock().bytes_in_use(keyspace)
     }
 
     pub(crate) fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
@@ -100,6 +59,7 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
+    use crate::FrontendLimits;
     use crate::keyspace::KeyspaceUpdate;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
