@@ -171,7 +171,7 @@ echo quota # etcd's way out: delete, compact, and disarm.
     "$MILONGA" --cluster "$WORK/cluster/milonga.toml" etcd --listen "$ETCDCTL_ENDPOINTS" \
         --keyspace "small_$1" --quota 1KiB >small.log 2>&1 &
     wait_for.sh 30 "a front end" etcdctl endpoint health
-    expect OK etcdctl put large "$(seq 1000)"
+    expect OK etcdctl put large "$(printf %01100d 0)"
     expect "*database space exceeded" etcdctl put fruit none
     expect "memberID:* alarm:NOSPACE*" etcdctl alarm list
     expect 1 etcdctl del large
