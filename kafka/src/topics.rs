@@ -150,7 +150,9 @@ impl Frontend {
             .map_err(|error| match error {
                 OpenError::Decide(error) => error.into(),
                 OpenError::Play(error) => error.into(),
-                OpenError::OtherKind { .. } | OpenError::TooLong { .. } => KafkaError::InvalidTopic,
+                OpenError::OtherKind { .. } | OpenError::EmptyName | OpenError::TooLong { .. } => {
+                    KafkaError::InvalidTopic
+                }
             })?;
         view.sync().await?;
         let opened = Arc::new(PartitionHandle::new(view, topic, created));

@@ -332,7 +332,7 @@ convert! {
     }
     OpenError wraps Play | Decide {
         Conflict: OtherKind,
-        Failed: TooLong,
+        Failed: EmptyName | TooLong,
     }
     SnapshotError wraps Play | Update {}
     AtError wraps Play {

@@ -172,6 +172,9 @@ impl Objects {
         if let Some(listed) = self.listed(name).await? {
             return self.host_listed(name, listed);
         }
+        if name.is_empty() {
+            return Err(OpenError::EmptyName);
+        }
         let update = DirectoryUpdate::Open {
             name: name.to_owned(),
             kind: O::KIND.to_owned(),

@@ -210,6 +210,9 @@ pub enum OpenError {
         /// Its kind.
         found: String,
     },
+    /// The name of a new object is empty, as from a shell variable that is not set.
+    #[error("the name of the object is empty")]
+    EmptyName,
     /// The name exceeds the limit.
     #[error("a name of {asked} bytes; the limit is {limit}")]
     TooLong {

@@ -745,6 +745,11 @@ async fn objects_are_opened_by_name_and_only_as_what_they_are() {
     let counter = Counter::open(&objects[0], "users").await.err();
     let text = counter.unwrap().to_string();
     assert_eq!(text, "`users` is a map, not a counter; use another name");
+    let unnamed = Counter::open(&objects[0], "").await.err();
+    assert_eq!(
+        unnamed.unwrap().to_string(),
+        "the name of the object is empty"
+    );
     let all = objects[1].all().await.unwrap();
     assert_eq!(all.len(), 1);
     assert_eq!(
