@@ -8,11 +8,13 @@
 //! idempotent, and random pauses usually let one be first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use milonga_client::{Log, Options, control};
-use milonga_host::{CredentialFiles, Host, Moment};
+use milonga_host::{Clock, CredentialFiles, Host, Moment};
 use milonga_layout::{ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
@@ -93,8 +95,16 @@ impl Caretaker {
 
     /// Supervises the cluster and trims the log for as long as the layout server runs.
     pub(crate) async fn run(mut self) {
-        let retention = RetentionTask::new(&Objects::new(&self.log));
-        self.log.host().tasks.spawn(retention.run());
+        let (log, clock) = (self.log.clone(), self.log.host().clock.clone());
+        let retention = async || RetentionTask::new(&Objects::new(&log)).run().await;
+        tokio::join!(
+            biased;
+            restart_after_panic(&clock, async || self.supervise().await),
+            restart_after_panic(&clock, retention)
+        );
+    }
+
+    async fn supervise(&mut self) {
         loop {
             let pause = self.log.host().random.jittered(INTERVAL);
             let clock = &self.log.host().clock;
@@ -237,4 +247,32 @@ fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerN
         }
     }
     (suspects, holes)
+}
+
+/// Runs `work` again after each panic. Ending the process instead would cost the quorum of the layout
+/// servers if all caretakers met the same bug.
+async fn restart_after_panic(clock: &Clock, mut work: impl AsyncFnMut()) {
+    while AssertUnwindSafe(work()).catch_unwind().await.is_err() {
+        tracing::error!(again_in = ?BACKOFF.1, "the caretaker panicked; please report this bug");
+        clock.sleep(BACKOFF.1).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the layout server went on without healing or trims until its next start.
+    #[tokio::test(start_paused = true)]
+    async fn work_that_panics_is_restarted() {
+        let mut starts = 0;
+
+        restart_after_panic(&Clock::real(), async || {
+            starts += 1;
+            assert!(starts > 2, "a bug");
+        })
+        .await;
+
+        assert_eq!(starts, 3);
+    }
 }
