@@ -368,14 +368,29 @@ pub(crate) fn of_records(records: &[TopicRecord]) -> Bytes {
 
 /// The marker that ends a transaction in a partition.
 pub(crate) fn marker(producer: i64, epoch: i16, committed: bool, time_ms: i64) -> Bytes {
-    let key = [0, 0, 0, u8::from(committed)];
-    let marker = TopicRecord {
-        key: Some(Bytes::copy_from_slice(&key)),
-        value: Some(Bytes::from_static(&[0; 6])),
+    let record = marker_record(committed, time_ms);
+    encode((producer, epoch, -1), TRANSACTIONAL | CONTROL, &[record])
+}
+
+fn marker_record(committed: bool, time_ms: i64) -> TopicRecord {
+    TopicRecord {
         time_ms,
-        ..TopicRecord::default()
-    };
-    encode((producer, epoch, -1), TRANSACTIONAL | CONTROL, &[marker])
+        ..TopicRecord::new(vec![0, 0, 0, u8::from(committed)], vec![0; 6])
+    }
+}
+
+/// A batch that consumers skip, in the place of so many records: a commit marker without a producer
+/// at the last of their offsets.
+pub(crate) fn placeholder(records: u32, time_ms: i64) -> Bytes {
+    let (marker, last) = (marker(-1, -1, true, time_ms), records - 1);
+    let mut checked = [
+        &marker[21..23],
+        &last.to_be_bytes(),
+        &marker[27..HEADER_BYTES],
+    ]
+    .concat();
+    marker_record(true, time_ms).put(&mut checked, last.into(), time_ms);
+    with_checksum(&checked)
 }
 
 #[cfg(test)]

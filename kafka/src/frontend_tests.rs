@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use super::*;
 use crate::api::{self, ApiKey, ClientRequest};
 use crate::batch::tests::{batch, transactional, values};
-use crate::batch::{TopicRecord, of_records};
+use crate::batch::{BatchHeader, TopicRecord, of_records};
 use crate::catalog::{CommittedOffset, SavedMember, name_of, object_of};
 use crate::codec::{Reader, Writer};
 use crate::coordinator::MemberName;
@@ -211,7 +211,8 @@ async fn a_partition_begins_above_what_a_forced_trim_deleted() {
     assert_eq!(bounds(&front, "t").await, (2, 4));
 }
 
-/// Regression: consumers stopped at the first lost batch that a snapshot listed.
+/// Regression: consumers stopped at the first lost batch that a snapshot listed, and then never got past
+/// a lost last one.
 #[tokio::test(start_paused = true)]
 async fn consumers_skip_batches_that_were_declared_lost() {
     let cluster = Cluster::new(1, 1, 8, 1);
@@ -223,8 +224,8 @@ async fn consumers_skip_batches_that_were_declared_lost() {
     let aborted = transactional((producer.id, producer.epoch, 0), &["a"]);
     write(&front, "t", aborted).await.unwrap();
     front.end_transaction("p", producer, false).await.unwrap();
-    for value in ["lost", "last"] {
-        write(&front, "t", batch(PLAIN, 0, &[value])).await.unwrap();
+    for values in [&["kept"][..], &["lost", "too"]] {
+        write(&front, "t", batch(PLAIN, 0, values)).await.unwrap();
     }
     let all = |partition: &Partition| partition.batches_from(0, u64::MAX, usize::MAX).unwrap();
     let view = front.partition("t", 0).await.unwrap().view.clone();
@@ -236,7 +237,7 @@ async fn consumers_skip_batches_that_were_declared_lost() {
         .map(|it| it.0.position)
         .collect();
     drop((view, front));
-    for lost in &positions[1..3] {
+    for lost in [&positions[1], &positions[3]] {
         cluster.damage("u-00", lost.0);
         let request = ChangeRequest::DeclareLost(Span::one(*lost));
         let admin = connect_as(&cluster, Role::Admin);
@@ -248,8 +249,12 @@ async fn consumers_skip_batches_that_were_declared_lost() {
 
     let partition = front.partition("t", 0).await.unwrap();
     let stored = front.stored_batches(&partition, partition.view.read_stale(all));
-    let offsets: Vec<_> = stored.await.unwrap().iter().map(|it| it.0.offset).collect();
-    assert_eq!(offsets, [0, 1, 3], "the marker of the abort stays");
+    let headers = stored.await.unwrap().into_iter().map(|(place, batch)| {
+        let header = BatchHeader::parse(&batch).unwrap();
+        (place.offset, header.records, header.is_control())
+    });
+    let expected = [(0, 1, false), (1, 1, true), (2, 1, false), (3, 2, true)];
+    assert_eq!(headers.collect::<Vec<_>>(), expected);
 }
 
 /// Takes over within a moment, however long the history. The one that clients write to saves it.

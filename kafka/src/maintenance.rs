@@ -408,7 +408,7 @@ impl Frontend {
         }
     }
 
-    /// Removes the batches that were declared lost after a snapshot had listed them. Consumers and
+    /// Replaces the batches that were declared lost after a snapshot had listed them. Consumers and
     /// compactions would stop at them.
     async fn give_up_lost(&self, partition: &PartitionHandle) -> Result<(), KafkaError> {
         let decided = self.log().layout().await.map_err(PlayError::from)?;
@@ -435,11 +435,8 @@ impl Frontend {
                 }
             }
             if let Some(first) = lost.first() {
-                write_all(
-                    partition,
-                    partition.view.read_stale(|it| it.giving_up(&lost)),
-                )
-                .await?;
+                let updates = |it: &Partition| lost.iter().map(|lost| it.giving_up(lost)).collect();
+                write_all(partition, partition.view.read_stale(updates)).await?;
                 let (topic, from, batches) = (&partition.topic, first.offset, lost.len());
                 tracing::warn!(
                     topic,

@@ -319,21 +319,14 @@ impl Partition {
         self.batches.iter().copied().filter(is_within).collect()
     }
 
-    /// The updates that give up batches. The marker of an abort is written again: without it, consumers
-    /// would discard the producer's later transactions, too.
-    pub(crate) fn giving_up(&self, lost: &[BatchEntry]) -> Vec<PartitionUpdate> {
-        let (mut updates, mut batches) = (vec![], vec![]);
-        for place in lost {
-            match self.aborted.iter().find(|it| it.marker == place.offset) {
-                Some(aborted) => {
-                    let marker = batch::marker(aborted.producer, 0, false, place.latest_ms);
-                    updates.push(place.replaced_by(marker));
-                }
-                None => batches.push((place.offset, place.position)),
-            }
-        }
-        updates.push(PartitionUpdate::Remove { batches });
-        updates
+    /// The update that gives up a batch. Its offsets stay, so that consumers get to the end. The marker of
+    /// an abort is written again: without it, they would discard the producer's later transactions, too.
+    pub(crate) fn giving_up(&self, lost: &BatchEntry) -> PartitionUpdate {
+        let aborted = self.aborted.iter().find(|it| it.marker == lost.offset);
+        lost.replaced_by(match aborted {
+            Some(aborted) => batch::marker(aborted.producer, 0, false, lost.latest_ms),
+            None => batch::placeholder(lost.records, lost.latest_ms),
+        })
     }
 
     /// The next compaction, once half of the bytes are dirty, as in Kafka. Tombstones stay for
