@@ -63,8 +63,9 @@ pub(crate) enum KafkaError {
     InvalidAcks = 21,
     /// Records of a compacted topic need keys.
     InvalidRecord = 87,
-    /// The topic's `cleanup.policy` does not allow it.
+    /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
     PolicyViolation = 44,
+    InvalidTransactionTimeout = 50,
 }
 
 impl KafkaError {

@@ -355,6 +355,8 @@ async fn a_transaction_counts_as_a_whole_and_a_new_producer_ends_it() {
             .await
             .unwrap()
     };
+    let hour = front.begin_producer("p", 3_600_000, None).await;
+    assert_eq!(hour, Err(KafkaError::InvalidTransactionTimeout));
     let producer = front.begin_producer("p", 60_000, None).await.unwrap();
     let both = vec![("t".to_owned(), 0), ("u".to_owned(), 0)];
     let added = front.add_partitions("p", producer, both.clone()).await;
@@ -1037,4 +1039,20 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     let settings = [(crate::settings::CHANGES.to_owned(), "map:m".to_owned())];
     let created = front.create_topic("feed", None, settings.into()).await;
     assert_eq!(created, Err(KafkaError::InvalidPartitions));
+}
+
+/// Regression: one request could create more partitions than any front end had memory to list.
+#[tokio::test(start_paused = true)]
+async fn the_partitions_of_all_topics_are_limited() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+    let create = async |name: u8, partitions| {
+        let (name, settings) = (name.to_string(), BTreeMap::new());
+        front.create_topic(&name, Some(partitions), settings).await
+    };
+    for name in 0..20 {
+        create(name, 10_000).await.unwrap();
+    }
+
+    assert_eq!(create(20, 1).await, Err(KafkaError::PolicyViolation));
+    assert_eq!(create(0, 10_000).await, Err(KafkaError::TopicExists));
 }

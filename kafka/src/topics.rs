@@ -14,7 +14,8 @@ use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use tokio::sync::oneshot;
 
 use crate::catalog::{
-    Catalog, CatalogUpdate, PARTITIONS_MAX, check_topic_name, name_of, object_of,
+    Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, name_of,
+    object_of,
 };
 use crate::changes;
 use crate::error::KafkaError;
@@ -64,6 +65,7 @@ impl Frontend {
         {
             return Err(KafkaError::InvalidPartitions);
         }
+        self.check_total(name, partitions)?;
         for (name, value) in settings {
             check_setting(name, Some(value))?;
         }
@@ -74,6 +76,24 @@ impl Frontend {
             return Err(KafkaError::InvalidConfig);
         }
         Ok(partitions)
+    }
+
+    /// Checks that there is room for a topic to have so many partitions. Concurrent requests may exceed
+    /// the limit together: in the catalogue, it would drop topics that were created without it.
+    pub(crate) fn check_total(&self, name: &str, partitions: i32) -> Result<(), KafkaError> {
+        let is_over = |catalog: &Catalog| {
+            let total: i64 = catalog
+                .topics
+                .values()
+                .map(|it| i64::from(it.partitions))
+                .sum();
+            let added = partitions - catalog.topics.get(name).map_or(0, |it| it.partitions);
+            added > 0 && total + i64::from(added) > TOTAL_PARTITIONS_MAX
+        };
+        if self.read_stale(is_over) {
+            return Err(KafkaError::PolicyViolation);
+        }
+        Ok(())
     }
 
     pub(crate) async fn delete_topic(&self, name: String) -> Result<(), KafkaError> {

@@ -40,8 +40,11 @@ impl Frontend {
         if !self.may(Role::Writer) {
             return Err(KafkaError::ClusterForbidden);
         }
-        if id.is_empty() || !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+        if id.is_empty() {
             return Err(KafkaError::InvalidRequest);
+        }
+        if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+            return Err(KafkaError::InvalidTransactionTimeout);
         }
         let fresh = (self.log().host().random.next() >> 1).cast_signed();
         let (period, adopted) = (self.online_period(), self.adopted()?);

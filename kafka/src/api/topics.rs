@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, ApiKey, ClientRequest};
-use crate::catalog::{BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, name_of};
+use crate::catalog::{
+    BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, Topic, name_of,
+};
 use crate::codec::{Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
@@ -180,7 +182,7 @@ impl Frontend {
             response.string(&name);
             response.i16(KafkaError::code_of(&created));
             if version >= 1 {
-                response.nullable_string(if_invalid(created, &why));
+                response.nullable_string(message_of(created, &why).as_deref());
             }
         }
         Ok(response)
@@ -215,6 +217,8 @@ impl Frontend {
                 Err(KafkaError::TopicForbidden)
             } else if !(1..=PARTITIONS_MAX).contains(&partitions) {
                 Err(KafkaError::InvalidPartitions)
+            } else if let Err(error) = self.check_total(&name, partitions) {
+                Err(error)
             } else if validate_only {
                 Ok(0)
             } else {
@@ -222,7 +226,7 @@ impl Frontend {
                     .await
             };
             response.i16(KafkaError::code_of(&added));
-            response.nullable_string(None);
+            response.nullable_string(message_of(added.map(drop), "").as_deref());
         }
         Ok(response)
     }
@@ -311,7 +315,7 @@ impl Frontend {
                     .await
             };
             response.i16(KafkaError::code_of(&changed));
-            response.nullable_string(if_invalid(changed, &why));
+            response.nullable_string(message_of(changed, &why).as_deref());
             response.i8(kind);
             response.string(&name);
         }
@@ -354,8 +358,14 @@ impl Frontend {
 }
 
 /// The message for an outcome: `why` if a setting was refused.
-fn if_invalid(outcome: Result<(), KafkaError>, why: &str) -> Option<&str> {
-    (outcome == Err(KafkaError::InvalidConfig)).then_some(why)
+fn message_of(outcome: Result<(), KafkaError>, why: &str) -> Option<String> {
+    match outcome {
+        Err(KafkaError::InvalidConfig) => Some(why.to_owned()),
+        Err(KafkaError::PolicyViolation) => Some(format!(
+            "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; delete some, or use a front end with another --name"
+        )),
+        Ok(()) | Err(_) => None,
+    }
 }
 
 /// Settings of a topic with their values, and true for defaults.
