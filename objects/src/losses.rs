@@ -142,7 +142,7 @@ mod tests {
     use super::*;
     use crate::Counter;
     use crate::retention::RetentionTask;
-    use crate::testing::{Cluster, Fault, once};
+    use crate::testing::{Cluster, Fault, Gate, once};
 
     async fn counter(cluster: &Cluster) -> Counter {
         let objects = Objects::new(&cluster.client(Role::Control));
@@ -176,6 +176,27 @@ mod tests {
         // A process that only writes knows the new term, and has no round in it.
         writer.log().append("unrelated").await.unwrap();
         assert_eq!(writer.add_and_get(100).await.unwrap(), 110);
+    }
+
+    /// O12. Found by review: processes that started later got the update from the snapshot.
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_in_progress_gives_up_an_update_that_is_declared_lost() {
+        let cluster = Cluster::new(1, 1, 1);
+        let running = counter(&cluster).await;
+        let lost = running.add(1).await.unwrap();
+        assert_eq!(running.add_and_get(10).await.unwrap(), 11);
+        let gate = Gate::new();
+        cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
+
+        let (written, ()) = tokio::join!(biased; running.snapshot(), async {
+            gate.arrived().await;
+            lose(&cluster, lost).await;
+            assert_eq!(running.get().await.unwrap(), 10);
+            gate.open();
+        });
+
+        written.unwrap();
+        assert_eq!(counter(&cluster).await.get().await.unwrap(), 10);
     }
 
     /// O12. Found by review: the last copy was discarded.

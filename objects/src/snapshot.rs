@@ -60,6 +60,19 @@ pub(crate) async fn write(
     image: ImageWriter,
     refers_to: Option<Position>,
 ) -> Result<Snapshot, UpdateError> {
+    let manifest = prepare(log, object, as_of, is_past, image, refers_to).await?;
+    publish(log, manifest).await
+}
+
+/// Writes the parts of a snapshot. It has no effect until its manifest is published.
+pub(crate) async fn prepare(
+    log: &Log,
+    object: ObjectId,
+    as_of: Position,
+    is_past: bool,
+    image: ImageWriter,
+    refers_to: Option<Position>,
+) -> Result<SnapshotManifest, UpdateError> {
     let (parts, bytes) = image.finish();
     let crc = crc_of(&parts);
     let written = write_parts(log, &parts).await;
@@ -68,8 +81,7 @@ pub(crate) async fn write(
         Some(room) => write_parts(log, &split_parts(&parts, room)).await?,
         None => written?,
     };
-    let stream = stream_of(&object);
-    let manifest = SnapshotManifest {
+    Ok(SnapshotManifest {
         object,
         id,
         as_of,
@@ -78,8 +90,15 @@ pub(crate) async fn write(
         crc,
         is_past,
         refers_to,
-    };
-    let needs = manifest.needs();
+    })
+}
+
+pub(crate) async fn publish(
+    log: &Log,
+    manifest: SnapshotManifest,
+) -> Result<Snapshot, UpdateError> {
+    let stream = stream_of(&manifest.object);
+    let (as_of, needs, bytes) = (manifest.as_of, manifest.needs(), manifest.bytes);
     let record = codec::manifest(manifest)?;
     let manifest = log.append_to(record, &[stream]).await?;
     Ok(Snapshot {

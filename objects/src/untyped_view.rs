@@ -6,7 +6,7 @@ use milonga_wire::{Position, StreamId};
 use tokio::sync::Notify;
 
 use crate::any_object::{AnyObject, ObjectKind, UpdateVolume};
-use crate::codec::ObjectId;
+use crate::codec::{ObjectId, SnapshotManifest};
 use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::image::ImageWriter;
 use crate::objects::Objects;
@@ -80,6 +80,24 @@ impl UntypedView {
 
     /// Writes a snapshot of the current state into the log.
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
+        let log = self.objects.log();
+        loop {
+            let before = log.layout().await.map_err(PlayError::from)?;
+            let (manifest, unsaved) = self.prepare_snapshot().await?;
+            // The image may have an update that all copies have given up since (O12).
+            if log.layout().await.map_err(PlayError::from)?.layout.lost != before.layout.lost {
+                continue;
+            }
+            let written = snapshot::publish(log, manifest).await?;
+            if let Some(object) = self.objects.replay_state().object_mut(&self.object) {
+                object.mark_saved(unsaved);
+            }
+            return Ok(written);
+        }
+    }
+
+    /// Writes the parts of a snapshot. Returns its manifest, and the updates that it saves.
+    async fn prepare_snapshot(&self) -> Result<(SnapshotManifest, UpdateVolume), SnapshotError> {
         self.sync().await?;
         let (as_of, image, refers_to, unsaved, unpublished) = {
             let state = self.objects.replay_state();
@@ -95,11 +113,8 @@ impl UntypedView {
         for (streams, decision) in unpublished {
             append_decision(log, &streams, decision).await?;
         }
-        let written = snapshot::write(log, object, as_of, false, image, refers_to).await?;
-        if let Some(object) = self.objects.replay_state().object_mut(&self.object) {
-            object.mark_saved(unsaved);
-        }
-        Ok(written)
+        let manifest = snapshot::prepare(log, object, as_of, false, image, refers_to).await?;
+        Ok((manifest, unsaved))
     }
 }
 
