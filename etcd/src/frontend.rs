@@ -283,8 +283,9 @@ impl Frontend {
     pub(crate) fn while_synced<P: Send + 'static>(self, answers: Messages<P>) -> Messages<P> {
         let lost = async move {
             let clock = self.host().clock.clone();
-            let objects = self.shared.view.objects();
-            while objects.age().is_some_and(|age| age < LOST_AFTER) {
+            let view = &self.shared.view;
+            let is_recent = || view.objects().age().is_some_and(|age| age < LOST_AFTER);
+            while is_recent() && view.read_local(|_| ()).is_ok() {
                 clock.sleep(PAUSE).await;
             }
         };
@@ -355,7 +356,9 @@ impl Frontend {
                 is_near.store(false, Ordering::Relaxed);
             }
         }
-        Ok(view.read_stale(read))
+        // A copy that has stopped may be empty.
+        let read = view.read_within(Duration::MAX, read).await;
+        read.map_err(|error| unavailable(&error))
     }
 
     /// Appends an update. Returns the revision after it, and its answer.

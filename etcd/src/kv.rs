@@ -186,6 +186,8 @@ pub(crate) fn revision_of(header: Option<ResponseHeader>) -> i64 {
 mod tests {
     use std::time::Duration;
 
+    use bytes::Bytes;
+    use futures_util::stream::{StreamExt, pending};
     use miniature::{Cluster, Fault};
 
     use super::*;
@@ -303,6 +305,32 @@ mod tests {
         cluster.rule(|_, _| Some(Fault::Down));
         assert_eq!(read_soon().await, (written, 100));
         assert_eq!(read_soon().await, (written, 0));
+    }
+
+    /// Regression: it served a frozen or empty copy, and its watchers waited in silence.
+    #[tokio::test(start_paused = true)]
+    async fn a_front_end_whose_copy_has_stopped_sends_its_clients_away() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let mut guarded = front.clone().while_synced::<()>(pending().boxed());
+        let bytes = || Bytes::from_static(&[99]);
+        let first = KeyspaceUpdate::FirstHalf {
+            id: 1,
+            bytes: bytes(),
+        };
+        front.update(&first).await.unwrap();
+
+        let of_a_newer_version = KeyspaceUpdate::SecondHalf {
+            id: 1,
+            bytes: bytes(),
+        };
+        front.update(&of_a_newer_version).await.unwrap_err();
+
+        front.read_copy(Keyspace::revision).await.unwrap_err();
+        let ended = front
+            .host()
+            .clock
+            .within(Duration::from_secs(60), guarded.next());
+        ended.await.unwrap().unwrap().unwrap_err();
     }
 
     #[tokio::test(start_paused = true)]
