@@ -11,7 +11,8 @@ use crate::kv::revision_of;
 use crate::proto::{
     CampaignRequest, CampaignResponse, Compare, ComparedField, DeleteRangeRequest, Done, KeyValue,
     LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest, LockResponse,
-    Operation, ProclaimRequest, PutRequest, RangeRequest, ResignRequest, UnlockRequest,
+    Operation, OperationResult, ProclaimRequest, PutRequest, RangeRequest, RequestOp,
+    ResignRequest, TxnRequest, UnlockRequest,
 };
 
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
@@ -52,9 +53,7 @@ impl Drop for QueuedKey {
 
 impl Frontend {
     pub(crate) async fn lock(self, request: LockRequest) -> Answer<LockResponse> {
-        let queued = self
-            .enter(&request.name, request.lease, Bytes::new())
-            .await?;
+        let queued = self.enter(&request.name, request.lease, None).await?;
         let (key, revision) = self.await_turn(queued).await?;
         Ok(LockResponse {
             header: Some(self.header(revision)),
@@ -69,7 +68,7 @@ impl Frontend {
 
     pub(crate) async fn campaign(self, request: CampaignRequest) -> Answer<CampaignResponse> {
         let queued = self
-            .enter(&request.name, request.lease, request.value)
+            .enter(&request.name, request.lease, Some(request.value))
             .await?;
         let (rev, lease) = (queued.place.0, queued.lease);
         let (key, revision) = self.await_turn(queued).await?;
@@ -156,8 +155,9 @@ impl Frontend {
         })
     }
 
-    /// Writes the caller's key in the queue `name`. One that was there keeps its place.
-    async fn enter(&self, name: &Bytes, lease: i64, value: Bytes) -> Answer<QueuedKey> {
+    /// Writes the caller's key in the queue `name`. One that was there keeps its place, and without `value`
+    /// its value.
+    async fn enter(&self, name: &Bytes, lease: i64, value: Option<Bytes>) -> Answer<QueuedKey> {
         if name.is_empty() {
             return Err(EtcdError::EmptyKey);
         }
@@ -170,7 +170,12 @@ impl Frontend {
         queued.await.unwrap_or(Err(EtcdError::TimedOut))
     }
 
-    async fn write_queued(&self, name: &Bytes, lease: i64, value: Bytes) -> Answer<QueuedKey> {
+    async fn write_queued(
+        &self,
+        name: &Bytes,
+        lease: i64,
+        value: Option<Bytes>,
+    ) -> Answer<QueuedKey> {
         let lease = if lease == 0 {
             let request = LeaseGrantRequest { ttl: TTL, id: 0 };
             self.clone().grant_lease(request).await?.id
@@ -178,22 +183,32 @@ impl Frontend {
             lease
         };
         let key = Bytes::from([&queue_of(name)[..], format!("{lease:x}").as_bytes()].concat());
-        let put = PutRequest {
-            key: key.clone(),
-            value,
-            lease,
-            prev_kv: true,
-            ..PutRequest::default()
+        let put = |ignore_value| {
+            let request = Some(Operation::Put(PutRequest {
+                key: key.clone(),
+                value: value.clone().unwrap_or_default(),
+                lease,
+                prev_kv: true,
+                ignore_value,
+                ..PutRequest::default()
+            }));
+            vec![RequestOp { request }]
         };
-        let put = self.clone().put(put).await?;
-        let written = revision_of(put.header);
+        let request = TxnRequest {
+            compare: vec![created_at(key.clone(), 0)],
+            success: put(false),
+            failure: put(value.is_none()),
+        };
+        let mut done = self.clone().txn(request).await?;
+        let written = revision_of(done.header);
+        let before = match done.responses.pop().and_then(|it| it.response) {
+            Some(OperationResult::Put(put)) => put.prev_kv,
+            Some(_) | None => None,
+        };
         Ok(QueuedKey {
             front: self.clone(),
             queue: keys_with(&queue_of(name)),
-            place: (
-                put.prev_kv.map_or(written, |before| before.create_revision),
-                key,
-            ),
+            place: (before.map_or(written, |before| before.create_revision), key),
             lease,
             written,
             is_kept: false,
@@ -353,6 +368,33 @@ mod tests {
         assert_eq!(front.read(read).await.unwrap(), (3, None));
     }
 
+    /// Regression: it erased the value, unlike etcd.
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_lock_keeps_the_value_of_its_key() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let (name, lease) = (Bytes::from("mutex"), 7);
+        let grant = LeaseGrantRequest { ttl: 60, id: lease };
+        front.clone().grant_lease(grant).await.unwrap();
+        let lock = || {
+            front.clone().lock(LockRequest {
+                name: name.clone(),
+                lease,
+            })
+        };
+        let put = PutRequest {
+            key: lock().await.unwrap().key,
+            value: "owner".into(),
+            lease,
+            ..PutRequest::default()
+        };
+        front.clone().put(put).await.unwrap();
+
+        lock().await.unwrap();
+
+        let holder = front.read(|keyspace| oldest(keyspace, &queue_of(&name)));
+        assert_eq!(holder.await.unwrap().unwrap().value, "owner");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn observers_see_each_value_of_the_leader() {
         let cluster = Cluster::new(1, 2, 8, 1);
@@ -389,12 +431,12 @@ mod tests {
         for lease in [1, 2] {
             let grant = LeaseGrantRequest { ttl: 60, id: lease };
             front.clone().grant_lease(grant).await.unwrap();
-            let mut first = front.enter(&name, lease, Bytes::new()).await.unwrap();
+            let mut first = front.enter(&name, lease, None).await.unwrap();
             first.is_kept = true;
         }
 
         for lease in [1, 2] {
-            drop(front.enter(&name, lease, Bytes::new()).await.unwrap());
+            drop(front.enter(&name, lease, None).await.unwrap());
             front.host().clock.sleep(Duration::from_secs(1)).await;
         }
 
