@@ -41,7 +41,10 @@ impl Frontend {
     pub(crate) async fn status(self, _: Empty) -> Answer<StatusResponse> {
         let read = |keys: &Keyspace| (keys.revision(), keys.bytes as u64, self.bytes_in_use(keys));
         let (revision, bytes, in_use) = self.read(read).await?;
-        let header = self.header(revision);
+        let (header, member) = (self.header(revision), self.shared.member_id);
+        let alarm = self
+            .has_alarm()
+            .then(|| format!("memberID:{member} alarm:NOSPACE "));
         let applied = self.shared.view.played().0;
         // etcdctl 3.6 divides by it.
         let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
@@ -49,7 +52,8 @@ impl Frontend {
             version: API_VERSION.to_owned(),
             db_size: size(bytes),
             db_size_in_use: size(in_use),
-            leader: self.shared.member_id,
+            leader: member,
+            errors: alarm.into_iter().collect(),
             raft_index: applied,
             raft_applied_index: applied,
             raft_term: header.raft_term,
@@ -59,11 +63,10 @@ impl Frontend {
 
     /// Lists `NOSPACE` while the quota is exceeded. No request raises or ends an alarm.
     pub(crate) async fn alarms(self, request: AlarmRequest) -> Answer<AlarmResponse> {
-        let read = |keyspace: &Keyspace| (keyspace.revision(), self.is_over_quota(keyspace));
-        let (revision, is_over) = self.read(read).await?;
+        let revision = self.read(Keyspace::revision).await?;
         let is_asked = AlarmAction::of(request.action) == Some(AlarmAction::GET)
             && AlarmType::of(request.alarm) != Some(AlarmType::CORRUPT);
-        let alarm = (is_over && is_asked).then_some(AlarmMember {
+        let alarm = (is_asked && self.has_alarm()).then_some(AlarmMember {
             member_id: self.shared.member_id,
             alarm: AlarmType::NOSPACE as i32,
         });

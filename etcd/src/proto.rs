@@ -346,6 +346,9 @@ messages! {
         5 raft_index as "raftIndex": uint64,
         6 raft_term as "raftTerm": uint64,
         7 raft_applied_index as "raftAppliedIndex": uint64,
+        #[prost(string, repeated, tag = 8)]
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        errors: Vec<String>,
         9 db_size_in_use as "dbSizeInUse": int64,
     }
     SnapshotResponse {

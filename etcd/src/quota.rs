@@ -13,7 +13,14 @@ impl Frontend {
         self.shared.compacted_bytes.lock().bytes_in_use(keyspace)
     }
 
-    pub(crate) fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
+    /// True while this front end's copy exceeds the quota: etcd's alarm `NOSPACE`.
+    pub(crate) fn has_alarm(&self) -> bool {
+        self.shared
+            .view
+            .read_stale(|keyspace| self.is_over_quota(keyspace))
+    }
+
+    fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
         let quota = self.shared.info.limits.quota_bytes;
         keyspace.bytes as u64 > quota && self.bytes_in_use(keyspace) > quota
     }
@@ -22,7 +29,7 @@ impl Frontend {
     pub(crate) async fn check_quota(&self) -> Result<(), EtcdError> {
         let is_over = |keyspace: &Keyspace| self.is_over_quota(keyspace);
         // Another front end may just have compacted.
-        if self.shared.view.read_stale(is_over) && Box::pin(self.read(is_over)).await? {
+        if self.has_alarm() && Box::pin(self.read(is_over)).await? {
             return Err(EtcdError::NoSpace);
         }
         Ok(())
@@ -105,7 +112,14 @@ mod tests {
         let grant = |id| front.clone().grant_lease(LeaseGrantRequest { ttl: 60, id });
         let alarms = async || {
             let listed = front.clone().alarms(AlarmRequest::default()).await;
-            listed.unwrap().alarms.len()
+            let (listed, status) = (listed.unwrap().alarms.len(), front.clone().status(Empty {}));
+            assert_eq!(status.await.unwrap().errors.len(), listed);
+            assert_eq!(
+                front.clone().health(true).await.status().is_success(),
+                listed == 0
+            );
+            assert!(front.clone().health(false).await.status().is_success());
+            listed
         };
         for _ in 0..3 {
             grant(7).await.unwrap();

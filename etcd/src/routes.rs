@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
-use axum::http::{StatusCode, Version, header};
+use axum::http::{StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use futures_util::stream::{StreamExt, iter};
@@ -248,24 +248,20 @@ impl Frontend {
             unary "v3electionpb.Election/Resign" ["election/resign"] resign;
             streaming "v3electionpb.Election/Observe" ["election/observe"] observe;
         }
-        let front = self.clone();
-        let health = get(|| async move {
-            match front.check_health(Empty {}).await {
-                Ok(_) => axum::Json(json!({"health": "true", "reason": ""})).into_response(),
-                Err(error) => {
-                    let answer = json!({"health": "false", "reason": error.to_string()});
-                    (StatusCode::SERVICE_UNAVAILABLE, axum::Json(answer)).into_response()
-                }
-            }
+        let (front, other) = (self.clone(), self.clone());
+        let health = get(|uri: Uri| {
+            let mut parameters = uri.query().unwrap_or_default().split('&');
+            front.health(parameters.all(|it| it != "exclude=NOSPACE"))
         });
+        let ready = get(|| other.health(false));
         let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
         let others = methods
             .router
             .merge(others)
             .route("/version", get(|| async move { axum::Json(version) }))
-            .route("/health", health.clone())
-            .route("/readyz", health.clone())
-            .route("/readyz/linearizable_read", health)
+            .route("/health", health)
+            .route("/readyz", ready.clone())
+            .route("/readyz/linearizable_read", ready)
             .route("/livez", get(|| async { "ok\n" }))
             .route("/livez/serializable_read", get(|| async { "ok\n" }))
             .fallback(not_offered);
@@ -273,6 +269,17 @@ impl Frontend {
             methods: Arc::new(methods.grpc),
             others,
         }
+    }
+
+    /// The health check over HTTP.
+    pub(crate) async fn health(self, counts_alarm: bool) -> Response {
+        let reason = match self.clone().check_health(Empty {}).await {
+            Ok(_) if counts_alarm && self.has_alarm() => "ALARM NOSPACE".to_owned(),
+            Ok(_) => return axum::Json(json!({"health": "true", "reason": ""})).into_response(),
+            Err(error) => error.to_string(),
+        };
+        let answer = json!({"health": "false", "reason": reason});
+        (StatusCode::SERVICE_UNAVAILABLE, axum::Json(answer)).into_response()
     }
 }
 
