@@ -38,6 +38,11 @@ const LINES_MAX: usize = 1 << 20;
 const REASON_BYTES_MAX: usize = 1 << 10;
 /// Entries in an answer, unless asked for fewer.
 const ENTRIES_MAX: u64 = 1_000;
+/// Positions without a record of its stream after which a reader learns that it has passed them.
+/// Otherwise its cursor would block all trims; with fewer, moving that cursor would be progress itself.
+const SKIPPED_MIN: u64 = 1_000;
+/// Time that a read of a stream waits for the watermark, which needs all chains.
+const WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Largest integer that every JSON parser reads exactly.
 const NUMBER_MAX: u64 = (1 << 53) - 1;
 /// Longest names, in characters. A cursor's name has 255 bytes at most.
@@ -171,6 +176,9 @@ impl Parameters {
             .iter()
             .find(|(name, _)| !known.contains(&name.as_str()))
         {
+            Some((name, _)) if known.is_empty() => Err(ApiError::bad_request(format!(
+                "there is no parameter `{name}`; see /v1/openapi.json"
+            ))),
             Some((name, _)) => Err(ApiError::bad_request(format!(
                 "there is no parameter `{name}`; expected {}",
                 known.join(", ")
@@ -204,6 +212,16 @@ impl Parameters {
         }
         let streams: BTreeSet<StreamId> = self.all("stream").map(StreamId::of_text).collect();
         Ok(streams.into_iter().collect())
+    }
+
+    /// The stream to read, if any.
+    fn stream(&self) -> Result<Option<StreamId>, ApiError> {
+        match self.streams()?[..] {
+            [_, _, ..] => Err(ApiError::bad_request(
+                "a read takes one `stream`; without it, each entry names its streams",
+            )),
+            ref one => Ok(one.first().copied()),
+        }
     }
 }
 
@@ -327,20 +345,30 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
     let limit = limit.clamp(1, ENTRIES_MAX) as usize;
     let start = Position(parameters.number("from")?.unwrap_or_default());
     let end = Position(parameters.number("to")?.unwrap_or(u64::MAX)).max(start);
-    let stream = parameters.streams()?.first().copied();
+    let stream = parameters.stream()?;
     let trimmed = api.log.trimmed().await?;
     let span = Span::new(start.max(trimmed).min(end), end);
+    let mut skipped = span.start;
     let mut entries = match stream {
         _ if span.is_empty() => vec![],
         None => api.log.read_some(span).await?,
         Some(stream) => {
+            // First: a later term may issue positions below the end again, but none below this.
+            let clock = &api.log.host().clock;
+            let watermark = clock.within(WATERMARK_TIMEOUT, api.log.watermark()).await;
             let known = api.log.end_of(&[stream]).await?;
             let stop = known.counter.clamp(span.start, end);
             let last = known.streams.first().map(|link| &link.backpointers);
             let last = last.filter(|_| stop == known.counter);
             let span = Span::new(span.start, stop);
             let mut reader = api.log.stream_reader(stream, span, last);
-            reader.next().await?.unwrap_or_default()
+            let entries = reader.next().await?;
+            if let (None, Ok(Ok(watermark))) = (&entries, watermark)
+                && watermark.min(stop) >= span.start.plus(SKIPPED_MIN)
+            {
+                skipped = watermark.min(stop);
+            }
+            entries.unwrap_or_default()
         }
     };
     if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
@@ -351,9 +379,7 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
         .iter()
         .take_while(|entry| !matches!(entry.kind, EntryKind::Unwritten | EntryKind::Unknown));
     entries.truncate(written.count().min(limit));
-    let next = entries
-        .last()
-        .map_or(span.start, |last| last.position.next());
+    let next = entries.last().map_or(skipped, |last| last.position.next());
     // A trim may have come between the two requests.
     let is_cut = start < trimmed || entries.iter().any(|entry| entry.kind == EntryKind::Trimmed);
     let trimmed = if is_cut {
@@ -389,7 +415,7 @@ async fn follow(
     RawQuery(query): RawQuery,
 ) -> Result<Response, ApiError> {
     let parameters = Parameters::read(query, &["from", "stream"])?;
-    let stream = parameters.streams()?.first().copied();
+    let stream = parameters.stream()?;
     let next = |last: &str| u64::try_from(last.parse::<i64>().ok()?.checked_add(1)?).ok();
     let not_a_position = || ApiError::bad_request("`Last-Event-ID` is not a position");
     let resumed = headers
@@ -415,21 +441,30 @@ async fn follow(
     );
     let events = stream::unfold(Some(following), move |following| async move {
         let (api, mut follower) = following?;
+        let mut skipped = 0;
         loop {
             // After an error, or a trim that has overtaken it, the client connects again.
             let entry = follower.next().await?;
+            let position = entry.position;
+            // The id comes last: some clients resume after it even if the rest of its event never came.
+            let with_id = |event: Event| event.id(position.to_string());
             match entry.kind {
                 EntryKind::Trimmed => return None,
                 EntryKind::Unknown => {
                     let why = unreadable(entry.position).body.to_string();
                     return Some((Event::default().event("unreadable").data(why), None));
                 }
-                EntryKind::Data { .. } if belongs_to(&entry, stream) => {}
-                EntryKind::Data { .. } | EntryKind::Junk { .. } | EntryKind::Unwritten => continue,
+                EntryKind::Data { .. } if belongs_to(&entry, stream) => {
+                    let printed = api.printed(&[entry]).await;
+                    let event = Event::default().data(output::json(&printed[0]));
+                    return Some((with_id(event), Some((api, follower))));
+                }
+                EntryKind::Data { .. } | EntryKind::Junk { .. } => skipped += 1,
+                EntryKind::Unwritten => {}
             }
-            let event = Event::default().id(entry.position.to_string());
-            let printed = api.printed(&[entry]).await;
-            return Some((event.data(output::json(&printed[0])), Some((api, follower))));
+            if skipped == SKIPPED_MIN {
+                return Some((with_id(Event::default()), Some((api, follower))));
+            }
         }
     });
     let events = stream::iter(first.into_iter().chain(gap))
@@ -503,8 +538,10 @@ async fn move_cursor(
     State(api): State<LogApi>,
     client: Client,
     Path(name): Path<String>,
+    RawQuery(query): RawQuery,
     body: Bytes,
 ) -> Answer {
+    Parameters::read(query, &[])?;
     check_writer(&client, &[api.cursors.stream()])?;
     check_cursor(&name)?;
     let to: CursorMove = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
@@ -537,7 +574,9 @@ async fn remove_cursor(
     State(api): State<LogApi>,
     client: Client,
     Path(name): Path<String>,
+    RawQuery(query): RawQuery,
 ) -> Result<StatusCode, ApiError> {
+    Parameters::read(query, &[])?;
     check_writer(&client, &[api.cursors.stream()])?;
     check_cursor(&name)?;
     api.cursors.remove(&name, CursorCondition::Always).await?;

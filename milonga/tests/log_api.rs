@@ -85,7 +85,13 @@ fn records_are_appended_read_and_followed_over_http() {
     let (_, cursor) = ask(&front, "GET /v1/log/cursors/mailer", "");
     assert_eq!(cursor["position"], 3);
     assert_eq!(ask(&front, "GET /v1/log/cursors/other", "").0, 404);
-    assert_eq!(ask(&front, "GET /v1/log?form=1", "").0, 400);
+    for refused in [
+        "GET /v1/log?form=1",
+        "GET /v1/log?stream=a&stream=b",
+        "DELETE /v1/log/cursors/mailer?version=1",
+    ] {
+        assert_eq!(ask(&front, refused, "").0, 400, "{refused}");
+    }
     let to_two = "POST /v1/log?lines=true&stream=a&stream=b";
     assert_eq!(ask(&front, to_two, &"\n".repeat((1 << 19) + 1)).0, 413);
     assert_eq!(ask(&front, "GET /v1/log/appends/a/b", "").0, 404);
@@ -99,6 +105,30 @@ fn records_are_appended_read_and_followed_over_http() {
     let mut stream = front.send("GET /v1/log HTTP/1.0\r\nHost: example.com", "");
     stream.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.0 403"), "{answer}");
+}
+
+/// Regression: their cursors blocked all trims, and after a trim they were told of a loss.
+#[test]
+fn readers_of_a_quiet_stream_pass_other_records() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start(&dev);
+    let (_, own) = ask(&front, "POST /v1/log?stream=quiet", "a");
+    let from = own["last"].as_u64().unwrap() + 1;
+    let next = || {
+        let (_, read) = ask(&front, &format!("GET /v1/log?stream=quiet&from={from}"), "");
+        read["next"].as_u64().unwrap()
+    };
+    ask(&front, "POST /v1/log", "other");
+    assert_eq!(next(), from);
+
+    ask(&front, "POST /v1/log?lines=true", &"other\n".repeat(1_000));
+
+    assert!(next() >= from + 1_000);
+    ask(&front, "POST /v1/log?stream=quiet", "b");
+    let head = format!("GET /v1/log/follow?stream=quiet&from={from} HTTP/1.0");
+    let mut events = BufReader::new(front.send(&head, "")).lines();
+    let id = events.find_map(|line| line.unwrap().strip_prefix("id: ")?.parse().ok());
+    assert_eq!(id, Some(from + 999));
 }
 
 #[test]
@@ -135,11 +165,10 @@ fn readers_stop_before_a_record_that_no_unit_can_read() {
     assert_eq!(ask(&front, "GET /v1/log?from=150", "").0, 503);
 
     let events = BufReader::new(front.send("GET /v1/log/follow?from=149 HTTP/1.0", "")).lines();
-    let is_named = |line: &String| line.starts_with("id: ") || line.starts_with("event: ");
-    let events: Vec<_> = events
-        .map(Result::unwrap)
-        .filter(is_named)
-        .take(3)
-        .collect();
-    assert_eq!(events, ["id: 149", "event: unreadable"]);
+    let body = events.map(Result::unwrap).skip_while(|it| !it.is_empty());
+    let fields = body.filter(|line| !line.is_empty());
+    let fields = fields.map(|line| line.split(" {").next().unwrap().to_owned());
+    // The id is last: see `findings/fetch-event-source-skips-an-interrupted-event.sh`.
+    let expected = ["data:", "id: 149", "event: unreadable", "data:"];
+    assert_eq!(fields.take(5).collect::<Vec<_>>(), expected);
 }
