@@ -27,6 +27,11 @@ impl Moment {
     }
 }
 
+/// Whole milliseconds of `time`, or the most that fit.
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Error of a deadline that passed before the future was ready.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the deadline passed")]

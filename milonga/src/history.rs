@@ -1,6 +1,6 @@
 //! The history of layouts: author, reason and change of each.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::stream::{self, StreamExt};
 use milonga_client::Log;
@@ -34,13 +34,16 @@ pub(crate) async fn list_layouts(log: &Log, newest: &Layout, from: u64) -> Vec<P
 }
 
 pub(crate) fn format_seconds(at_ms: u64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(at_ms);
-    humantime::format_rfc3339_seconds(time).to_string()
+    humantime::format_rfc3339_seconds(printable(at_ms)).to_string()
 }
 
 pub(crate) fn format_millis(at_ms: u64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(at_ms);
-    humantime::format_rfc3339_millis(time).to_string()
+    humantime::format_rfc3339_millis(printable(at_ms)).to_string()
+}
+
+/// Limits a time to the end of the year 9999, as RFC 3339 does. A record may have any time.
+fn printable(at_ms: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_999))
 }
 
 impl PastLayout {
@@ -53,5 +56,19 @@ impl PastLayout {
             why: origin.why.clone(),
             change: origin.change.clone(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_limited_to_years_with_four_digits() {
+        assert_eq!(printable(u64::MAX), printable(253_402_300_799_999));
+        assert_eq!(
+            format_millis(253_402_300_799_999),
+            "9999-12-31T23:59:59.999Z"
+        );
     }
 }

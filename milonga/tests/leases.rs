@@ -130,6 +130,8 @@ fn a_lock_ends_with_its_holder_and_so_does_what_runs_under_it() {
     dev.run(&["lock", "run", "l", "--no-wait", "--", "true"])
         .refused(4, &["held by a"]);
     dev.run(&["lock", "release", "l", &fence]).done();
+    dev.run(&["lock", "run", "l", "--lease=100y", "--", "sleep", "0.2"])
+        .done();
     dev.run(&["lock", "run", "l", "--", "/nowhere"])
         .refused(1, &["cannot run `/nowhere`"]);
     dev.run(&["lock", "show", "l"]).refused(5, &["is free"]);

@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_host::clock::millis;
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
@@ -380,7 +381,7 @@ fn request(owner: Bytes, lease: Duration, waits: bool) -> Result<LockUpdate, Loc
     }
     Ok(LockUpdate::Acquire {
         owner,
-        lease_ms: lease.as_millis() as u64,
+        lease_ms: millis(lease),
         waits,
     })
 }

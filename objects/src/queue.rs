@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_client::Unavailable;
 use milonga_host::BoxFuture;
+use milonga_host::clock::millis;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
@@ -307,7 +308,7 @@ impl Queue {
         if self.read(QueueState::is_empty).await? {
             return Ok(None);
         }
-        let (owner, lease_ms) = (owner.into(), lease.as_millis() as u64);
+        let (owner, lease_ms) = (owner.into(), millis(lease));
         let began = self.log().host().clock.now();
         let update = QueueUpdate::Claim { owner, lease_ms };
         let (position, taken) = self.update_leased(&update).await?;

@@ -43,6 +43,7 @@ mod task;
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
+use milonga_host::clock::millis;
 use milonga_wire::{Position, StreamId};
 
 pub use force::ForcedTrim;
@@ -78,7 +79,7 @@ impl RetentionPolicy {
         lease: Duration,
     ) -> BoxFuture<'_, Result<Position, DecideError>> {
         Box::pin(async move {
-            let lease_ms = lease.as_millis() as u64;
+            let lease_ms = millis(lease);
             let pin = RetentionUpdate::Pin(Pin { from, lease_ms });
             let (name, ()) = self.update(&pin).await?;
             Ok(name)

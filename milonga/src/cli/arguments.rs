@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use milonga_client::{Log, agreed_time};
+use milonga_host::clock::millis;
 use milonga_objects::cursors::NAME_BYTES_MAX;
 use milonga_wire::{Position, StreamId};
 
@@ -49,7 +50,7 @@ impl TimeArgument {
                 let since = time.duration_since(SystemTime::UNIX_EPOCH);
                 since.map_or(0, |since| since.as_millis() as u64)
             }
-            Self::Ago(ago) => now_ms.saturating_sub(ago.as_millis() as u64),
+            Self::Ago(ago) => now_ms.saturating_sub(millis(ago)),
         }
     }
 }

@@ -161,6 +161,8 @@ pub(super) fn this_process(log: &Log) -> String {
 }
 
 const WAIT_MAX: Duration = Duration::from_secs(365 * 86_400);
+/// Longest time between SIGTERM and the end of a lease. Clocks count down from a year at most.
+const GRACE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Serialize)]
 struct PrintedLock<'a> {
@@ -309,7 +311,7 @@ async fn run_locked(name: &str, held: LockGuard, lease: Duration, command: &[Str
                 if left.is_zero() {
                     is_ending = true;
                     signal_all(Signal::KILL);
-                } else if left < lease / 4 && !is_ending {
+                } else if left < GRACE_MAX.min(lease / 4) && !is_ending {
                     is_ending = true;
                     signal_all(Signal::TERM);
                 }

@@ -27,6 +27,7 @@ mod expiry;
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_host::clock::millis;
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::Position;
 
@@ -74,7 +75,7 @@ impl Map {
             if ttl < LEASE_MIN {
                 return Err(LeaseError::TooShort(ttl));
             }
-            let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+            let ttl_ms = millis(ttl);
             let began = self.now();
             let (lease, _) = self.update_leased(&MapUpdate::Grant { ttl_ms }).await?;
             Ok(Lease::new(self, lease, ttl, began))

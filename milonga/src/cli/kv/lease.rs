@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use milonga_client::Position;
+use milonga_host::clock::millis;
 use milonga_objects::map::{LeaseError, LeaseState};
 use milonga_objects::{Map, Objects};
 use serde::Serialize;
@@ -139,8 +140,4 @@ fn print_lease(context: &CommandContext, lease: Position, found: &LeaseState) ->
         let keys: Vec<&str> = shown.keys.iter().map(|key| key.key.as_str()).collect();
         format!("{lease}\t{ttl}\t{}", keys.join(" "))
     })
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use indicatif::BinaryBytes;
 use milonga_client::agreed_time;
+use milonga_host::clock::millis;
 use milonga_objects::cursors::CursorsState;
 use milonga_objects::directory::DirectoryState;
 use milonga_objects::retention::{
@@ -46,11 +47,11 @@ pub(crate) struct RetentionArguments {
     note_times: Option<bool>,
 }
 
-/// Parses a duration above 0.
+/// Parses a duration of at least a millisecond.
 fn parse_age(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|why| why.to_string())?;
-    if time.is_zero() {
-        return Err("expected a duration above 0, e.g. `7d`".to_owned());
+    if millis(time) == 0 {
+        return Err("expected a duration of at least 1ms, e.g. `7d`".to_owned());
     }
     Ok(time)
 }
@@ -66,7 +67,7 @@ impl RetentionArguments {
         let policy = open_retention(context)?;
         let known = |state: &RetentionState| (state.retention(), state.every());
         let (before, every) = policy.read(known).await?;
-        let age_ms = self.age.map(|age| age.as_millis() as u64);
+        let age_ms = self.age.map(millis);
         let retention = if self.keep_all {
             Retention::default()
         } else {
