@@ -237,6 +237,9 @@ impl ServerSettings {
                 or all of `ca`, `cert` and `key`";
             keys.require("certs", expected);
         }
+        if certs.is_some() && ca.is_some() && cert.is_some() && key.is_some() {
+            tracing::warn!("`certs` has no effect, since `ca`, `cert` and `key` are set");
+        }
         let certs = certs.unwrap_or_default();
         Self {
             listen: keys.required("listen", "host:port", "host:0"),

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Stdio;
 
 use crate::support::{Dev, SMALL, milonga, run};
 use milonga_certs::{CertificatePair, ClusterMember, Validity};
@@ -86,6 +87,8 @@ fn commands_print_the_json_that_scripts_rely_on() {
         .run(&["log", "read", "0..", "--stream", "s", "--raw"])
         .done();
     assert_eq!(stream.out, "a\n");
+    dev.run(&["log", "read", "0", "--stream", "other"])
+        .refused(5, &["not in this stream"]);
     let beyond = dev.run(&["log", "read", "7", "-o", "json"]).done().json();
     assert_eq!(beyond["kind"], "unwritten");
     dev.run(&["log", "read", "7", "--raw"])
@@ -191,6 +194,9 @@ fn keys_are_put_compared_scanned_and_carried_to_another_map() {
         .run(&["kv", "import", &file, "--map", "copy", "-o", "json"])
         .done();
     assert_eq!(imported.json()["imported"], 2);
+    let misspelt = br#"{"key": "k", "value": "aGk=", "encodng": "base64"}"#;
+    dev.feed(&["kv", "import", "-", "--map", "copy"], misspelt)
+        .refused(1, &["encodng"]);
     let copied = dev.run(&["kv", "get", "k", "--map", "copy"]).done();
     assert_eq!(copied.out, "w\n");
     dev.run(&["kv", "delete", "k"]).done();
@@ -334,6 +340,16 @@ fn writes_with_an_idempotency_key_are_done_once() {
     let delete = ["kv", "delete", "k", "--idempotency-key", "c"];
     dev.run(&delete).done();
     assert_eq!(dev.run(&["kv", "get", "k"]).done().out, "x\n");
+
+    // Regression: these reported writes that never took place.
+    dev.run(&["kv", "put", "other", "v", "--idempotency-key", "a"])
+        .refused(4, &["belongs to another write"]);
+    let held = dev.run(&["lock", "acquire", "l", "-o", "json"]);
+    let fence = format!("--fence=l@{}", held.done().json()["fence"]);
+    let put = ["kv", "put", "k", "v", "--idempotency-key", "b"];
+    for asked in [&put[..], &[&put[..], &[&fence]].concat()] {
+        dev.run(asked).refused(4, &["under this idempotency key"]);
+    }
 }
 
 /// A lock has one owner. Writes with an earlier owner's fence are refused.
@@ -361,6 +377,14 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
     assert_ne!(newer, fence);
     dev.run(&["kv", "put", "k", "late", "--fence", &fence])
         .refused(4, &["fence no longer holds the lock"]);
+    let read = dev.file("read.json");
+    std::fs::write(&read, r#"{"then": [{"get": {"key": "k"}}]}"#).unwrap();
+    dev.run(&["kv", "txn", "-f", &read, "--fence", &fence])
+        .refused(4, &["fence no longer holds the lock"]);
+    let (program, cluster) = (env!("CARGO_BIN_EXE_milonga"), dev.file("milonga.toml"));
+    let release = format!("'{program}' --cluster '{cluster}' lock release l $MILONGA_FENCE");
+    dev.run(&[&run[..], &["sh", "-c", &release]].concat())
+        .refused(4, &["released by another command"]);
     let again = acquire("c", "30s").done().json();
     let again = format!("l@{}", again["fence"]);
     let late = ["kv", "put", "k", "late", "--fence", &newer];
@@ -390,6 +414,43 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
         .refused(4, &["is free"]);
     dev.run(&["object", "roll-back", "l", "--to", "1"])
         .refused(1, &["cannot be rolled back"]);
+}
+
+/// Regression: each thousand keys were of another state, so a backup could have half a transaction.
+#[test]
+fn an_export_is_of_one_state() {
+    let dev = Dev::start(&SMALL);
+    let pair = |number| {
+        format!(
+            "{{\"key\": \"{number:04}\", \"value\": \"{:500}\"}}\n",
+            "old"
+        )
+    };
+    let pairs: String = (0..1_500).map(pair).collect();
+    dev.feed(&["kv", "import", "-"], pairs.as_bytes()).done();
+    let mut export = milonga();
+    export.args(["--cluster", &dev.file("milonga.toml"), "kv", "export"]);
+    let mut export = export.stdout(Stdio::piped()).spawn().unwrap();
+    // The pipe holds less than a page.
+    let mut lines = BufReader::new(export.stdout.take().unwrap()).lines();
+    lines.next().unwrap().unwrap();
+
+    dev.run(&["kv", "put", "1499", "new"]).done();
+
+    let last = lines.last().unwrap().unwrap();
+    assert!(last.contains("1499") && last.contains("old"), "{last}");
+    assert!(export.wait().unwrap().success());
+}
+
+/// Regression: it ended without a word.
+#[test]
+fn a_wait_for_copies_warns_if_no_unit_can_take_them() {
+    let dev = Dev::start(&SMALL);
+    dev.run(&["log", "append", "a"]).done();
+    dev.run(&["cluster", "set", "min-replicas=1"]).done();
+    let removed = dev.run(&["cluster", "remove", "unit", "unit-2", "--now", "--wait"]);
+    let said = removed.done().err;
+    assert!(said.contains("still under-replicated"), "{said}");
 }
 
 /// A snapshot changes neither the map nor its history.
@@ -590,8 +651,10 @@ fn a_follower_with_a_cursor_goes_on_where_the_last_one_stopped() {
     dev.run(&late).refused(4, &["nothing was changed"]);
     assert_eq!(dev.run(&["cursor", "list"]).done().out, "c 1\n");
     dev.run(&["cursor", "delete", "c"]).done();
-    dev.run(&["cursor", "get", "c"])
-        .refused(5, &["no cursor `c`"]);
+    for verb in ["get", "delete"] {
+        dev.run(&["cursor", verb, "c"])
+            .refused(5, &["no cursor `c`"]);
+    }
 }
 
 /// Every refusal is typed and says what was wrong. Acknowledged records are unaffected.

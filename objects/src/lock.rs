@@ -430,16 +430,16 @@ impl LockGuard {
         Box::pin(self.renewal.renew())
     }
 
-    /// Releases the lock.
+    /// Releases the lock. Returns false if it was lost before.
     ///
     /// # Errors
     /// [`DecideError`]; the lock is then free when the lease expires, at the latest.
-    pub fn release(self) -> BoxFuture<'static, Result<(), DecideError>> {
+    pub fn release(self) -> BoxFuture<'static, Result<bool, DecideError>> {
         Box::pin(async move {
             self.renewal.cancel();
             let fence = self.fence;
-            self.lock.update(&LockUpdate::Release(fence)).await?;
-            Ok(())
+            let (_, outcome) = self.lock.update(&LockUpdate::Release(fence)).await?;
+            Ok(!matches!(outcome, LockOutcome::NotHeld(_)))
         })
     }
 }
@@ -451,7 +451,8 @@ async fn renew(lock: Lock, fence: Position) -> Result<bool, DecideError> {
 
 impl super::Transaction<'_> {
     /// Commits the transaction only if `lock` is held by this fence at the transaction's position.
-    /// Otherwise every attempt is a conflict.
+    /// Otherwise every attempt is a conflict. A transaction without writes has no position, and is
+    /// not checked.
     pub fn fence(&mut self, lock: &Lock, fence: Position) {
         self.expect(
             lock,

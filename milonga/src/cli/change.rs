@@ -62,7 +62,7 @@ on its units, which become spares once those are trimmed; new ones go to the oth
             long,
             hide = true,
             requires = "now",
-            conflicts_with = "force_lose_data"
+            conflicts_with_all = ["force_lose_data", "instead", "end"]
         )]
         no_spare: bool,
         #[command(flatten)]
@@ -184,7 +184,7 @@ pub(super) struct ChangeOptions {
     /// Prints the effects of the change without making it.
     #[arg(long)]
     plan: bool,
-    /// Waits until all data is fully replicated.
+    /// Waits until all data is fully replicated, or no unit is left to copy it to.
     #[arg(long, conflicts_with = "plan")]
     wait: bool,
     /// Reason, recorded in the history of layouts.
@@ -501,7 +501,11 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
         return Ok(decided.layout.clone());
     }
     control::heal_all(log, &options.why).await?;
-    Ok(log.newest_layout().await?.layout.clone())
+    let layout = log.newest_layout().await?.layout.clone();
+    if let Some(issue) = crate::status::missing_copies(&layout).first() {
+        notice(format_args!("warning: still under-replicated: {issue}"));
+    }
+    Ok(layout)
 }
 
 /// Announces possible data loss before the change.

@@ -71,11 +71,15 @@ impl CursorCommand {
             (None, false) => CursorCondition::Always,
         };
         let name = self.name.unwrap_or_default();
+        let find = async || {
+            let found = cursors.get(&name).await?;
+            found.ok_or_else(|| Failure::not_found(format!("there is no cursor `{name}`")))
+        };
         match self.action {
-            CursorAction::Get => match cursors.get(&name).await? {
-                Some(cursor) => print_cursor(context, &name, cursor, cursor.position.to_string()),
-                None => Err(Failure::not_found(format!("there is no cursor `{name}`"))),
-            },
+            CursorAction::Get => {
+                let cursor = find().await?;
+                print_cursor(context, &name, cursor, cursor.position.to_string())
+            }
             CursorAction::List => {
                 for (name, cursor) in cursors.all().await? {
                     let text = format!("{name} {}", cursor.position);
@@ -92,6 +96,7 @@ impl CursorCommand {
                 print_cursor(context, &name, cursor, position.to_string())
             }
             CursorAction::Delete => {
+                find().await?;
                 let (version, removed) = cursors.remove(&name, expect).await?;
                 check_outcome(context, &name, removed)?;
                 let deleted = printed! { name: &name, version };

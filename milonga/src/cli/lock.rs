@@ -332,7 +332,11 @@ async fn run_locked(name: &str, held: LockGuard, lease: Duration, command: &[Str
         );
         return Err(Failure::conflict(text));
     }
-    held.release().await?;
+    if !held.release().await? {
+        let text =
+            format!("the lock `{name}` was released by another command while `{program}` ran");
+        return Err(Failure::conflict(text));
+    }
     if status.success() {
         return Ok(());
     }

@@ -57,3 +57,9 @@ pub(super) fn ended_lease(code: FailureKind, lease: Position) -> Failure {
     );
     Failure::new(code, text)
 }
+
+pub(super) fn reused_key(first: Position) -> Failure {
+    Failure::conflict(format!(
+        "this idempotency key belongs to another write, at {first}; nothing was changed; use another key"
+    ))
+}

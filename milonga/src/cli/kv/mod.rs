@@ -22,7 +22,7 @@ use milonga_objects::{Map, Objects, UpdateOutcome};
 use milonga_wire::Role;
 use serde::Serialize;
 
-use self::failures::{check_key, find_map, report_conflict, report_ended_lease};
+use self::failures::{check_key, find_map, report_conflict, report_ended_lease, reused_key};
 use self::options::{FenceOption, IdempotencyOptions, LeaseOption};
 use self::pair::KeyValue;
 use self::read::{ReadOptions, for_each_pair};
@@ -336,37 +336,42 @@ async fn write_key(
 ) -> Outcome {
     let (key, _) = update.written().expect("it writes a key");
     check_key(key)?;
-    let key = &*String::from_utf8_lossy(key);
-    if let Some(fence) = &fenced.fence {
-        let done = txn::transact_fenced(context, map, fence, retry.once(), |txn| {
-            match update.clone() {
-                MapUpdate::PutLeased {
-                    key, value, lease, ..
-                } => txn.put_leased(map, key, value, lease),
-                update => txn.update(map, &update),
-            }
-            Ok(())
-        });
-        let done = Box::pin(done).await?;
-        let position = done.repeats.or(done.position).unwrap_or_default();
-        return print_write(context, key, position, done.repeats.is_some());
-    }
-    let is_conditional = matches!(update, MapUpdate::Cas { .. } | MapUpdate::PutLeased { .. });
-    let (position, result, repeated) = match retry.once() {
-        None if is_conditional => {
+    let (position, mut result, repeated) = match (&fenced.fence, retry.once()) {
+        (Some(fence), once) => {
+            let done = txn::transact_fenced(context, map, fence, once, |txn| {
+                match update.clone() {
+                    MapUpdate::PutLeased {
+                        key, value, lease, ..
+                    } => txn.put_leased(map, key, value, lease),
+                    update => txn.update(map, &update),
+                }
+                Ok(())
+            });
+            let done = Box::pin(done).await?;
+            let position = done.repeats.or(done.position).unwrap_or_default();
+            (position, None, done.repeats.is_some())
+        }
+        (None, None) if is_conditional(update) => {
             let (position, result) = map.update(update).await?;
             (position, Some(result), false)
         }
         // The outcome of an unconditional write is known in advance.
-        None => (map.append(update).await?, None, false),
-        Some(once) => match map.update_once(once, update).await? {
+        (None, None) => (map.append(update).await?, None, false),
+        (None, Some(once)) => match map.update_once(once, update).await? {
             (position, UpdateOutcome::First(result)) => (position, Some(result), false),
-            (_, UpdateOutcome::Repeated { first, outcome }) => match outcome {
-                None if is_conditional => (first, map.outcome_at(first).await?, true),
-                outcome => (first, outcome, true),
-            },
+            (_, UpdateOutcome::Repeated { first, outcome }) => (first, outcome, true),
         },
     };
+    if repeated {
+        let may_have_failed = match first_write(map, key, position).await? {
+            Some(first) => is_conditional(&first),
+            None => is_conditional(update) && fenced.fence.is_none(),
+        };
+        if may_have_failed && result.is_none() {
+            result = map.outcome_at(position).await?;
+        }
+    }
+    let key = &*String::from_utf8_lossy(key);
     match result {
         Some(MapOutcome::NoLease(lease)) => Err(report_ended_lease(context, key, lease)),
         Some(MapOutcome::Conflict(found)) => {
@@ -381,6 +386,21 @@ async fn write_key(
         }
         Some(_) | None => print_write(context, key, position, repeated),
     }
+}
+
+fn is_conditional(update: &MapUpdate) -> bool {
+    matches!(update, MapUpdate::Cas { .. } | MapUpdate::PutLeased { .. })
+}
+
+/// The update of `key` at `first`, where an idempotency key was first used; `None` if that is trimmed.
+async fn first_write(map: &Map, key: &Bytes, first: Position) -> Outcome<Option<MapUpdate>> {
+    let entry = map.log().read(first).await?;
+    let Some(Ok(updates)) = entry.payload().map(|record| map.updates_in(record)) else {
+        return Ok(None);
+    };
+    let writes_key = |update: &MapUpdate| update.written().is_some_and(|(it, _)| it == key);
+    let found = updates.into_iter().find(writes_key);
+    found.map(Some).ok_or_else(|| reused_key(first))
 }
 
 fn print_write(context: &CommandContext, key: &str, position: Position, repeated: bool) -> Outcome {

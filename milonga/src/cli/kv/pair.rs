@@ -10,6 +10,7 @@ use crate::output::one_line;
 
 /// A key and its value, as printed and imported.
 #[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub(super) struct KeyValue {
     pub(super) key: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -10,7 +10,7 @@ use milonga_objects::{Map, PlayError};
 use super::pair::KeyValue;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::{raw, stdout_closed};
+use crate::output::{notice, raw, stdout_closed};
 
 const PAGE_KEYS: usize = 1_000;
 /// Bytes of values fetched from the log at a time.
@@ -86,6 +86,10 @@ pub(super) async fn for_each_pair(
     print: impl Fn(&KeyValue) -> Outcome,
 ) -> Outcome {
     let state = when.state(map).await?;
+    // The copy stays as it is until the next sync, so all pages are of one state.
+    if state.is_none() {
+        map.sync().await?;
+    }
     let mut left = limit;
     let (mut retried, mut missing) = (None, vec![]);
     while left > 0 {
@@ -98,7 +102,7 @@ pub(super) async fn for_each_pair(
         };
         let (page, leases) = match &state {
             Some(state) => look(state),
-            None => map.read(look).await?,
+            None => map.read_local(look)?,
         };
         let (last, more) = (page.entries.last().map(|(key, _)| key.clone()), page.more);
         let entries = match map.fetch(page.clone()).await {
@@ -107,7 +111,12 @@ pub(super) async fn for_each_pair(
             Err(PlayError::ValueTrimmed(position))
                 if state.is_none() && retried != Some(position) =>
             {
-                retried = Some(position);
+                if retried.replace(position).is_none() && left < limit {
+                    notice(
+                        "the log was trimmed meanwhile; the remaining keys are of a later state",
+                    );
+                }
+                map.sync().await?;
                 continue;
             }
             Err(PlayError::ValueTrimmed(_)) => fetch_one_by_one(map, page).await?,

@@ -231,10 +231,12 @@ pub(super) async fn run(
         None => None,
     };
     let mut transaction = objects.transaction();
-    // Both branches record the remark in the same map.
-    let mut anchor = None;
     if let Some(once) = retry.once() {
         transaction = transaction.once(once);
+    }
+    // Both branches record the remark in the same map. Without a write, no fence would be checked.
+    let mut anchor = None;
+    if retry.once().is_some() || lock.is_some() {
         let mut steps = then.iter().chain(&otherwise);
         let first = steps.find_map(DecodedStep::map);
         anchor = Some(match first {
@@ -284,10 +286,7 @@ pub(super) async fn run(
         Some(remark) if remark == THEN.as_bytes() => then,
         Some(remark) if remark == ELSE.as_bytes() => otherwise,
         Some(_) | None if anchor.log().read(first).await?.payload().is_some() => {
-            let text = format!(
-                "this idempotency key belongs to another write, at {first}; nothing was changed; use another key"
-            );
-            return Err(Failure::conflict(text));
+            return Err(super::failures::reused_key(first));
         }
         Some(_) | None => {
             done.succeeded = None;

@@ -476,6 +476,10 @@ impl EntryPrinter {
 
     /// Prints the only requested entry; raw output requires a record.
     fn one(&mut self, entry: Entry) -> Outcome {
+        if entry.payload().is_some() && !belongs_to(&entry, self.stream) {
+            let text = format!("the record at {} is not in this stream", entry.position);
+            return Err(Failure::not_found(text));
+        }
         if matches!(self.form, EntryFormat::Raw) && entry.payload().is_none() {
             let text = format!(
                 "position {} holds no record: {}",
