@@ -41,7 +41,7 @@ served! {
     FindCoordinator = 10, 0 to 2;
     JoinGroup = 11, 1 to 5;
     Heartbeat = 12, 0 to 3;
-    LeaveGroup = 13, 0 to 2;
+    LeaveGroup = 13, 0 to 3;
     SyncGroup = 14, 0 to 3;
     DescribeGroups = 15, 0 to 4;
     ListGroups = 16, 0 to 2;

@@ -5,7 +5,7 @@
 //!   coordinator of the newest generation has written. A commit does not count if its front end timed
 //!   out after receiving it: the client may have committed later offsets elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Reader;
 use crate::error::KafkaError;
 use crate::settings::CHANGES;
 
@@ -34,6 +35,17 @@ pub(crate) struct Topic {
     pub(crate) partitions: i32,
     /// Settings that differ from the defaults.
     pub(crate) settings: BTreeMap<String, String>,
+}
+
+impl Topic {
+    /// Checks that it may be given more partitions, so many in all.
+    pub(crate) fn check_growth(&self, partitions: i32) -> Result<(), KafkaError> {
+        // A new partition of a change feed would not know the last change fed.
+        if partitions <= self.partitions || self.settings.contains_key(CHANGES) {
+            return Err(KafkaError::InvalidPartitions);
+        }
+        Ok(())
+    }
 }
 
 /// Address under which clients reach a front end.
@@ -79,6 +91,18 @@ impl SavedMember {
 
     pub(crate) fn knows(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|(known, _)| known == protocol)
+    }
+
+    /// Its protocols, each with the topics that a consumer's metadata begins with.
+    pub(crate) fn subscriptions(&self) -> Vec<(&str, Option<BTreeSet<String>>)> {
+        let all = self.protocols.iter().map(|(name, metadata)| {
+            let mut metadata = Reader::new(metadata.clone());
+            let topics = metadata
+                .i16()
+                .and_then(|_version| metadata.array(Reader::string));
+            (name.as_str(), topics.ok().map(BTreeSet::from_iter))
+        });
+        all.collect()
     }
 
     pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
@@ -400,10 +424,7 @@ impl Object for Catalog {
             }
             CatalogUpdate::AddPartitions { name, partitions } => {
                 let topic = self.topic(&name)?;
-                // A new partition of a change feed would not know the last change fed.
-                if partitions <= topic.partitions || topic.settings.contains_key(CHANGES) {
-                    return Err(KafkaError::InvalidPartitions);
-                }
+                topic.check_growth(partitions)?;
                 topic.partitions = partitions;
             }
             CatalogUpdate::Configure { name, settings } => {

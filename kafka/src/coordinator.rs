@@ -192,11 +192,19 @@ impl Frontend {
         })
     }
 
-    pub(crate) async fn leave_group(&self, name: &str, member: &str) -> Result<(), KafkaError> {
+    /// Removes members, each given by its id and its `group.instance.id`. Returns the result for each.
+    pub(crate) async fn leave_group(
+        &self,
+        name: &str,
+        members: &[(String, Option<String>)],
+    ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
         let group = self.group(name).await?;
-        group.change(|group, now| group.leave(now, member))?;
+        let left = members.iter().map(|(id, instance)| {
+            group.change(|group, now| group.leave(now, id, instance.as_deref()))
+        });
+        let left = left.collect();
         self.maintain_group(name, &group).await;
-        Ok(())
+        Ok(left)
     }
 
     /// Members of a group, and Kafka's name for its state.

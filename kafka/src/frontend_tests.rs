@@ -304,7 +304,7 @@ async fn members_stay_when_their_coordinator_ends() {
     drop(first);
     clock.sleep(SECOND * 15).await;
     second.heartbeat(member(&id, generation)).await.unwrap();
-    second.leave_group("g", &id).await.unwrap();
+    second.leave_group("g", &[(id, None)]).await.unwrap()[0].unwrap();
     assert_eq!(second.describe_group("g").await.unwrap().1, "Empty");
 }
 

@@ -154,11 +154,7 @@ impl Group {
         if !(SESSION_TIMEOUTS.0..=SESSION_TIMEOUTS.1).contains(&joins.session()) {
             return Err(KafkaError::InvalidSessionTimeout);
         }
-        let named = joins.instance.as_ref().and_then(|name| {
-            let mut members = self.members.iter();
-            let found = members.find(|(_, member)| member.saved.instance.as_ref() == Some(name));
-            found.map(|(id, _)| id.clone())
-        });
+        let named = self.static_member(joins.instance.as_deref());
         let mut replaced = None;
         match (joins.id.is_empty(), named) {
             (true, None) if requires_id && joins.instance.is_none() => {
@@ -191,9 +187,11 @@ impl Group {
             self.renamed = Some((old, id.clone()));
         }
         let before = before.map(|before| before.saved);
-        let is_changed = before
-            .as_ref()
-            .is_none_or(|before| before.protocols != joins.protocols);
+        let is_changed = before.as_ref().is_none_or(|before| {
+            // The rest of the metadata has the partitions that it owns, which a restart forgets.
+            let is_same = has_restarted && before.subscriptions() == joins.subscriptions();
+            !is_same && before.protocols != joins.protocols
+        });
         let is_first = self.members.is_empty() && before.is_none();
         self.protocol_type = protocol_type;
         joins.rebalance_ms = joins.rebalance_ms.max(joins.session_ms);
@@ -215,6 +213,13 @@ impl Group {
         }
         self.tick(now);
         Ok(Admission::Member(id))
+    }
+
+    /// The id of the member with this `group.instance.id`.
+    fn static_member(&self, instance: Option<&str>) -> Option<String> {
+        let (instance, mut members) = (instance?, self.members.iter());
+        let found = members.find(|(_, member)| member.saved.instance.as_deref() == Some(instance));
+        found.map(|(id, _)| id.clone())
     }
 
     /// All members need one protocol in common.
@@ -425,10 +430,10 @@ impl Group {
         (id, generation): (&str, i32),
         instance: Option<&str>,
     ) -> Result<(), KafkaError> {
-        let mut members = self.members.iter();
-        let has_name =
-            |member: &Member| instance.is_some() && member.saved.instance.as_deref() == instance;
-        if members.any(|(other, member)| has_name(member) && other != id) {
+        if self
+            .static_member(instance)
+            .is_some_and(|other| other != id)
+        {
             return Err(KafkaError::FencedInstance);
         }
         if !self.members.contains_key(id) {
@@ -440,8 +445,19 @@ impl Group {
         Ok(())
     }
 
-    /// Removes a member that leaves the group.
-    pub(crate) fn leave(&mut self, now: Moment, id: &str) -> Result<(), KafkaError> {
+    /// Removes a member. Admin tools name a static one by its `instance` alone.
+    pub(crate) fn leave(
+        &mut self,
+        now: Moment,
+        id: &str,
+        instance: Option<&str>,
+    ) -> Result<(), KafkaError> {
+        let named = self.static_member(instance);
+        let id = match &named {
+            Some(named) if !id.is_empty() && named != id => return Err(KafkaError::FencedInstance),
+            Some(named) => named,
+            None => id,
+        };
         if self.pending.remove(id).is_none() {
             self.members.remove(id).ok_or(KafkaError::UnknownMember)?;
             self.continue_without(now);

@@ -130,7 +130,7 @@ async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
 
     let rebalance = async {
         gate.arrived().await;
-        front.leave_group("g", &id).await.unwrap();
+        front.leave_group("g", &[(id, None)]).await.unwrap()[0].unwrap();
         gate.open();
     };
     let commit = call(&front, ApiKey::TxnOffsetCommit, 3, request);

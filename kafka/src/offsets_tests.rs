@@ -191,3 +191,39 @@ async fn only_writes_may_exceed_16_mib() {
     let ended = serving.await.unwrap();
     assert!(matches!(ended, Err(ConnectionError::Malformed(_))));
 }
+
+/// Regression: the group skipped the first records of the new topic, and the producer failed fatally.
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    for topic in ["t", "kept"] {
+        create(&front, topic).await;
+        let (offset, metadata) = (5, String::new());
+        let read = vec![((topic.to_owned(), 0), CommittedOffset { offset, metadata })];
+        front
+            .add_offsets("p", producer, "g".into(), read)
+            .await
+            .unwrap();
+    }
+    front.delete_topic("t".to_owned()).await.unwrap();
+    create(&front, "t").await;
+
+    front.end_transaction("p", producer, true).await.unwrap();
+
+    let offsets = front.read(|catalog| catalog.groups["g"].offsets.clone());
+    assert!(
+        offsets
+            .await
+            .unwrap()
+            .into_keys()
+            .eq([("kept".to_owned(), 0)])
+    );
+    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    added.await.unwrap();
+    let next = transactional((producer.id, producer.epoch, 7), &["a"]);
+    assert_eq!(
+        write(&front, "t", next).await,
+        Err(KafkaError::ForgottenProducer)
+    );
+}

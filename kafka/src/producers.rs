@@ -64,25 +64,22 @@ impl ProducerTable {
             Some(known) if header.epoch < known.epoch => {
                 return Err(KafkaError::InvalidProducerEpoch);
             }
-            Some(known) if header.epoch == known.epoch => {
+            Some(known) if header.epoch == known.epoch && !known.batches.is_empty() => {
                 let mut sent = known.batches.iter();
                 if let Some((.., offset)) = sent.find(|sent| (sent.0, sent.1) == (first, last)) {
                     return Ok(Some(*offset));
                 }
-                let expected = known
-                    .batches
-                    .back()
-                    .map_or(0, |(_, last, _)| last.checked_add(1).unwrap_or_default());
-                // A forgotten producer may continue with any sequence number.
-                let is_unknown = self.has_forgotten && known.batches.is_empty();
-                if first != expected && !is_unknown {
+                let next = |(_, last, _): &(_, i32, _)| last.checked_add(1).unwrap_or_default();
+                if known.batches.back().map(next) != Some(first) {
                     return Err(KafkaError::OutOfOrderSequence);
                 }
             }
-            // A forgotten producer continues its sequence.
-            None if self.has_forgotten => {}
-            None if first != 0 => return Err(KafkaError::ForgottenProducer),
-            Some(_) if first != 0 => return Err(KafkaError::OutOfOrderSequence),
+            Some(known) if header.epoch > known.epoch && first != 0 => {
+                return Err(KafkaError::OutOfOrderSequence);
+            }
+            // A forgotten producer continues its sequence. Otherwise its first batch is still to
+            // come, or its topic was created again.
+            _ if first != 0 && !self.has_forgotten => return Err(KafkaError::ForgottenProducer),
             Some(_) | None => {}
         }
         let producer = self.touch(at, header.producer, header.epoch);

@@ -49,7 +49,7 @@ pub(crate) fn explain_invalid(name: &str, value: Option<&str>) -> Option<String>
     let value = value?;
     let (is_valid, expected) = match name {
         "cleanup.policy" => {
-            let is_known = |policy| matches!(policy, "compact" | "delete");
+            let is_known = |policy: &str| matches!(policy.trim(), "compact" | "delete");
             (
                 value.split(',').all(is_known),
                 "`delete`, `compact`, or both",
@@ -127,6 +127,7 @@ mod tests {
         for (name, value) in SETTINGS {
             assert_eq!(check_setting(name, Some(value)), Ok(()));
         }
+        assert!(check_setting("cleanup.policy", Some("compact, delete")).is_ok());
         assert!(check_setting("retention.ms", Some("soon")).is_err());
         assert!(check_setting("delete.retention.ms", Some("-1")).is_err());
         assert!(check_setting("rétention", Some("1")).is_err());

@@ -70,3 +70,48 @@ async fn the_description_of_the_cluster_lists_all_front_ends() {
     let at = |id, port| (id, "here".to_owned(), port);
     assert_eq!(listed.unwrap(), [at(0, 1), at(1, 2)]);
 }
+
+/// Regression: dry runs approved requests that then failed.
+#[tokio::test(start_paused = true)]
+async fn a_dry_run_fails_like_the_request() {
+    let front = with_topic(&Cluster::new(1, 1, 8, 1)).await;
+    let dry_run = async |api, name, partitions| {
+        let mut request = Writer::default();
+        request.count(1);
+        request.string(name);
+        request.i32(partitions);
+        if api == ApiKey::CreateTopics {
+            request.i16(1);
+            request.count(0);
+        }
+        request.count(0);
+        request.i32(1_000);
+        request.bool(true);
+        let version = 1 + i16::from(api == ApiKey::CreateTopics);
+        let mut response = call(&front, api, version, request).await;
+        response
+            .array(|body| body.string().and(body.i16()))
+            .unwrap()[0]
+    };
+
+    for (api, name, partitions, expected) in [
+        (ApiKey::CreateTopics, "t", 1, Err(KafkaError::TopicExists)),
+        (ApiKey::CreateTopics, "u", 1, Ok(())),
+        (
+            ApiKey::CreatePartitions,
+            "u",
+            2,
+            Err(KafkaError::UnknownTopic),
+        ),
+        (ApiKey::CreatePartitions, "t", 2, Ok(())),
+        (
+            ApiKey::CreatePartitions,
+            "t",
+            1,
+            Err(KafkaError::InvalidPartitions),
+        ),
+    ] {
+        let code = dry_run(api, name, partitions).await;
+        assert_eq!(code, KafkaError::code_of(&expected), "{api:?} {name}");
+    }
+}

@@ -14,7 +14,7 @@ use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use tokio::sync::oneshot;
 
 use crate::catalog::{
-    Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, name_of,
+    Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, Topic, check_topic_name, name_of,
     object_of,
 };
 use crate::changes;
@@ -96,12 +96,17 @@ impl Frontend {
         Ok(())
     }
 
+    /// A topic, with every change that was acknowledged before this call.
+    pub(crate) async fn current_topic(&self, name: &str) -> Result<Topic, KafkaError> {
+        let found = self.read(|catalog| catalog.topics.get(name).cloned());
+        found.await?.ok_or(KafkaError::UnknownTopic)
+    }
+
     pub(crate) async fn delete_topic(&self, name: String) -> Result<(), KafkaError> {
         if !self.may_manage() {
             return Err(KafkaError::TopicForbidden);
         }
-        let found = self.read(|catalog| catalog.topics.get(&name).cloned());
-        let topic = found.await?.ok_or(KafkaError::UnknownTopic)?;
+        let topic = self.current_topic(&name).await?;
         self.change(&CatalogUpdate::DeleteTopic { name: name.clone() })
             .await?;
         let objects = self.shared.catalog.objects();

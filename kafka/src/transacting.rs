@@ -3,7 +3,7 @@
 use milonga_objects::{DecideError, TransactError, View};
 use milonga_wire::{Position, Role};
 
-use crate::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
+use crate::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName, Topic};
 use crate::coordinator::MemberName;
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
@@ -248,6 +248,14 @@ impl Frontend {
             }
         }
         let (transactions, catalog) = (&self.shared.transactions, &self.shared.catalog);
+        // Their groups would skip the first records of a topic that was deleted and created again.
+        let mut offsets = known.offsets.clone();
+        let _ = catalog.read_local(|catalog| {
+            let is_current = |topic: &Topic| !known.is_older_than(topic.created);
+            for offsets in offsets.values_mut() {
+                offsets.retain(|(topic, _), _| catalog.topics.get(topic).is_some_and(is_current));
+            }
+        });
         let ended = catalog.objects().transact(|write| {
             let same = |all: &Transactions| {
                 all.get(update.id())
@@ -264,7 +272,7 @@ impl Frontend {
                 };
                 write.update(&partition.view, &marker);
             }
-            for (group, offsets) in known.offsets.iter().filter(|_| committed) {
+            for (group, offsets) in offsets.iter().filter(|_| committed) {
                 let commit = CatalogUpdate::CommitTransaction {
                     group: group.clone(),
                     offsets: offsets.clone().into_iter().collect(),

@@ -129,6 +129,24 @@ public class KafkaJava {
         check(!admin.listTopics().names().get().contains(topic), "a deleted topic");
     }
 
+    /** Producers go on with their sequence numbers, which the new partitions do not know. */
+    static void topicCreatedAgain(Admin admin) throws Exception {
+        var topic = "java-again";
+        var idempotent = producer(Map.of("delivery.timeout.ms", 40_000));
+        var transactional = producer(Map.of("transactional.id", topic));
+        transactional.initTransactions();
+        for (int round = 0; round < 2; round++) {
+            admin.createTopics(List.of(new NewTopic(topic, 1, (short) 1))).all().get();
+            check(idempotent.send(new ProducerRecord<>(topic, "a")).get().offset() == 0, "the first offset");
+            transactional.beginTransaction();
+            transactional.send(new ProducerRecord<>(topic, "b"));
+            transactional.commitTransaction();
+            admin.deleteTopics(List.of(topic)).all().get();
+        }
+        idempotent.close();
+        transactional.close();
+    }
+
     static void acrossLosses(Admin admin) throws Exception {
         var topic = "java-losses";
         admin.createTopics(List.of(new NewTopic(topic, PARTITIONS, (short) 1))).all().get();
@@ -164,6 +182,8 @@ public class KafkaJava {
         try (var admin = Admin.create(new HashMap<>(SERVERS))) {
             System.out.println("transactions");
             transactions(admin);
+            System.out.println("topicCreatedAgain");
+            topicCreatedAgain(admin);
             System.out.println("acrossLosses");
             acrossLosses(admin);
         }

@@ -116,10 +116,27 @@ impl Frontend {
     }
 
     pub(super) async fn leave(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let (group, member) = (request.body.string()?, request.body.string()?);
-        let left = self.leave_group(&group, &member).await;
+        let (is_list, body) = (request.version >= 3, &mut request.body);
+        let group = body.string()?;
+        let member = |body: &mut Reader| Ok((body.string()?, instance(body, is_list)?));
+        let members = if is_list {
+            body.array(member)?
+        } else {
+            vec![member(body)?]
+        };
+        let left = self.leave_group(&group, &members).await;
         let mut response = request.throttled(1);
+        if !is_list {
+            response.i16(KafkaError::group_code_of(&left.and_then(|left| left[0])));
+            return Ok(response);
+        }
         response.i16(KafkaError::group_code_of(&left));
+        let each = members.iter().zip(left.unwrap_or_default());
+        response.array(each, |response, ((id, instance), left)| {
+            response.string(id);
+            response.nullable_string(instance.as_deref());
+            response.i16(KafkaError::code_of(&left));
+        });
         Ok(response)
     }
 

@@ -105,7 +105,10 @@ fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Durat
         // Records keep the times of their producers.
         response.i64(-1);
         if version >= 5 {
-            response.i64(-1);
+            // The log start offset. Java's producer resets its sequence only if that lies above its
+            // last record, and otherwise repeats the batch until it expires.
+            let is_forgotten = *offset == Err(KafkaError::ForgottenProducer);
+            response.i64(if is_forgotten { i64::MAX } else { -1 });
         }
     });
     // Throttle time: clients that support it send nothing meanwhile.

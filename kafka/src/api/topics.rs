@@ -173,9 +173,12 @@ impl Frontend {
             let created = if !self.may_manage() {
                 Err(KafkaError::TopicForbidden)
             } else if validate_only {
-                self.check_topic(&name, partitions, &settings)
-                    .await
-                    .map(drop)
+                let checked = self.check_topic(&name, partitions, &settings).await;
+                checked.and(match self.current_topic(&name).await {
+                    Ok(_) => Err(KafkaError::TopicExists),
+                    Err(KafkaError::UnknownTopic) => Ok(()),
+                    Err(error) => Err(error),
+                })
             } else {
                 self.create_topic(&name, partitions, settings).await
             };
@@ -220,13 +223,14 @@ impl Frontend {
             } else if let Err(error) = self.check_total(&name, partitions) {
                 Err(error)
             } else if validate_only {
-                Ok(0)
+                let topic = self.current_topic(&name).await;
+                topic.and_then(|topic| topic.check_growth(partitions))
             } else {
-                self.change(&CatalogUpdate::AddPartitions { name, partitions })
-                    .await
+                let add = CatalogUpdate::AddPartitions { name, partitions };
+                self.change(&add).await.map(drop)
             };
             response.i16(KafkaError::code_of(&added));
-            response.nullable_string(message_of(added.map(drop), "").as_deref());
+            response.nullable_string(message_of(added, "").as_deref());
         }
         Ok(response)
     }
@@ -336,17 +340,12 @@ impl Frontend {
         if settings.contains_key(CHANGES) {
             return Err(KafkaError::InvalidConfig);
         }
+        let own = self.current_topic(topic).await?.settings.into_keys();
         if validate_only {
             return Ok(());
         }
         if !is_incremental {
-            let find = |catalog: &Catalog| {
-                let found = catalog.topics.get(topic)?;
-                Some(found.settings.keys().cloned().collect::<Vec<_>>())
-            };
-            let mut own = self.read(find).await?.unwrap_or_default();
-            own.retain(|name| name != CHANGES);
-            for name in own {
+            for name in own.filter(|name| name != CHANGES) {
                 settings.entry(name).or_default();
             }
         }

@@ -3,6 +3,7 @@
 use milonga_host::Clock;
 
 use super::*;
+use crate::codec::Writer;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -119,7 +120,7 @@ async fn a_generation_needs_all_members_or_the_end_of_their_time() {
     rig.assign(2);
     assert_eq!(rig.heartbeat("a", 1), Err(KafkaError::IllegalGeneration));
 
-    rig.group.leave(rig.now, "a").unwrap();
+    rig.group.leave(rig.now, "a", None).unwrap();
     assert_eq!(rig.heartbeat("a", 2), Err(KafkaError::UnknownMember));
     rig.join("b");
     // `c` sends heartbeats and does not join.
@@ -187,6 +188,37 @@ async fn a_restarted_static_member_replaces_itself() {
     let renamed = Some((1, "a".to_owned(), "b".to_owned()));
     assert_eq!(rig.group.take_renamed(), renamed);
     assert_eq!(join(&mut rig, "a", "c"), Err(KafkaError::FencedInstance));
+}
+
+/// Regression: Java's consumer names its partitions in its metadata, so each restart rebalanced.
+#[tokio::test(start_paused = true)]
+async fn a_restart_rebalances_only_for_other_topics_and_an_admin_removes_the_member() {
+    let mut rig = Rig::new();
+    let restart = |rig: &mut Rig, id: &str, topics: [&str; 2], owned: &[u8]| {
+        let (mut request, mut metadata) =
+            (Rig::request("", Some("n"), &["range"]), Writer::default());
+        metadata.i16(1);
+        metadata.array(topics, Writer::string);
+        metadata.bytes(owned);
+        request.0.protocols[0].1 = metadata.finish();
+        rig.group
+            .join(rig.now, request, id.to_owned(), true)
+            .unwrap();
+        rig.pass(INITIAL_DELAY);
+        rig.group.generation
+    };
+    assert_eq!(restart(&mut rig, "a", ["t", "u"], b"t-0"), 1);
+    rig.assign(1);
+
+    assert_eq!(restart(&mut rig, "b", ["u", "t"], b""), 1);
+    assert_eq!(restart(&mut rig, "c", ["t", "v"], b""), 2);
+
+    let mut leave = |id| rig.group.leave(rig.now, id, Some("n"));
+    assert_eq!(
+        (leave("b"), leave("")),
+        (Err(KafkaError::FencedInstance), Ok(()))
+    );
+    assert_eq!(rig.group.state(), "Empty");
 }
 
 /// The leader knows only the member that was there before.
