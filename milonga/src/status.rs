@@ -599,7 +599,7 @@ fn lagging_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue
             "disk-full",
             probed.listed.name.as_str(),
             "may not vote: its disk is full",
-            "free space there, and it votes again; trimming the log frees none",
+            "free space there, and it votes again; a trim helps only if log units share the disk",
         ));
     }
     probed.lags(layout.term).then(|| {

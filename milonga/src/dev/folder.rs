@@ -34,6 +34,10 @@ pub(super) fn socket_file(dir: &Path) -> PathBuf {
 
 /// Writes a file under a second name and renames it: readers never see half of it.
 pub(super) fn write_file(path: &Path, text: &str) -> Outcome {
+    // A full disk must not keep the cluster from starting.
+    if std::fs::read_to_string(path).is_ok_and(|before| before == text) {
+        return Ok(());
+    }
     let partial = path.with_extension("new");
     std::fs::write(&partial, text)
         .and_then(|()| std::fs::rename(&partial, path))

@@ -87,8 +87,12 @@ impl DevOptions {
                 transport.close().await;
             }
         }
-        let frontends = FrontendTasks::start(self.etcd, self.kafka, &supervisor);
-        let mut frontends = frontends.await?;
+        let mut frontends = FrontendTasks::default();
+        match frontends.start(self.etcd, self.kafka, &supervisor).await {
+            // The trim that frees the disk needs the servers.
+            Err(failure) if supervisor.is_full => report_front_end(&failure),
+            started => started?,
+        }
         print_servers(&supervisor)?;
         loop {
             tokio::select! {
@@ -99,9 +103,7 @@ impl DevOptions {
                     return supervisor.stop_all().await;
                 }
                 // A forced trim ends front ends, and needs the servers to finish.
-                failure = frontends.ended() => notice(format_args!(
-                    "{failure}; the servers keep running, and `milonga etcd` or `milonga kafka` starts a front end"
-                )),
+                failure = frontends.ended() => report_front_end(&failure),
                 request = socket.next() => {
                     let answer = handle_request(&mut supervisor, &request.asked).await;
                     request.answer(&answer).await;
@@ -119,6 +121,12 @@ impl DevOptions {
     }
 }
 
+fn report_front_end(failure: &Failure) {
+    notice(format_args!(
+        "{failure}; the servers keep running, and `milonga etcd` or `milonga kafka` starts a front end"
+    ));
+}
+
 /// The front ends for clients of etcd and Kafka, if there are any.
 #[derive(Default)]
 struct FrontendTasks {
@@ -128,34 +136,34 @@ struct FrontendTasks {
 
 impl FrontendTasks {
     async fn start(
+        &mut self,
         etcd: Option<SocketAddr>,
         kafka: Option<SocketAddr>,
         supervisor: &DevSupervisor,
-    ) -> Outcome<Self> {
-        let mut started = Self::default();
+    ) -> Outcome {
         if etcd.is_none() && kafka.is_none() {
-            return Ok(started);
+            return Ok(());
         }
         let config = ClusterConfig::load(&supervisor.cluster_file())?;
         let metrics = MetricsRegistry::install()?;
         let (log, transport) = config.connect_with_transport()?;
-        started.transport = Some(transport);
+        self.transport = Some(transport);
         let host = log.host();
         host.tasks.spawn(metrics.clone().upkeep(host.clock.clone()));
         if let Some(address) = etcd {
             let options = EtcdOptions::new(address);
             let server = EtcdServer::bind(metrics, &log, &config, options).await?;
             notice(format_args!("etcd's clients are served at {}", server.url));
-            started.running.spawn(server.run(std::future::pending()));
+            self.running.spawn(server.run(std::future::pending()));
         }
         if let Some(address) = kafka {
             let options = KafkaOptions::new(address);
             let server = KafkaServer::bind(&log, &config, options).await?;
             let address = &server.address;
             notice(format_args!("Kafka's clients are served at {address}"));
-            started.running.spawn(server.run());
+            self.running.spawn(server.run());
         }
-        Ok(started)
+        Ok(())
     }
 
     /// Waits until a front end fails.
