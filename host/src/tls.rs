@@ -263,14 +263,19 @@ impl Credentials {
     /// polled. Faulty ones leave the old credentials in use.
     pub async fn run_reloads(self, files: CredentialFiles) {
         let CredentialState { clock, wake, .. } = &*self.0;
+        let mut reported = None;
         loop {
-            let _ = clock.within(READ_EVERY, wake.notified()).await;
-            match self.reload(&files) {
-                Ok(()) => tracing::debug!("certificates reloaded"),
-                Err(error) => {
+            let is_due = clock.within(READ_EVERY, wake.notified()).await.is_err();
+            let failed = self.reload(&files).err().map(|error| error.to_string());
+            match &failed {
+                None => tracing::debug!("certificates reloaded"),
+                // Each rejected connection asks for a reload.
+                Some(_) if !is_due && failed == reported => {}
+                Some(error) => {
                     tracing::warn!(%error, "reloading the certificates failed; the old ones stay in use");
                 }
             }
+            reported = failed;
         }
     }
 

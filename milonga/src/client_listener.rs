@@ -1,5 +1,6 @@
 //! TCP listeners for the clients of front ends.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -7,13 +8,17 @@ use axum::serve::Listener;
 use futures_util::future::{BoxFuture, pending};
 use milonga_client::{ClusterConfig, Log};
 use milonga_host::Credentials;
-use milonga_wire::{Caller, Role};
+use milonga_wire::{Caller, Role, ServerName};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use crate::failure::{Failure, Outcome};
-use crate::tls_listener::{TlsListener, prepare};
+use crate::tls_listener::{HANDSHAKES_MAX, TlsListener, prepare};
+
+/// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
+const DESCRIPTORS_RESERVED: usize = 64 + HANDSHAKES_MAX;
 
 /// Exceptions from the rule that clients of other machines need TLS and a certificate.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -30,6 +35,48 @@ pub(crate) struct ClientListener {
     pub(crate) address: SocketAddr,
     /// Clients without encryption, or with certificates of the cluster.
     incoming: Either<TcpListener, TlsListener>,
+    limit: ConnectionLimit,
+}
+
+/// Counts open connections: each holds a clone of `all`, and one of its client's entry.
+#[derive(Default)]
+struct ConnectionLimit {
+    connections_max: usize,
+    all: Arc<()>,
+    by_client: BTreeMap<ServerName, Arc<()>>,
+    is_refusing: bool,
+}
+
+impl ConnectionLimit {
+    fn new(descriptors: usize) -> Self {
+        Self {
+            connections_max: descriptors
+                .saturating_sub(DESCRIPTORS_RESERVED)
+                .max(descriptors / 4),
+            ..Self::default()
+        }
+    }
+
+    /// Returns what a new connection holds, if there is room. One certificate's name gets three
+    /// quarters, so that others still get in.
+    fn admit(&mut self, client: Option<&ServerName>) -> Option<impl Send + use<>> {
+        if self.by_client.len() > 2 * self.connections_max {
+            self.by_client.retain(|_, it| Arc::strong_count(it) > 1);
+        }
+        let own = client.map(|name| self.by_client.entry(name.clone()).or_default().clone());
+        let open = Arc::strong_count(&self.all) - 1;
+        let own_open = own.as_ref().map_or(0, |it| Arc::strong_count(it) - 2);
+        let is_refused = open >= self.connections_max || own_open >= self.connections_max / 4 * 3;
+        if !std::mem::replace(&mut self.is_refusing, is_refused) && is_refused {
+            let client = client.map(tracing::field::display);
+            tracing::warn!(
+                open,
+                client,
+                "connections are refused; raise the limit of open files"
+            );
+        }
+        (!is_refused).then(|| (self.all.clone(), own))
+    }
 }
 
 /// A client, with the identity in its certificate, if it had to prove one.
@@ -37,7 +84,8 @@ pub(crate) struct AcceptedClient {
     pub(crate) stream: Either<TcpStream, TlsStream<TcpStream>>,
     pub(crate) address: SocketAddr,
     pub(crate) caller: Option<Arc<Caller>>,
-    /// The reason why that certificate is no longer accepted, once there is one.
+    /// The reason why that certificate is no longer accepted, once there is one. The connection counts
+    /// as open until this is dropped.
     pub(crate) distrusted: BoxFuture<'static, String>,
 }
 
@@ -47,15 +95,13 @@ pub(crate) async fn serve_while_trusted<E: std::fmt::Display>(
     address: SocketAddr,
     serving: impl Future<Output = Result<(), E>>,
 ) {
-    let why = tokio::select! {
+    tokio::select! {
         biased;
-        why = distrusted => why,
-        served = serving => match served {
-            Ok(()) => return,
-            Err(why) => why.to_string(),
+        why = distrusted => tracing::info!(why, %address, "a connection is closed"),
+        served = serving => if let Err(why) = served {
+            tracing::debug!(%why, %address, "a connection ended");
         },
-    };
-    tracing::debug!(why, %address, "a connection ended");
+    }
 }
 
 impl ClientListener {
@@ -93,14 +139,38 @@ impl ClientListener {
             None => Either::Left(tcp),
             Some((credentials, clock)) => Either::Right(TlsListener::new(tcp, credentials, clock)),
         };
-        Ok(Self { address, incoming })
+        let descriptors = getrlimit(Resource::Nofile)
+            .current
+            .unwrap_or(u32::MAX.into());
+        Ok(Self {
+            address,
+            incoming,
+            limit: ConnectionLimit::new(descriptors as usize),
+        })
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self.incoming, Either::Right(_))
     }
 
+    /// Waits for a client for which there is room. Others are closed.
     pub(crate) async fn accept(&mut self) -> AcceptedClient {
+        loop {
+            let client = self.accept_any().await;
+            if let Some(counted) = self.limit.admit(client.caller.as_ref().map(|it| &it.name)) {
+                let distrusted = Box::pin(async move {
+                    let _counted = counted;
+                    client.distrusted.await
+                });
+                return AcceptedClient {
+                    distrusted,
+                    ..client
+                };
+            }
+        }
+    }
+
+    async fn accept_any(&mut self) -> AcceptedClient {
         match &mut self.incoming {
             Either::Left(tcp) => {
                 let (stream, address) = Listener::accept(tcp).await;
@@ -147,6 +217,23 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    /// TLS-5. Regression: one client took all descriptors, and so kept its certificate from being revoked.
+    #[test]
+    fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
+        let mut limit = ConnectionLimit::new(DESCRIPTORS_RESERVED + 400);
+        let mut connect = |name: &str| {
+            let name = name.parse().unwrap();
+            let admitted = (0..1_000).filter_map(|_| limit.admit(Some(&name)));
+            admitted.collect::<Vec<_>>()
+        };
+
+        let (first, second) = (connect("first"), connect("second"));
+
+        assert_eq!((first.len(), second.len()), (300, 100));
+        drop(first);
+        assert_eq!(connect("third").len(), 300);
+    }
 
     /// TLS-5.
     #[test]

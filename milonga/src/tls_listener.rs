@@ -1,15 +1,15 @@
 //! A TCP listener for the clients of a front end, with certificates of the cluster.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener;
-use futures_util::StreamExt;
-use futures_util::future::{AbortHandle, Abortable, Aborted, BoxFuture, abortable};
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use milonga_host::tls::verified_member;
 use milonga_host::{Clock, Credentials};
 use milonga_wire::Caller;
@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// Concurrent handshakes; above that, the oldest are aborted.
-const HANDSHAKES_MAX: usize = 256;
+pub(crate) const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle time before the first TCP keepalive.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
@@ -32,9 +32,44 @@ pub(crate) struct TlsListener {
     credentials: Credentials,
     acceptor: TlsAcceptor,
     clock: Clock,
-    handshakes: FuturesUnordered<Abortable<BoxFuture<'static, io::Result<Accepted>>>>,
-    /// The most recent handshakes.
-    begun: VecDeque<AbortHandle>,
+    handshakes: PendingHandshakes<Accepted>,
+}
+
+/// Handshakes in progress, numbered in the order in which they began.
+struct PendingHandshakes<T> {
+    running: FuturesUnordered<BoxFuture<'static, (u64, io::Result<T>)>>,
+    handles: BTreeMap<u64, AbortHandle>,
+    begun: u64,
+}
+
+impl<T: 'static> PendingHandshakes<T> {
+    fn new() -> Self {
+        Self {
+            running: FuturesUnordered::new(),
+            handles: BTreeMap::new(),
+            begun: 0,
+        }
+    }
+
+    fn begin(&mut self, handshake: BoxFuture<'static, io::Result<T>>) {
+        let ((handshake, handle), number) = (abortable(handshake), self.begun);
+        let aborted = |_| Err(io::Error::other("too many handshakes are in progress"));
+        let handshake = handshake.map(move |result| (number, result.unwrap_or_else(aborted)));
+        self.running.push(Box::pin(handshake));
+        self.handles.insert(number, handle);
+        self.begun += 1;
+        if self.handles.len() > HANDSHAKES_MAX
+            && let Some((_, oldest)) = self.handles.pop_first()
+        {
+            oldest.abort();
+        }
+    }
+
+    async fn next(&mut self) -> Option<io::Result<T>> {
+        let (number, result) = self.running.next().await?;
+        self.handles.remove(&number);
+        Some(result)
+    }
 }
 
 /// A client's connection.
@@ -52,8 +87,7 @@ impl TlsListener {
             acceptor: TlsAcceptor::from(Arc::new(credentials.http_config())),
             credentials,
             clock,
-            handshakes: FuturesUnordered::new(),
-            begun: VecDeque::new(),
+            handshakes: PendingHandshakes::new(),
         }
     }
 
@@ -86,20 +120,12 @@ impl TlsListener {
             tokio::select! {
                 biased;
                 Some(accepted) = self.handshakes.next() => match accepted {
-                    Ok(Ok(accepted)) => return accepted,
-                    Ok(Err(why)) => tracing::debug!(%why, "a client was refused"),
-                    Err(Aborted) => tracing::debug!("a TLS handshake was aborted"),
+                    Ok(accepted) => return accepted,
+                    Err(why) => tracing::debug!(%why, "a client was refused"),
                 },
                 (tcp, address) = Listener::accept(&mut self.tcp) => {
                     prepare(&tcp);
-                    let (handshake, handle) = abortable(self.handshake(tcp, address));
-                    self.handshakes.push(handshake);
-                    self.begun.push_back(handle);
-                    if self.begun.len() > HANDSHAKES_MAX
-                        && let Some(oldest) = self.begun.pop_front()
-                    {
-                        oldest.abort();
-                    }
+                    self.handshakes.begin(self.handshake(tcp, address));
                 }
             }
         }
@@ -115,5 +141,28 @@ pub(crate) fn prepare(stream: &TcpStream) {
     });
     if let Err(why) = set {
         tracing::debug!(%why, "cannot set socket options");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    /// Regression: finished ones counted, so health checks and port scans aborted slow clients.
+    #[tokio::test]
+    async fn a_handshake_is_aborted_only_for_others_that_are_in_progress() {
+        let mut handshakes = PendingHandshakes::new();
+        handshakes.begin(Box::pin(pending()));
+        for _ in 0..2 * HANDSHAKES_MAX {
+            handshakes.begin(Box::pin(ready(Ok(()))));
+            handshakes.next().await.unwrap().unwrap();
+        }
+        assert_eq!(handshakes.running.len(), 1);
+
+        (0..HANDSHAKES_MAX).for_each(|_| handshakes.begin(Box::pin(pending())));
+
+        handshakes.next().await.unwrap().unwrap_err();
     }
 }
