@@ -112,6 +112,7 @@ async fn requests_from_before_an_outage_are_not_served_after_it() {
 async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
     let producer = front.begin_producer("p", 60_000, None).await.unwrap();
     let (id, generation) = join(&front).await;
     let mut request = Writer::new(true);

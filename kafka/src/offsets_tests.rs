@@ -209,6 +209,22 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
     front.delete_topic("t".to_owned()).await.unwrap();
     create(&front, "t").await;
 
+    let mut unknown = Writer::default();
+    ["p", "g"].iter().for_each(|name| unknown.string(name));
+    unknown.i64(producer.id);
+    unknown.i16(producer.epoch);
+    unknown.topics(
+        &vec![("elsewhere".to_owned(), vec![(0, ())])],
+        |body, ()| {
+            body.i64(5);
+            body.nullable_string(None);
+        },
+    );
+    let mut refused = call(&front, ApiKey::TxnOffsetCommit, 1, unknown).await;
+    assert_eq!(
+        refused.topics(Reader::i16).unwrap()[0].1,
+        [(0, KafkaError::UnknownTopic.code())]
+    );
     front.end_transaction("p", producer, true).await.unwrap();
 
     let offsets = front.read(|catalog| catalog.groups["g"].offsets.clone());

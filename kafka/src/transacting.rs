@@ -249,6 +249,7 @@ impl Frontend {
         }
         let (transactions, catalog) = (&self.shared.transactions, &self.shared.catalog);
         // Their groups would skip the first records of a topic that was deleted and created again.
+        // Entries keep only the position of their last change, so an earlier deletion goes unnoticed.
         let mut offsets = known.offsets.clone();
         let _ = catalog.read_local(|catalog| {
             let is_current = |topic: &Topic| !known.is_older_than(topic.created);

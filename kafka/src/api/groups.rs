@@ -180,7 +180,10 @@ impl Frontend {
     }
 
     /// Returns the partitions among `names` that do not exist.
-    async fn find_unknown(&self, names: BTreeSet<PartitionName>) -> BTreeSet<PartitionName> {
+    pub(super) async fn find_unknown(
+        &self,
+        names: BTreeSet<PartitionName>,
+    ) -> BTreeSet<PartitionName> {
         let find = |catalog: &Catalog| {
             let unknown = names.iter().filter(|(topic, partition)| {
                 let topic = catalog.topics.get(topic);

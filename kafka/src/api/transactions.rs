@@ -93,8 +93,14 @@ impl Frontend {
             generation,
             instance,
         };
-        let added = self.add_member_offsets(&id, producer, name, flatten(&topics));
-        let added = added.await;
+        let offsets = flatten(&topics);
+        let names = offsets.iter().map(|(name, _)| name.clone()).collect();
+        // Its commit would drop them.
+        let added = if self.find_unknown(names).await.is_empty() {
+            self.add_member_offsets(&id, producer, name, offsets).await
+        } else {
+            Err(KafkaError::UnknownTopic)
+        };
         let mut response = request.throttled(0);
         response.topics(&topics, |response, _| {
             response.i16(KafkaError::group_code_of(&added));
