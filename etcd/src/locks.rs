@@ -194,11 +194,13 @@ impl Frontend {
             }));
             vec![RequestOp { request }]
         };
-        let request = TxnRequest {
-            compare: vec![created_at(key.clone(), 0)],
+        let mut request = TxnRequest {
             success: put(false),
-            failure: put(value.is_none()),
+            ..TxnRequest::default()
         };
+        if value.is_none() {
+            (request.compare, request.failure) = (vec![created_at(key.clone(), 0)], put(true));
+        }
         let mut done = self.clone().txn(request).await?;
         let written = revision_of(done.header);
         let before = match done.responses.pop().and_then(|it| it.response) {
