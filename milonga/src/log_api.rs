@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 
 use self::tail::SharedTail;
 use crate::entry::{PrintedEntry, belongs_to, check_start, lacks_name};
-use crate::failure::{Failure, FailureKind};
+use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output;
 
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -317,6 +317,34 @@ impl LogApi {
         }
     }
 
+    /// The first entries of a stream in `span`, and the position from which to go on if there are none.
+    async fn read_stream(&self, stream: StreamId, span: Span) -> Outcome<(Vec<Entry>, Position)> {
+        let read = async || {
+            let known = self.log.end_of(&[stream]).await?;
+            let stop = known.counter.clamp(span.start, span.end);
+            let last = known.streams.first().map(|link| &link.backpointers);
+            let last = last.filter(|_| stop == known.counter);
+            let mut reader = self
+                .log
+                .stream_reader(stream, Span::new(span.start, stop), last);
+            Outcome::Ok((reader.next().await?, stop))
+        };
+        let (mut entries, stop) = read().await?;
+        let (far, clock) = (span.start.plus(SKIPPED_MIN), &self.log.host().clock);
+        if entries.is_none()
+            && stop >= far
+            && let Ok(Ok(watermark)) = clock.within(WATERMARK_TIMEOUT, self.log.watermark()).await
+            && watermark >= far
+        {
+            // Again: a later term may have issued positions below the end anew, but none below this.
+            (entries, _) = read().await?;
+            if entries.is_none() {
+                return Ok((vec![], watermark.min(stop)));
+            }
+        }
+        Ok((entries.unwrap_or_default(), span.start))
+    }
+
     /// Entries as JSON. Asks for the names of streams again if some may have got one.
     async fn printed(&self, entries: &[Entry]) -> Vec<PrintedEntry> {
         let now = self.log.host().clock.now();
@@ -353,22 +381,9 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
         _ if span.is_empty() => vec![],
         None => api.log.read_some(span).await?,
         Some(stream) => {
-            // First: a later term may issue positions below the end again, but none below this.
-            let clock = &api.log.host().clock;
-            let watermark = clock.within(WATERMARK_TIMEOUT, api.log.watermark()).await;
-            let known = api.log.end_of(&[stream]).await?;
-            let stop = known.counter.clamp(span.start, end);
-            let last = known.streams.first().map(|link| &link.backpointers);
-            let last = last.filter(|_| stop == known.counter);
-            let span = Span::new(span.start, stop);
-            let mut reader = api.log.stream_reader(stream, span, last);
-            let entries = reader.next().await?;
-            if let (None, Ok(Ok(watermark))) = (&entries, watermark)
-                && watermark.min(stop) >= span.start.plus(SKIPPED_MIN)
-            {
-                skipped = watermark.min(stop);
-            }
-            entries.unwrap_or_default()
+            let (entries, next) = api.read_stream(stream, span).await?;
+            skipped = next;
+            entries
         }
     };
     if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
