@@ -18,7 +18,7 @@ use crate::failure::{Failure, Outcome};
 use crate::tls_listener::{HANDSHAKES_MAX, TlsListener, prepare};
 
 /// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
-const DESCRIPTORS_RESERVED: usize = 64 + HANDSHAKES_MAX;
+const DESCRIPTORS_RESERVED: usize = 64;
 
 /// Exceptions from the rule that clients of other machines need TLS and a certificate.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -48,11 +48,9 @@ struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    fn new(descriptors: usize) -> Self {
+    fn new(descriptors: usize, reserved: usize) -> Self {
         Self {
-            connections_max: descriptors
-                .saturating_sub(DESCRIPTORS_RESERVED)
-                .max(descriptors / 4),
+            connections_max: descriptors.saturating_sub(reserved).max(descriptors / 4),
             ..Self::default()
         }
     }
@@ -142,10 +140,11 @@ impl ClientListener {
         let descriptors = getrlimit(Resource::Nofile)
             .current
             .unwrap_or(u32::MAX.into());
+        let handshakes = HANDSHAKES_MAX * usize::from(matches!(incoming, Either::Right(_)));
         Ok(Self {
             address,
             incoming,
-            limit: ConnectionLimit::new(descriptors as usize),
+            limit: ConnectionLimit::new(descriptors as usize, DESCRIPTORS_RESERVED + handshakes),
         })
     }
 
@@ -221,7 +220,7 @@ mod tests {
     /// TLS-5. Regression: one client took all descriptors, and so kept its certificate from being revoked.
     #[test]
     fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
-        let mut limit = ConnectionLimit::new(DESCRIPTORS_RESERVED + 400);
+        let mut limit = ConnectionLimit::new(464, 64);
         let mut connect = |name: &str| {
             let name = name.parse().unwrap();
             let admitted = (0..1_000).filter_map(|_| limit.admit(Some(&name)));
