@@ -9,6 +9,7 @@ use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::select_all;
 use milonga_client::{Log, Position};
+use milonga_host::Clock;
 use milonga_objects::lock::{LockGuard, LockOutcome, LockOwner, LockState, LockUpdate};
 use milonga_objects::{Lock, Objects};
 use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process, kill_process_group};
@@ -244,7 +245,9 @@ impl LockCommand {
                     holder.acquire(&lock, context.cluster.deadline).await?
                 };
                 match held {
-                    Some(held) => run_locked(&name, held, holder.lease, &command).await,
+                    Some(held) => {
+                        run_locked(&name, held, holder.lease, &command, &log.host().clock).await
+                    }
                     None => Err(report_conflict(context, &name, lock.holder().await?)),
                 }
             }
@@ -254,7 +257,13 @@ impl LockCommand {
 
 /// Runs a command while the lock is held. All its processes are killed before another owner can
 /// hold the lock.
-async fn run_locked(name: &str, held: LockGuard, lease: Duration, command: &[String]) -> Outcome {
+async fn run_locked(
+    name: &str,
+    held: LockGuard,
+    lease: Duration,
+    command: &[String],
+    clock: &Clock,
+) -> Outcome {
     let Some((program, arguments)) = command.split_first() else {
         return Err(Failure::usage("expected a command after --"));
     };
@@ -332,7 +341,9 @@ async fn run_locked(name: &str, held: LockGuard, lease: Duration, command: &[Str
         );
         return Err(Failure::conflict(text));
     }
-    if !held.release().await? {
+    // A release that is delayed beyond the lease finds the lock expired, which harms no finished command.
+    let held_until = clock.now().plus(held.remaining());
+    if !held.release().await? && clock.now() < held_until {
         let text =
             format!("the lock `{name}` was released by another command while `{program}` ran");
         return Err(Failure::conflict(text));
