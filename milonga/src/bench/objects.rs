@@ -150,7 +150,11 @@ impl KeyLoad {
         let map = Map::open(&objects, name).await?;
         let value = record(size);
         let page = map.scan(&Keys::all(), 1).await?;
-        if page.entries.is_empty() || map.read(MapState::len).await? < keys as usize {
+        let has_size = page
+            .entries
+            .iter()
+            .any(|(_, it)| it.value.len() == value.len());
+        if !has_size || map.read(MapState::len).await? < keys as usize {
             for run in (0..keys).step_by(RUN as usize) {
                 let mut writes = Writes::new();
                 for number in run..keys.min(run + RUN) {
