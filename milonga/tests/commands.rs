@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::support::{Dev, SMALL, milonga, run};
+use crate::support::{Dev, Ran, SMALL, milonga, run};
 use milonga_certs::{CertificatePair, ClusterMember, Validity};
 use milonga_host::Clock;
 use milonga_wire::Role;
@@ -440,6 +440,35 @@ fn an_export_is_of_one_state() {
     let last = lines.last().unwrap().unwrap();
     assert!(last.contains("1499") && last.contains("old"), "{last}");
     assert!(export.wait().unwrap().success());
+}
+
+/// Regression: they went on with the removed object, and reported success or waited in silence.
+#[test]
+fn long_commands_end_when_their_object_is_removed() {
+    let dev = Dev::start(&SMALL);
+    for (args, object) in [
+        (&["queue", "push", "p", "--lines", "-"][..], "p"),
+        (&["queue", "pop", "q", "--wait=1m"], "q"),
+        (&["kv", "import", "-", "--map", "m"], "m"),
+    ] {
+        let mut command = milonga();
+        command
+            .args(["--cluster", &dev.file("milonga.toml")])
+            .args(args);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let input = child.stdin.take();
+        while dev.run(&["object", "remove", object]).code != 0 {
+            assert!(child.try_wait().unwrap().is_none(), "{args:?}");
+        }
+        // An import notices it at the end of its input.
+        let _open = input.filter(|_| object != "m");
+        let ended = Ran::from(child.wait_with_output().unwrap());
+        ended.refused(5, &["was removed"]);
+    }
 }
 
 /// Regression: it ended without a word.

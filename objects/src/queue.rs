@@ -398,7 +398,7 @@ impl Queue {
 
     async fn renew(self, claim: Position) -> Result<bool, DecideError> {
         let (_, element) = self.update_leased(&QueueUpdate::Renew(claim)).await?;
-        Ok(element.is_some())
+        Ok(element.is_some() && !self.is_removed())
     }
 
     /// Expires claims that were not renewed for their whole lease, by the local clock. Call it after a sync.

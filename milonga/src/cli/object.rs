@@ -5,7 +5,7 @@ use milonga_client::Position;
 use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::lock::LockState;
-use milonga_objects::{Lock, Object, Objects, PlayError};
+use milonga_objects::{Lock, Object, Objects, PlayError, View};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
@@ -146,4 +146,19 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
         )));
     }
     Ok(())
+}
+
+/// Runs `work`, which may take long, unless the object is removed meanwhile.
+pub(super) async fn unless_removed<O: Object, T>(
+    object: &View<O>,
+    work: impl Future<Output = Outcome<T>>,
+) -> Outcome<T> {
+    tokio::select! {
+        biased;
+        done = Box::pin(work) => done,
+        () = Box::pin(object.removed()) => Err(Failure::not_found(format!(
+            "the {} was removed, with all that was written to it; a new command uses the next one of this name",
+            O::KIND
+        ))),
+    }
 }

@@ -17,6 +17,7 @@ use super::encoding::{ByteEncoding, encode};
 use super::input::given_value;
 use super::lines::read_ahead;
 use super::lock::this_process;
+use super::object::unless_removed;
 use crate::failure::{Failure, Outcome};
 use crate::output::{json, line, notice, one_line, printed, write_line};
 
@@ -129,7 +130,7 @@ impl QueueCommand {
             Self::Push { name, data, lines } => {
                 let queue = Queue::open(&objects, &name).await?;
                 let pushed = match (data, lines) {
-                    (_, Some(file)) => push_lines(&queue, &file).await?,
+                    (_, Some(file)) => unless_removed(&queue, push_lines(&queue, &file)).await?,
                     (data, None) => {
                         let data = given_value(data.unwrap_or_default())?;
                         let version = queue.push(data).await?;
@@ -207,12 +208,18 @@ impl PopArguments {
         if self.take {
             // A read tells damage from an outage in its error; a pop does not.
             queue.read(|_| ()).await?;
-            let taken = queue.wait_within(longest).await?.ok_or_else(empty)?;
+            let taken = async { queue.wait_within(longest).await?.ok_or_else(empty) };
+            let taken = unless_removed(&queue, taken).await?;
             return print_element(context, &taken, &PrintedElement::of(&taken));
         }
         let owner = self.owner.unwrap_or_else(|| this_process(objects.log()));
-        let claimed = Box::pin(queue.claim_within(owner, lease, longest)).await?;
-        let claimed = claimed.ok_or_else(empty)?;
+        let claimed = async {
+            queue
+                .claim_within(owner, lease, longest)
+                .await?
+                .ok_or_else(empty)
+        };
+        let claimed = unless_removed(&queue, claimed).await?;
         let element = PrintedElement {
             claim: Some(claimed.claim().0),
             tries: Some(claimed.tries()),

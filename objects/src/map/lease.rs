@@ -101,7 +101,9 @@ impl Map {
     pub fn renew(&self, lease: Position) -> BoxFuture<'_, Result<Duration, LeaseError>> {
         Box::pin(async move {
             match self.update_leased(&MapUpdate::Renew(lease)).await?.1 {
-                MapOutcome::LeaseAlive { ttl_ms, .. } => Ok(Duration::from_millis(ttl_ms)),
+                MapOutcome::LeaseAlive { ttl_ms, .. } if !self.is_removed() => {
+                    Ok(Duration::from_millis(ttl_ms))
+                }
                 _ => Err(LeaseError::Ended(lease)),
             }
         })
@@ -274,7 +276,7 @@ impl Lease {
 
 async fn renew(map: Map, lease: Position) -> Result<bool, DecideError> {
     let (_, outcome) = map.update_leased(&MapUpdate::Renew(lease)).await?;
-    Ok(matches!(outcome, MapOutcome::LeaseAlive { .. }))
+    Ok(matches!(outcome, MapOutcome::LeaseAlive { .. }) && !map.is_removed())
 }
 
 #[cfg(test)]

@@ -72,6 +72,13 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     }
     done.put(map, &mut batch).await?;
     bar.finish_and_clear();
+    // Brings the directory up to date.
+    map.objects().look_up("").await?;
+    if map.is_removed() {
+        return Err(Failure::not_found(
+            "the map was removed meanwhile; import again",
+        ));
+    }
     context.output.one(&done, || match done.passed_over {
         0 => format!("{} keys imported", done.keys),
         bound => format!(

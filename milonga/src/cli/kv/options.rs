@@ -26,7 +26,7 @@ pub(super) struct LeaseOption {
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct IdempotencyOptions {
     /// Applies the write once, however often it is sent with this key. Retries return the first
-    /// outcome, even a conflict.
+    /// outcome, even a conflict. The first map that is written remembers the key.
     #[arg(long, value_name = "K", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     idempotency_key: Option<String>,
     /// Number of log positions for which the key is remembered.

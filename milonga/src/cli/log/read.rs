@@ -416,6 +416,10 @@ impl ExclusiveCursor {
         if expect == self.expect {
             return Ok(false);
         }
+        if found.is_none() {
+            let text = format!("the cursor `{}` was deleted", self.name);
+            return Err(Failure::conflict(text));
+        }
         if found.map(|found| found.position) != self.at {
             return Err(self.in_use());
         }

@@ -38,6 +38,26 @@ async fn keys(map: &Map) -> Vec<String> {
         .collect()
 }
 
+/// Regression: a service went on to believe that it was registered.
+#[tokio::test(start_paused = true)]
+async fn leases_and_claims_end_with_their_object() {
+    let objects = Objects::new(&Cluster::new(1, 1, 1).client(Role::Writer));
+    let map = Map::open(&objects, "m").await.unwrap();
+    let queue = crate::Queue::open(&objects, "q").await.unwrap();
+    queue.push("job").await.unwrap();
+    let lease = map.grant(TTL).await.unwrap();
+    let claimed = queue.claim("worker", TTL).await.unwrap().unwrap();
+
+    for name in ["m", "q"] {
+        objects.remove(name).await.unwrap();
+    }
+
+    assert!(map.renew(lease.id()).await.is_err());
+    assert!(!lease.renew().await.unwrap());
+    objects.log().host().clock.sleep(2 * TTL).await;
+    assert!(!claimed.is_held());
+}
+
 /// Grants a lease without renewal.
 async fn grant(map: &Map) -> Position {
     let ttl_ms = TTL.as_millis() as u64;
