@@ -206,9 +206,6 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
             .await
             .unwrap();
     }
-    front.delete_topic("t".to_owned()).await.unwrap();
-    create(&front, "t").await;
-
     let mut unknown = Writer::default();
     ["p", "g"].iter().for_each(|name| unknown.string(name));
     unknown.i64(producer.id);
@@ -225,6 +222,9 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
         refused.topics(Reader::i16).unwrap()[0].1,
         [(0, KafkaError::UnknownTopic.code())]
     );
+    front.delete_topic("t".to_owned()).await.unwrap();
+    create(&front, "t").await;
+
     front.end_transaction("p", producer, true).await.unwrap();
 
     let offsets = front.read(|catalog| catalog.groups["g"].offsets.clone());

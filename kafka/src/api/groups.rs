@@ -9,7 +9,7 @@ use super::{Answer, ClientRequest, answer_each, flatten, names_in};
 use crate::catalog::{
     Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration, SavedMember,
 };
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByTopic, Malformed, Reader};
 use crate::coordinator::MemberName;
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
@@ -158,11 +158,26 @@ impl Frontend {
             let metadata = body.nullable_string()?.unwrap_or_default();
             Ok(CommittedOffset { offset, metadata })
         })?;
+        let commit = |offsets| self.commit_offsets(member, offsets);
+        let results = self.commit_known(topics, commit).await;
+        let mut response = request.throttled(3);
+        response.topics(&results, |response, result| {
+            response.i16(KafkaError::group_code_of(result));
+        });
+        Ok(response)
+    }
+
+    /// Passes the offsets of partitions that exist to `commit`, and refuses the others.
+    pub(super) async fn commit_known<F: Future<Output = Result<(), KafkaError>>>(
+        &self,
+        topics: ByTopic<CommittedOffset>,
+        commit: impl FnOnce(Vec<(PartitionName, CommittedOffset)>) -> F,
+    ) -> ByTopic<Result<(), KafkaError>> {
         let mut all = flatten(&topics);
         let unknown = self.find_unknown(all.iter().map(|(name, _)| name.clone()).collect());
         let unknown = unknown.await;
         all.retain(|(name, _)| !unknown.contains(name));
-        let committed = self.commit_offsets(member, all).await;
+        let committed = commit(all).await;
         let result = |name, _| {
             let is_unknown = unknown.contains(&name);
             ready(if is_unknown {
@@ -171,19 +186,11 @@ impl Frontend {
                 committed
             })
         };
-        let results = answer_each(topics, result).await;
-        let mut response = request.throttled(3);
-        response.topics(&results, |response, result| {
-            response.i16(KafkaError::group_code_of(result));
-        });
-        Ok(response)
+        answer_each(topics, result).await
     }
 
     /// Returns the partitions among `names` that do not exist.
-    pub(super) async fn find_unknown(
-        &self,
-        names: BTreeSet<PartitionName>,
-    ) -> BTreeSet<PartitionName> {
+    async fn find_unknown(&self, names: BTreeSet<PartitionName>) -> BTreeSet<PartitionName> {
         let find = |catalog: &Catalog| {
             let unknown = names.iter().filter(|(topic, partition)| {
                 let topic = catalog.topics.get(topic);

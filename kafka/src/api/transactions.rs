@@ -1,6 +1,6 @@
 //! Idempotent producers, and their transactions.
 
-use super::{Answer, ApiKey, ClientRequest, flatten, names_in};
+use super::{Answer, ApiKey, ClientRequest, names_in};
 use crate::catalog::CommittedOffset;
 use crate::codec::{Malformed, Reader};
 use crate::coordinator::MemberName;
@@ -93,17 +93,11 @@ impl Frontend {
             generation,
             instance,
         };
-        let offsets = flatten(&topics);
-        let names = offsets.iter().map(|(name, _)| name.clone()).collect();
-        // Its commit would drop them.
-        let added = if self.find_unknown(names).await.is_empty() {
-            self.add_member_offsets(&id, producer, name, offsets).await
-        } else {
-            Err(KafkaError::UnknownTopic)
-        };
+        let add = |offsets| self.add_member_offsets(&id, producer, name, offsets);
+        let results = self.commit_known(topics, add).await;
         let mut response = request.throttled(0);
-        response.topics(&topics, |response, _| {
-            response.i16(KafkaError::group_code_of(&added));
+        response.topics(&results, |response, result| {
+            response.i16(KafkaError::group_code_of(result));
         });
         response.end();
         Ok(response)
