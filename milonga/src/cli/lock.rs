@@ -342,10 +342,9 @@ async fn run_locked(
         return Err(Failure::conflict(text));
     }
     // A release that is delayed beyond the lease finds the lock expired, which harms no finished command.
-    let held_until = clock.now().plus(held.remaining());
-    if !held.release().await? && clock.now() < held_until {
-        let text =
-            format!("the lock `{name}` was released by another command while `{program}` ran");
+    let (was_held, held_until) = (held.is_held(), clock.now().plus(held.remaining()));
+    if !held.release().await? && (!was_held || clock.now() < held_until) {
+        let text = format!("the lock `{name}` may have been lost while `{program}` ran");
         return Err(Failure::conflict(text));
     }
     if status.success() {
