@@ -384,7 +384,7 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
     let (program, cluster) = (env!("CARGO_BIN_EXE_milonga"), dev.file("milonga.toml"));
     let release = format!("'{program}' --cluster '{cluster}' lock release l $MILONGA_FENCE");
     dev.run(&[&run[..], &["sh", "-c", &release]].concat())
-        .refused(4, &["released by another command"]);
+        .refused(4, &["may have been lost"]);
     let again = acquire("c", "30s").done().json();
     let again = format!("l@{}", again["fence"]);
     let late = ["kv", "put", "k", "late", "--fence", &newer];
@@ -449,7 +449,8 @@ fn long_commands_end_when_their_object_is_removed() {
     for (args, object) in [
         (&["queue", "push", "p", "--lines", "-"][..], "p"),
         (&["queue", "pop", "q", "--wait=1m"], "q"),
-        (&["kv", "import", "-", "--map", "m"], "m"),
+        (&["queue", "push", "ending", "--lines", "-"], "ending"),
+        (&["kv", "import", "-", "--map", "ending"], "ending"),
     ] {
         let mut command = milonga();
         command
@@ -464,8 +465,7 @@ fn long_commands_end_when_their_object_is_removed() {
         while dev.run(&["object", "remove", object]).code != 0 {
             assert!(child.try_wait().unwrap().is_none(), "{args:?}");
         }
-        // An import notices it at the end of its input.
-        let _open = input.filter(|_| object != "m");
+        let _open = input.filter(|_| object != "ending");
         let ended = Ran::from(child.wait_with_output().unwrap());
         ended.refused(5, &["was removed"]);
     }

@@ -156,9 +156,23 @@ pub(super) async fn unless_removed<O: Object, T>(
     tokio::select! {
         biased;
         done = Box::pin(work) => done,
-        () = Box::pin(object.removed()) => Err(Failure::not_found(format!(
-            "the {} was removed, with all that was written to it; a new command uses the next one of this name",
-            O::KIND
-        ))),
+        () = Box::pin(object.removed()) => Err(removed::<O>()),
     }
+}
+
+/// Checks that the object was not removed before earlier writes to it.
+pub(super) async fn check_not_removed<O: Object>(object: &View<O>) -> Outcome {
+    // Brings the directory up to date.
+    object.objects().look_up("").await?;
+    if object.is_removed() {
+        return Err(removed::<O>());
+    }
+    Ok(())
+}
+
+fn removed<O: Object>() -> Failure {
+    Failure::not_found(format!(
+        "the {} was removed, with all that was written to it; a new command uses the next one of this name",
+        O::KIND
+    ))
 }

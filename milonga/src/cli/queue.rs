@@ -17,7 +17,7 @@ use super::encoding::{ByteEncoding, encode};
 use super::input::given_value;
 use super::lines::read_ahead;
 use super::lock::this_process;
-use super::object::unless_removed;
+use super::object::{check_not_removed, unless_removed};
 use crate::failure::{Failure, Outcome};
 use crate::output::{json, line, notice, one_line, printed, write_line};
 
@@ -266,6 +266,8 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
         let appended = appended.await;
         pushed += appended.map_err(|why| why.about(format!("stopped after {pushed} elements")))?;
     }
+    let checked = check_not_removed(queue).await;
+    checked.map_err(|why| why.about(format!("after all {pushed} elements")))?;
     Ok(PushSummary {
         pushed,
         version: None,

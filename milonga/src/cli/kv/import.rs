@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::pair::KeyValue;
 use crate::cli::context::CommandContext;
 use crate::cli::input::open;
+use crate::cli::object::check_not_removed;
 use crate::failure::{Failure, Outcome};
 use crate::output::progress;
 
@@ -72,13 +73,7 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     }
     done.put(map, &mut batch).await?;
     bar.finish_and_clear();
-    // Brings the directory up to date.
-    map.objects().look_up("").await?;
-    if map.is_removed() {
-        return Err(Failure::not_found(
-            "the map was removed meanwhile; import again",
-        ));
-    }
+    check_not_removed(map).await?;
     context.output.one(&done, || match done.passed_over {
         0 => format!("{} keys imported", done.keys),
         bound => format!(
