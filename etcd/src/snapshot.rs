@@ -169,9 +169,22 @@ impl StoredKeyspace {
             Ok::<(), BoltError>(())
         })?;
         keep_last_changes(&mut stored.versions);
+        stored.detach_missing_leases();
         let last = stored.versions.last().map_or(1, |(_, last)| last.revision);
         stored.revision = last.max(stored.compacted).max(1);
         Ok(stored)
+    }
+
+    /// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client granted that
+    /// id again, only replicas that start from a later snapshot would attach them.
+    fn detach_missing_leases(&mut self) {
+        let leases: BTreeSet<_> = self.leases.iter().map(|(id, _)| *id).collect();
+        let mut seen = BTreeSet::new();
+        for (key, version) in self.versions.iter_mut().rev() {
+            if seen.insert(&*key) && !leases.contains(&version.lease) {
+                version.lease = 0;
+            }
+        }
     }
 
     /// The steps of an import, each small enough for an update.
@@ -536,6 +549,34 @@ mod tests {
         front.import(snapshot.unwrap()).await.unwrap();
 
         assert!(front.read(copied).await.unwrap() == stored);
+    }
+
+    /// etcd forgets leases with negative ids at a restart, and keeps their keys.
+    #[test]
+    fn a_key_is_imported_without_its_missing_lease() {
+        let versions = [("a", -5), ("a", 7), ("b", -5)].into_iter().zip(2..);
+        let versions = versions.map(|((key, lease), revision)| {
+            let version = KeyVersion {
+                revision,
+                created: 2,
+                version: 1,
+                lease,
+                value: Some(Bytes::new()),
+            };
+            (key.into(), version)
+        });
+        let stored = StoredKeyspace {
+            revision: 4,
+            compacted: -1,
+            versions: versions.collect(),
+            leases: vec![(7, 60)],
+        };
+        let file: Vec<_> = blobs(stored).flat_map(|blob| blob.blob).collect();
+
+        let read = StoredKeyspace::read(Cursor::new(file)).unwrap();
+
+        let leases: Vec<_> = read.versions.iter().map(|(_, it)| it.lease).collect();
+        assert_eq!(leases, [-5, 7, 0], "history stays as it was");
     }
 
     /// Regression: for half a second it acknowledged writes that no later front end had.
