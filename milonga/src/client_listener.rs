@@ -15,6 +15,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use crate::failure::{Failure, Outcome};
+use crate::node::reload_at_hangup;
 use crate::tls_listener::{HANDSHAKES_MAX, TlsListener, prepare};
 
 /// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
@@ -122,6 +123,7 @@ impl ClientListener {
             let clock = log.host().clock.clone();
             let credentials = config.credentials(&clock, &log.host().tasks)?;
             check_hosts(&credentials)?;
+            reload_at_hangup(credentials.clone(), &log.host().tasks);
             Some((credentials, clock))
         } else {
             None

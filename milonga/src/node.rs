@@ -54,17 +54,20 @@ impl Node {
     /// Reloads the certificate at SIGHUP and periodically; an invalid one leaves the old one in
     /// use.
     pub(crate) fn reload_certificates(&self, files: CredentialFiles) {
-        let (credentials, tasks) = (self.credentials.clone(), &self.host.tasks);
-        tasks.spawn(credentials.clone().run_reloads(files));
-        tasks.spawn(async move {
-            let Ok(mut hangups) = signal(SignalKind::hangup()) else {
-                return tracing::warn!(
-                    "SIGHUP cannot be caught; certificates are read every minute"
-                );
-            };
-            while hangups.recv().await.is_some() {
-                credentials.request_reload();
-            }
-        });
+        let tasks = &self.host.tasks;
+        tasks.spawn(self.credentials.clone().run_reloads(files));
+        reload_at_hangup(self.credentials.clone(), tasks);
     }
+}
+
+/// From now on SIGHUP requests a reload of `credentials`, and does not end the process.
+pub(crate) fn reload_at_hangup(credentials: Credentials, tasks: &Tasks) {
+    let Ok(mut hangups) = signal(SignalKind::hangup()) else {
+        return tracing::warn!("SIGHUP cannot be caught; certificates are read every minute");
+    };
+    tasks.spawn(async move {
+        while hangups.recv().await.is_some() {
+            credentials.request_reload();
+        }
+    });
 }

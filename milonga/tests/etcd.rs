@@ -15,7 +15,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, version};
 
-use crate::support::{Dev, SMALL, milonga};
+use crate::support::load::Wait;
+use crate::support::{Dev, SMALL, milonga, run};
 
 /// A running `milonga etcd`.
 pub(crate) struct Frontend {
@@ -347,6 +348,29 @@ fn over_tls_a_client_may_do_what_its_certificate_says() {
     let renewed = ask_as(&dev, &front, Some("reader"), "/v3/lease/keepalive", "{}");
     assert_eq!(renewed.unwrap().split(' ').nth(1), Some("403"));
     assert_eq!(ask_as(&dev, &front, None, "/v3/kv/range", range), None);
+}
+
+/// TLS-4. Regression: the signal that makes servers reload their certificates ended front ends.
+#[tokio::test]
+async fn a_front_end_serves_its_new_certificate_after_a_hangup() {
+    let dev = Dev::start(&SMALL);
+    let certs = dev.file("certs");
+    let issue = |host| {
+        let line = "certs issue --force --role writer --name front --host".split(' ');
+        run(&line.chain([host, "--dir", &certs]).collect::<Vec<_>>()).done();
+    };
+    issue("elsewhere");
+    let cluster = std::fs::read_to_string(dev.file("milonga.toml")).unwrap();
+    let file = dev.file("front.toml");
+    std::fs::write(&file, cluster.replace("admin.", "front.")).unwrap();
+    let front = Frontend::start_with(&file, &["--tls"]);
+    let is_served = || ask_as(&dev, &front, Some("writer"), "/v1/log", "a record").is_some();
+    assert!(!is_served());
+
+    issue("localhost");
+    kill_process(Pid::from_child(&front.process), Signal::HUP).unwrap();
+
+    Wait::until("the new certificate", is_served).await;
 }
 
 /// Regression: the command for a full disk skipped the keyspace, and so freed nothing.
