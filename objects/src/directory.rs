@@ -139,6 +139,15 @@ impl<O: Object> View<O> {
         })
     }
 
+    /// Like [`View::is_removed`], with everything acknowledged before this call applied.
+    ///
+    /// # Errors
+    /// [`super::PlayError`].
+    pub async fn check_removed(&self) -> Result<bool, super::PlayError> {
+        self.objects().directory().read(|_| ()).await?;
+        Ok(self.is_removed())
+    }
+
     /// Waits until [`View::is_removed`] is true. Clients that open the name then get another object.
     pub async fn removed(&self) {
         while !self.is_removed() {

@@ -162,9 +162,7 @@ pub(super) async fn unless_removed<O: Object, T>(
 
 /// Checks that the object was not removed before earlier writes to it.
 pub(super) async fn check_not_removed<O: Object>(object: &View<O>) -> Outcome {
-    // Brings the directory up to date.
-    object.objects().look_up("").await?;
-    if object.is_removed() {
+    if object.check_removed().await? {
         return Err(removed::<O>());
     }
     Ok(())
