@@ -132,6 +132,33 @@ impl Frontend {
         Ok(parts.collect())
     }
 
+    /// The topics of all namespaces that are change feeds of `source`, such as `map:stock`. A catalogue
+    /// that has stopped runs no feeds, and is left out.
+    ///
+    /// # Errors
+    /// [`PlayError`]: the log could not be read.
+    pub async fn feeds_of(objects: &Objects, source: &str) -> Result<Vec<String>, PlayError> {
+        let (all, mut feeds) = (objects.all().await?.into_iter(), vec![]);
+        for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
+            let catalog: View<Catalog> = objects.host(listed.stream);
+            let is_fed = |topic: &Topic| {
+                topic
+                    .settings
+                    .get(settings::CHANGES)
+                    .is_some_and(|it| it == source)
+            };
+            let found = catalog.read(|it| {
+                let fed = it.topics.iter().filter(|(_, topic)| is_fed(topic));
+                fed.map(|(name, _)| name.clone()).collect::<Vec<_>>()
+            });
+            match found.await {
+                Err(error @ PlayError::Unavailable(_)) => return Err(error),
+                found => feeds.extend(found.unwrap_or_default()),
+            }
+        }
+        Ok(feeds)
+    }
+
     /// Removes parts of a namespace whose catalogue was removed, with the cursors of their change feeds.
     /// Without a front end they would block all trims.
     ///

@@ -200,6 +200,25 @@ fn a_refused_topic_setting_is_named() {
     }
 }
 
+/// Regression: the topic went on with the next map of that name, and had no deletions of the old keys.
+#[test]
+fn a_map_is_removed_only_after_its_change_feed() {
+    let dev = Dev::start(&SMALL);
+    for map in ["m", "other"] {
+        dev.run(&["kv", "put", "k", "v", "--map", map]).done();
+    }
+    let mut front = Frontend::start(&dev);
+    let feed = b"\0\0\0\x01\0\x01\0\0\0\0\0\0\0\x01\0\x0fmilonga.changes\0\x05map:m";
+    front.ask((19, 1), &[TOPIC, feed, &TIMEOUT_MS, &[0]].concat());
+
+    dev.run(&["object", "remove", "m"])
+        .refused(4, &["the Kafka topic `t`"]);
+
+    dev.run(&["object", "remove", "other"]).done();
+    front.ask((20, 1), &[TOPIC, &TIMEOUT_MS].concat());
+    dev.run(&["object", "remove", "m"]).done();
+}
+
 /// Its servers outlast a front end: a forced trim ends front ends before it has finished.
 #[test]
 fn a_cluster_on_this_machine_serves_clients_of_kafka_and_etcd() {

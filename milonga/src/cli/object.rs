@@ -5,6 +5,7 @@ use milonga_client::Position;
 use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::lock::LockState;
+use milonga_objects::map::MapState;
 use milonga_objects::{Lock, Object, Objects, PlayError, View};
 
 use super::context::CommandContext;
@@ -139,6 +140,15 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
                 "the lock `{name}` is held, and a new one would have a second holder; nothing was changed; stop its holder first"
             )));
         }
+    }
+    if listed.kind == MapState::KIND
+        && let Some(topic) = Frontend::feeds_of(objects, &format!("map:{name}"))
+            .await?
+            .first()
+    {
+        return Err(Failure::conflict(format!(
+            "the Kafka topic `{topic}` has the changes of `{name}`, and would not learn that its keys are gone; nothing was changed; delete the topic first, or delete the keys instead"
+        )));
     }
     if let Some(namespace) = Frontend::parts(objects).await?.get(name) {
         return Err(Failure::conflict(format!(
