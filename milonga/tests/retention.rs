@@ -37,6 +37,11 @@ fn a_log_is_trimmed_no_further_than_it_is_needed() {
         (&found["value"], &found["version"]),
         (&"2".into(), &back["position"])
     );
+    // Regression: it was emptied, also in place of an earlier map of its name.
+    dev.run(&["kv", "put", "a", "1", "--map", "new"]).done();
+    dev.run(&["object", "roll-back", "default", "new", "--to", &to])
+        .refused(1, &["`new` was created at position"]);
+    dev.run(&["object", "remove", "new"]).done();
     dev.run(&["object", "roll-back", "nothing", "--to", "1"])
         .refused(5, &["there is no object `nothing`"]);
     let listed = dev.run(&["object", "list", "-o", "json"]).done().json();

@@ -68,7 +68,7 @@ impl ObjectCommand {
             }
             (ObjectAction::RollBack, Some(to)) if !names.is_empty() => {
                 for name in &names {
-                    check_user_object(name)?;
+                    check_existed(&objects, check_user_object(name)?, Position(to)).await?;
                 }
                 let position = Box::pin(objects.roll_back(&names, Position(to))).await?;
                 context.output.one(&printed! { position, to }, || {
@@ -110,7 +110,20 @@ fn check_user_object(name: &str) -> Outcome<&str> {
     Ok(name)
 }
 
-/// Refuses a lock that is held, and a part of a Kafka namespace that exists.
+/// Refuses a position before the creation of an object. A roll-back would empty it, even if a removed
+/// object had the name then.
+async fn check_existed(objects: &Objects, name: &str, at: Position) -> Outcome {
+    match objects.look_up(name).await? {
+        Some(DirectoryEntry { since, kind, .. }) if at < since && kind != LockState::KIND => {
+            Err(Failure::failed(format!(
+                "`{name}` was created at position {since}, after {at}; nothing was changed; `--to {since}` empties it, and only a backup restores a removed object"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a lock that is held, a map with a change feed, and a part of a Kafka namespace that exists.
 async fn check_unused(objects: &Objects, name: &str) -> Outcome {
     let Some(listed) = objects.look_up(name).await? else {
         return Ok(());
