@@ -38,6 +38,10 @@ impl Cluster {
         Self(miniature::Cluster::another(replicas))
     }
 
+    pub(crate) fn third() -> Self {
+        Self(miniature::Cluster::third())
+    }
+
     pub(crate) fn with_layout_servers(chains: u8, replicas: u8, width: u32, count: u8) -> Self {
         Self(miniature::Cluster::new(chains, replicas, width, count))
     }

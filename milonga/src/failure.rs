@@ -306,7 +306,7 @@ convert! {
         Damage: Backup,
     }
     MirrorError wraps Change | Source as "the source" | Mirror as "the mirror" {
-        Conflict: SerialWrites | TakesAppends | Incomparable | SameCluster | Promoted,
+        Conflict: SerialWrites | TakesAppends | Incomparable | SameCluster | Promoted | SourceIsMirror,
         Damage: Diverged | Unreadable,
     }
     RepairError wraps Change | Unit as "not repaired" {

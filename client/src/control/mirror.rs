@@ -14,6 +14,8 @@
 //! - MIRROR-3 A mirror repeats a trim of records that it holds only once it has everything that the
 //!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that the
 //!   trim has overtaken begins anew at the trim point.
+//! - MIRROR-4 A source hands over to one mirror, once. The term that ends its appends names that
+//!   cluster, and the term since which that has been a mirror.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{
     Backpointers, ConfirmedEnd, DecidedLayout, Layout, Position, Refusal, SequencerReply,
-    SequencerRequest, Span, StreamId, StreamTail, WriteKind,
+    SequencerRequest, Span, StreamId, StreamTail, Term, WriteKind,
 };
 
 use crate::chain::{UnitContent, spans};
@@ -77,6 +79,12 @@ pub enum MirrorError {
     /// The cluster was promoted, or never was a mirror.
     #[error("the cluster is no longer a mirror, and takes its own appends")]
     Promoted,
+    /// The source is a mirror, and did not become one for this promotion (MIRROR-4).
+    #[error(
+        "the source is a mirror itself, so another cluster may take appends; make this one a mirror of that, and name it as the source; \
+         if none takes appends, promote the longest with `--force-lose-data`"
+    )]
+    SourceIsMirror,
     /// The clusters hold different records.
     #[error(
         "the clusters hold different records from position {start} on; save those that only one of them has, \
@@ -114,6 +122,7 @@ impl MirrorError {
             | Self::SameCluster
             | Self::SerialWrites
             | Self::Promoted
+            | Self::SourceIsMirror
             | Self::Diverged(_) => false,
         }
     }
@@ -496,7 +505,7 @@ pub(super) async fn set_mirror(
 /// cluster from then on. Without, records that were not copied yet are missing.
 ///
 /// If the call fails after the source stopped taking appends, neither cluster takes any: repeat it,
-/// or promote the source.
+/// or promote the source without naming a source.
 ///
 /// # Errors
 /// [`MirrorError`].
@@ -524,7 +533,7 @@ pub fn promote<'a>(
 }
 
 /// Copies as much as it can while `source` takes appends, then ends those, and copies the rest.
-async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorError> {
+pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorError> {
     let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
     if !decided.layout.settings.mirror {
         return Err(MirrorError::Promoted);
@@ -538,9 +547,34 @@ async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorError> {
         }
         behind = copied;
     }
-    set_mirror(source, true, "its mirror takes over").await?;
+    let began = first_as_mirror(mirror, &decided).await;
+    let Layout { cluster, term, .. } = began.map_err(MirrorError::Mirror)?;
+    // A repeated call compares this text, also after an upgrade.
+    let why = format!("cluster {cluster}, its mirror since term {term}, takes over");
+    let ended = set_mirror(source, true, &why).await?;
+    let ended = first_as_mirror(source, &ended).await;
+    if ended.map_err(MirrorError::Source)?.origin.why != why {
+        return Err(MirrorError::SourceIsMirror);
+    }
     copier.catch_up().await?;
     MirrorTrimmer::default().trim(source, mirror).await
+}
+
+/// The layout with which `log` last became the mirror that it is in `decided`.
+async fn first_as_mirror(log: &Log, decided: &DecidedLayout) -> Result<Layout, Unavailable> {
+    let (clock, mut first) = (&log.host().clock, decided.layout.clone());
+    let began = clock.now();
+    for term in (0..first.term.0).rev() {
+        let Some(DecidedLayout { layout, .. }) = log.layout_of(Term(term)).await else {
+            let why = format!("the layout of term {term} cannot be read");
+            return Err(Unavailable::Deadline(clock.now().since(began), why));
+        };
+        if !layout.settings.mirror {
+            break;
+        }
+        first = layout;
+    }
+    Ok(first)
 }
 
 /// Finds the last record below `end` in `mirror`, which must be in its source, too.

@@ -9,7 +9,9 @@ use milonga_wire::{Position, Refusal, Role, ServerKind, Span, StreamId};
 
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
-use crate::control::mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
+use crate::control::mirror::{
+    MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote, take_over,
+};
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::trim::TrimError;
@@ -170,6 +172,44 @@ async fn the_source_follows_a_promoted_mirror() {
     };
     back.copy_all().await.unwrap();
     back.is_equal().await;
+}
+
+/// MIRROR-4. Regression: both took appends, and each was told that nothing was missing.
+#[tokio::test(start_paused = true)]
+async fn a_source_hands_over_to_one_mirror_once() {
+    let pair = Pair::new().await;
+    pair.copy_all().await.unwrap();
+    let cluster = Cluster::third();
+    let third = cluster.client(Role::Control);
+    MirrorCopier::begin(&pair.source, &third, false)
+        .await
+        .unwrap();
+    let is_refused = async |mirror, source| {
+        let promoted = promote(mirror, Some(source)).await;
+        matches!(promoted, Err(MirrorError::SourceIsMirror))
+    };
+    assert!(is_refused(&third, &pair.mirror).await, "a mirror's mirror");
+
+    promote(&pair.mirror, Some(&pair.source)).await.unwrap();
+    assert!(is_refused(&third, &pair.source).await);
+
+    promote(&third, Some(&pair.mirror)).await.unwrap();
+    assert!(is_refused(&pair.mirror, &pair.source).await, "it was named");
+    assert!(pair.mirror.append("x").await.is_err());
+}
+
+/// MIRROR-4, with later terms in both clusters.
+#[tokio::test(start_paused = true)]
+async fn a_promotion_is_repeated_after_the_source_has_handed_over() {
+    let pair = Pair::new().await;
+    pair.copy_all().await.unwrap();
+    take_over(&pair.source, &pair.mirror).await.unwrap();
+    pair.original.next_term().await;
+    pair.mirrored.next_term().await;
+
+    promote(&pair.mirror, Some(&pair.source)).await.unwrap();
+
+    pair.mirror.append("x").await.unwrap();
 }
 
 /// An append that lands just before the source takes no more is copied, too.

@@ -134,6 +134,11 @@ impl Cluster {
         Self::of(ClusterId([8; 16]), 1, replicas, 1, 1, true)
     }
 
+    /// Like [`Cluster::another`], with a third id and one unit.
+    pub fn third() -> Self {
+        Self::of(ClusterId([7; 16]), 1, 1, 1, 1, true)
+    }
+
     fn of(
         cluster: ClusterId,
         chains: u8,
