@@ -5,11 +5,13 @@
 //! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga inspect` reads and checks it
 //! ```
 //! A backup into the same directory continues the earlier one. By default it keeps what has been
-//! trimmed since. It copies damaged records again. If the log was trimmed beyond it, the new one
+//! trimmed since. It copies records again that it finds damaged. If the log was trimmed beyond it, the new one
 //! replaces it, on request only.
 //!
 //! - BACKUP-1 Once a backup has finished, its directory can be restored at any time: the summary
 //!   names new records after they are durable, and before the earlier ones are trimmed.
+//! - BACKUP-2 A directory is continued only by the log that has its last records, unless that has trimmed
+//!   them. A cluster's id does not prove that: wiped or restored servers may keep their certificates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +26,7 @@ use milonga_logunit::store::view::StoreView;
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionPolicy;
-use milonga_wire::{ClusterId, EntryHead, Identity, ServerName};
+use milonga_wire::{ClusterId, EntryHead, Identity, PositionHolder, ServerName};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
@@ -56,7 +58,8 @@ pub(crate) struct BackupSummary {
     pub(crate) taken: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stream_names: Vec<String>,
-    /// Streams with records below `from`, until the store has learnt them: it must be trimmed first.
+    /// Streams with records below `from`. The store learns them only once it is trimmed, and nothing
+    /// shows if a copy lacks that file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     trimmed_streams: Vec<(StreamId, Backpointers)>,
 }
@@ -87,21 +90,39 @@ impl BackupSummary {
     }
 }
 
-/// Backs up the log into `dir`, which is empty or holds an earlier backup of this cluster. With
-/// `drops_trimmed`, that loses the records which the log no longer has.
+/// Treatment of the records of an earlier backup.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct BackupOptions {
+    /// Deletes the records that the log has trimmed from the backup, too. Without this, a regular
+    /// backup keeps growing, and is refused once the log is trimmed beyond its end. After
+    /// a deletion, `restore --to` cannot go back before this backup.
+    #[arg(long)]
+    drop_trimmed: bool,
+    /// Reads all records of the earlier backup, and copies damaged ones again. Without this, only
+    /// its newest file is read.
+    #[arg(long)]
+    verify: bool,
+}
+
+/// Backs up the log into `dir`, which is empty or holds an earlier backup of this log.
 pub(crate) async fn take(
     log: &Log,
     dir: &Path,
-    drops_trimmed: bool,
+    options: BackupOptions,
     progress: BackupProgress<'_>,
 ) -> Outcome<BackupSummary> {
-    let before = BackupSummary::read(dir)?;
+    let mut before = BackupSummary::read(dir)?;
     if before.is_none() {
         check_directory(dir)?;
     }
-    let replaces = drops_trimmed && before.is_some();
     let cluster = log.caller().cluster;
     let mut store = open_store(dir, cluster, &log.host().random)?;
+    if before.is_none() {
+        before = recover_summary(log, dir, &store).await?;
+    }
+    let drops_trimmed = options.drop_trimmed;
+    let replaces = drops_trimmed && before.is_some();
+    while options.verify && !store.scrub(BATCH_BYTES as u64).done {}
     let (mut from, mut complete_to, mut restorable_from) = match before {
         Some(it) => (Position(it.from), Position(it.end), it.restorable_from),
         None => (Position::FIRST, Position::FIRST, 0),
@@ -115,14 +136,7 @@ pub(crate) async fn take(
             check_mirror(log, replaces).await?;
         }
         let end = log.end().await?.counter;
-        if store.durable().end > end {
-            let text = format!(
-                "the backup in {} ends at position {}, above the end {end} of the log; expected a backup of this log; try an empty directory",
-                dir.display(),
-                store.durable().end
-            );
-            return Err(Failure::conflict(text));
-        }
+        check_same_log(log, dir, &mut store, end).await?;
         // An interrupted run may have left a gap, too.
         let lost_to = trimmed.max(store.durable().trimmed).max(complete_to);
         if !holds_all(&store, Span::new(complete_to, lost_to)) {
@@ -150,7 +164,11 @@ pub(crate) async fn take(
     };
     let mut trimmed_streams = vec![];
     if from > Position::FIRST {
-        trimmed_streams = control::streams_below(log, from).await?;
+        trimmed_streams = control::streams_below(log, from).await.map_err(|why| {
+            Failure::unavailable(format!(
+                "{why}; a backup of a trimmed log needs all listed units; start or remove it, as `milonga cluster status` says"
+            ))
+        })?;
     }
     let summary = BackupSummary {
         cluster,
@@ -163,6 +181,76 @@ pub(crate) async fn take(
         trimmed_streams,
     };
     publish(dir, &mut store, summary)
+}
+
+/// Writes the summary of a finished backup again, which has lost it. Otherwise its records would be
+/// replaced like those of an interrupted one.
+async fn recover_summary(
+    log: &Log,
+    dir: &Path,
+    store: &UnitStore,
+) -> Outcome<Option<BackupSummary>> {
+    let (from, end) = (store.durable().trimmed.0, store.durable().watermark.0);
+    if end <= from {
+        return Ok(None);
+    }
+    let summary = BackupSummary {
+        cluster: log.caller().cluster,
+        identity: store.identity(),
+        from,
+        end,
+        restorable_from: if from == 0 { 0 } else { end },
+        taken: "unknown".to_owned(),
+        stream_names: control::stream_names(log).await.into_values().collect(),
+        trimmed_streams: vec![],
+    };
+    summary.write(dir)?;
+    notice(format_args!(
+        "{SUMMARY} was missing, and is written again for positions {from}..{end}"
+    ));
+    Ok(Some(summary))
+}
+
+/// Compares the last record of `store`, and its last position, with the log that ends at `end` (BACKUP-2).
+async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Position) -> Outcome {
+    let refused = |why: String| {
+        Err(Failure::conflict(format!(
+            "the backup in {} {why}; expected a backup of this log; keep it, and back up into an empty directory",
+            dir.display()
+        )))
+    };
+    let mut rest = Span::new(store.durable().trimmed, store.durable().end);
+    if rest.end > end {
+        let above = rest.end;
+        return refused(format!(
+            "ends at position {above}, above the end {end} of the log"
+        ));
+    }
+    let (mut last_record, mut last_junk) = (None, None);
+    while !rest.is_empty() {
+        let (slot, run) = store.run(rest);
+        let last = Some(Position(run.end.0 - 1));
+        match slot {
+            SlotContent::Data => (last_record, last_junk) = (last, None),
+            SlotContent::Junk(_) => last_junk = last,
+            SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {}
+        }
+        rest.start = run.end;
+    }
+    let decided = log.newest_layout().await?;
+    for position in last_record.into_iter().chain(last_junk) {
+        let differs = match (store.holder(position), log.read(position).await?.kind) {
+            (Ok(Some(ours)), EntryKind::Data { stamp, .. }) => ours != PositionHolder::Data(stamp),
+            (Ok(Some(PositionHolder::Data(_))), EntryKind::Junk { .. }) => {
+                decided.layout.lost_around(position).is_none()
+            }
+            _ => false,
+        };
+        if differs {
+            return refused(format!("differs from the log at position {position}"));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records (MIRROR-3).
@@ -210,12 +298,14 @@ fn publish(
         summary.write(dir)?;
         commit(store, &[StorageChange::Trim(from)])?;
     }
-    let learnt = store.learn_streams(&std::mem::take(&mut summary.trimmed_streams), true);
+    let learnt = store.learn_streams(&summary.trimmed_streams, true);
     learnt.map_err(commit_failure)?;
     commit(store, &[StorageChange::Watermark(Position(summary.end))])?;
     summary.write(dir)?;
     // Each step frees a file.
     while is_trimmed && store.housekeep() {}
+    // Too long to be printed.
+    summary.trimmed_streams.clear();
     Ok(summary)
 }
 
@@ -398,8 +488,8 @@ impl StoredBackup {
         Ok(saved)
     }
 
-    /// Checks that every position up to `end` is present.
-    fn check(&self, end: Position) -> Outcome {
+    /// Checks that every position up to `end` is present and readable.
+    fn check(&mut self, end: Position) -> Outcome {
         let BackupSummary {
             from,
             restorable_from,
@@ -408,32 +498,37 @@ impl StoredBackup {
         let mut rest = Span::new(Position(from), end);
         while !rest.is_empty() {
             let (slot, run) = self.view.run(rest);
-            match slot {
-                SlotContent::Data | SlotContent::Junk(_) => rest.start = run.end,
+            let missing = match slot {
+                SlotContent::Data => run.positions().find(|it| self.view.read(*it).is_err()),
+                SlotContent::Junk(_) => None,
                 SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
-                    let start = run.start;
-                    let before = if start.0 > restorable_from {
-                        format!(" (`--to {start}` restores the part below)")
-                    } else {
-                        String::new()
-                    };
-                    return Err(self.damaged(&format!(
-                        "the backup is cut short or damaged: position {start} is missing, of {from}..{end}{before}"
-                    )));
+                    Some(run.start)
                 }
+            };
+            if let Some(start) = missing {
+                let before = if start.0 > restorable_from {
+                    format!(" (`--to {start}` restores the part below)")
+                } else {
+                    String::new()
+                };
+                return Err(self.damaged(&format!(
+                    "the backup is cut short or damaged: position {start} is missing, of {from}..{end}{before}"
+                )));
             }
+            rest.start = run.end;
         }
         Ok(())
     }
 
     fn damaged(&self, why: &str) -> Failure {
-        let text = format!("{why}; copy the whole directory again, or take a new backup");
+        let text =
+            format!("{why}; copy the whole directory again, or repeat the backup with --verify");
         Failure::damage(text).about(self.path.display())
     }
 
     /// The end of the restored log: `wanted`, or that of the backup. Everything below has been
     /// checked.
-    pub(crate) fn end(&self, wanted: Option<u64>) -> Outcome<Position> {
+    pub(crate) fn end(&mut self, wanted: Option<u64>) -> Outcome<Position> {
         let BackupSummary {
             restorable_from,
             end,

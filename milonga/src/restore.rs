@@ -26,7 +26,7 @@ impl PendingRestore {
     /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`, the new
     /// log has no retention limit, and its topics have no age limit.
     pub(crate) fn open(dir: &Path, to: Option<u64>, keeps_all: bool) -> Outcome<Self> {
-        let saved = StoredBackup::open(dir)?;
+        let mut saved = StoredBackup::open(dir)?;
         let end = saved.end(to)?;
         Ok(Self {
             saved,

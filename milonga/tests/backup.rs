@@ -100,6 +100,76 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
         .refused(10, &["400..", "trimmed", "an empty directory"]);
 }
 
+/// Regression: only the newest file was read, and the restore failed after it had taken the servers.
+#[test]
+fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
+    let dev = Dev::start(&SMALL);
+    let backup = dev.file("backup");
+    let append = ["log", "append", "--lines", "-"];
+    dev.feed(&append, lines(0..10).as_bytes()).done();
+    let filler = format!("{}\n", "x".repeat(100_000)).repeat(120);
+    dev.feed(&append, filler.as_bytes()).done();
+    for _ in 0..3 {
+        dev.run(&["cluster", "backup", &backup]).done();
+    }
+    spoil(Path::new(&backup), "line 4");
+    dev.run(&["cluster", "backup", &backup]).done();
+
+    let new = dev.file("new");
+    run(&["dev", "--restore", &backup, "--dir", &new])
+        .refused(10, &["position 4 is missing", "--verify"]);
+
+    dev.run(&["cluster", "backup", &backup, "--verify"]).done();
+    let read = restored(&backup, &[]).run(&["log", "read", "0..10", "--raw"]);
+    assert_eq!(read.done().out, lines(0..10));
+}
+
+/// BACKUP-2. Regression: the backup got the beginning of one history and the end of another.
+#[test]
+fn a_backup_is_not_continued_by_another_history_of_its_cluster() {
+    let mut dev = Dev::start(&SMALL);
+    let home = tempfile::tempdir().unwrap();
+    let (backup, earlier) = (home.path().join("backup"), home.path().join("earlier"));
+    let take = ["cluster", "backup", backup.to_str().unwrap()];
+    dev.run(&["log", "append", "shared"]).done();
+    dev.interrupt();
+    let mut copy = std::process::Command::new("cp");
+    let copied = copy.arg("-a").arg(dev.dir()).arg(&earlier).status();
+    assert!(copied.unwrap().success());
+    dev.start_again();
+    dev.run(&["log", "append", "a mistake"]).done();
+    dev.run(&take).done();
+
+    dev.interrupt();
+    fs::remove_dir_all(dev.dir()).unwrap();
+    fs::rename(earlier, dev.dir()).unwrap();
+    dev.start_again();
+    dev.feed(&["log", "append", "--lines", "-"], lines(0..3).as_bytes())
+        .done();
+
+    dev.run(&take)
+        .refused(4, &["differs from the log at position 1"]);
+}
+
+/// Regression: the advice for a missing summary replaced the only copy of trimmed records.
+#[test]
+fn a_backup_that_lost_its_summary_gets_it_back() {
+    let dev = Dev::start(&SMALL);
+    let backup = dev.file("backup");
+    let append = ["log", "append", "--lines", "-"];
+    dev.feed(&append, lines(0..10).as_bytes()).done();
+    dev.run(&["cluster", "backup", &backup]).done();
+    dev.feed(&append, lines(10..20).as_bytes()).done();
+    dev.run(&["log", "trim", "15"]).done();
+    fs::remove_file(dev.file("backup/backup.json")).unwrap();
+
+    let refused = dev.run(&["cluster", "backup", &backup]);
+
+    assert_eq!(refused.code, 4, "{}", refused.err);
+    let read = restored(&backup, &[]).run(&["log", "read", "0..10", "--raw"]);
+    assert_eq!(read.done().out, lines(0..10));
+}
+
 /// A restored cluster has the same records at the same positions, in the same streams and objects,
 /// and continues from there.
 #[test]
@@ -211,6 +281,9 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
         assert_eq!(old(&new), old(&dev));
     }
     run(&["inspect", &format!("{backup}/log")]).done();
+    // The last file of an interrupted copy.
+    fs::remove_file(home.path().join("log/streams")).unwrap();
+    assert_eq!(old(&restored(backup, &[])), old(&dev));
 
     // Without its store, a backup begins anew.
     fs::remove_dir_all(home.path().join("log")).unwrap();

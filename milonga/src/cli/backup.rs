@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
-use crate::backup;
+use crate::backup::{self, BackupOptions};
 use crate::failure::Outcome;
 use crate::output::{progress, show_on};
 use crate::restore::PendingRestore;
@@ -13,11 +13,8 @@ use crate::restore::PendingRestore;
 pub(super) struct BackupArguments {
     /// Backup directory: empty, or with an earlier backup to continue.
     dir: PathBuf,
-    /// Deletes the records that the log has trimmed from the backup, too. Without this, a regular
-    /// backup keeps growing, and is refused once the log is trimmed beyond its end. After
-    /// a deletion, `restore --to` cannot go back before this backup.
-    #[arg(long)]
-    drop_trimmed: bool,
+    #[command(flatten)]
+    options: BackupOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -39,7 +36,7 @@ impl BackupArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let log = context.cluster.connect()?;
         let bar = progress(Some(0), "positions");
-        let summary = backup::take(&log, &self.dir, self.drop_trimmed, &show_on(&bar)).await?;
+        let summary = backup::take(&log, &self.dir, self.options, &show_on(&bar)).await?;
         bar.finish_and_clear();
         context.output.one(&summary, || {
             format!(

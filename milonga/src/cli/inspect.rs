@@ -89,7 +89,7 @@ impl InspectArguments {
             .one(&with_former_keys(&unit), || format_unit(&report))?;
         self.check_violations(
             report.violations.len(),
-            "repair a log unit with `milonga cluster repair`, a backup by taking it again",
+            "repair a log unit with `milonga cluster repair`, a backup with `milonga cluster backup --verify`",
         )
     }
 
