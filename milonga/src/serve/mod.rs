@@ -2,10 +2,10 @@
 //!
 //! `layout.rs`, `sequencer.rs` and `logunit.rs` assemble one service each.
 
+mod added_metrics;
 pub(crate) mod admin;
 mod audit;
 mod bounded;
-mod expiry;
 mod layout;
 mod logunit;
 mod parts;
@@ -23,8 +23,8 @@ use milonga_wire::ServerName;
 
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
+use added_metrics::AddedMetrics;
 use audit::AuditedService;
-use expiry::ExpiryMetrics;
 pub(crate) use parts::ServerRole;
 use parts::ServiceParts;
 
@@ -71,7 +71,7 @@ pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome
         service = Arc::new(audited);
     }
     let credentials = node.credentials.clone();
-    let service = Arc::new(ExpiryMetrics {
+    let service = Arc::new(AddedMetrics {
         service,
         credentials,
     });

@@ -9,12 +9,12 @@ use milonga_wire::{Caller, Reply, Request as Wanted};
 
 use crate::probe::CERTIFICATE_ENDS_IN;
 
-pub(super) struct ExpiryMetrics {
+pub(super) struct AddedMetrics {
     pub(super) service: Arc<dyn Service>,
     pub(super) credentials: Credentials,
 }
 
-impl Service for ExpiryMetrics {
+impl Service for AddedMetrics {
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
         let left = match request.head.request {
             Wanted::Metrics => self.credentials.expires_soon(),
