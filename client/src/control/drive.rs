@@ -433,7 +433,8 @@ fn seal_and_plan<'a>(
         let mut layout = next(old, change, &seals, &first, LayoutOrigin::default())?;
         let finds_lost = !seals.missing.is_empty() && layout.lost != old.lost;
         let finds_lost = finds_lost.then(|| summary::FOUND_LOST.to_owned());
-        let trusts = continues_on_trust(old, change, &seals).then(|| summary::ON_TRUST.to_owned());
+        let trusts = continues_on_trust(old, change, &seals)
+            .then(|| format!("at least {}", summary::ON_TRUST));
         let changed = [finds_lost, trusts, Some(summary::summarize(old, &layout))];
         let changed: Vec<String> = changed.into_iter().flatten().collect();
         layout.origin = LayoutOrigin {

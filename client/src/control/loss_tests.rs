@@ -536,9 +536,9 @@ async fn a_trimmed_chain_is_given_up_without_a_spare() {
     assert_eq!(cluster.layout().lost, []);
 }
 
-/// Two of three units return with older directories, which cannot be detected. The third returns late,
-/// with the only copy of 6..10.
-async fn late_unit() -> (Cluster, Log, ServerEntry) {
+/// Two of three units return with older directories, which only those in `showing` show: other copies
+/// are of moments that were never reported. The third returns late, with the only copy of 6..10.
+async fn late_unit(showing: &[&str]) -> (Cluster, Log, ServerEntry) {
     let cluster = Cluster::new(1, 3, 4);
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
@@ -547,8 +547,7 @@ async fn late_unit() -> (Cluster, Log, ServerEntry) {
         cluster.restart_unit(unit);
     }
     cluster.restart_sequencer("q-0");
-    // One of them shows it; the other's copy is of a moment that it never reported.
-    cluster.lose_sync("u-00");
+    showing.iter().for_each(|unit| cluster.lose_sync(unit));
     for position in 6..10 {
         cluster.put("u-00", position, None);
         cluster.put("u-01", position, None);
@@ -564,7 +563,7 @@ async fn late_unit() -> (Cluster, Log, ServerEntry) {
 /// 6.3, H59: the late unit is not emptied, and its records are appended again, once.
 #[tokio::test(start_paused = true)]
 async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
-    let (cluster, log, late) = late_unit().await;
+    let (cluster, log, late) = late_unit(&["u-00"]).await;
     assert!(cluster.slot("u-02", 9).is_some());
     assert_eq!(cluster.layout().removed[0].name, late.name);
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
@@ -589,10 +588,32 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
     assert_eq!(records.count(), 11);
 }
 
+/// H59. Regression: two older directories that showed no loss counted as proof, and it was emptied.
+#[tokio::test(start_paused = true)]
+async fn a_late_unit_is_compared_even_if_the_others_show_no_loss() {
+    let (cluster, log, late) = late_unit(&[]).await;
+
+    assert!(cluster.slot("u-02", 9).is_some());
+    let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
+    assert_eq!(alone, [(late, "6..10".to_owned())]);
+}
+
+/// Regression: after a second `cluster init` on unmounted volumes, it was emptied without a comparison.
+#[tokio::test(start_paused = true)]
+async fn a_unit_that_no_layout_has_listed_is_compared_before_its_reset() {
+    let (cluster, log, late) = late_unit(&["u-00"]).await;
+    cluster.change_identity("u-02");
+
+    let refused = reset_removed_unit(&log, &late.address, false).await;
+
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("log lacks, at 6..10"), "{error}");
+}
+
 /// Found by review: it was appended once more.
 #[tokio::test(start_paused = true)]
 async fn a_record_is_not_appended_again_while_its_copy_is_unreadable() {
-    let (cluster, log, late) = late_unit().await;
+    let (cluster, log, late) = late_unit(&["u-00"]).await;
     reappend_records(&log, &late.address).await.unwrap();
     for unit in ["u-00", "u-01"] {
         cluster.damage(unit, 7);

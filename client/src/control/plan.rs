@@ -815,7 +815,7 @@ fn remaining_units(
 }
 
 /// True if an open chain continues without a unit that may have more entries: no unit stays that
-/// did not restart, nor two restarted ones without a known loss.
+/// did not restart (H59).
 pub(super) fn continues_on_trust(old: &Layout, change: &LayoutEdit, seals: &SealAnswers) -> bool {
     let segment = old.open_segment();
     let chains = segment.chains.iter().enumerate();
@@ -823,9 +823,7 @@ pub(super) fn continues_on_trust(old: &Layout, change: &LayoutEdit, seals: &Seal
     chains.any(|(_, chain)| {
         let stays = |unit: &&Identity| seals.units.contains_key(unit) && !change.leaves(unit);
         let staying: Vec<&Identity> = chain.units.iter().filter(stays).collect();
-        let without_loss = staying.iter().filter(|unit| seals.units[unit].synced);
         staying.len() < chain.units.len()
-            && without_loss.count() < 2
             && !staying
                 .iter()
                 .any(|unit| is_complete(old, seals, segment, **unit))

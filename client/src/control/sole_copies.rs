@@ -2,7 +2,7 @@
 //! records can be appended again.
 //!
 //! There are two causes. Positions were given up while the unit was down. Or its chain continued by
-//! trusting one restarted unit (P3): if that had an older directory, which cannot be detected, the
+//! trusting restarted units (P3): if those had older directories, which may go undetected, the
 //! missing unit has the only copy. An older directory lacks the newest records, so the unit's last
 //! records are looked for in the log. In all other cases the other units prove that what they lack
 //! was never acknowledged.
@@ -257,7 +257,7 @@ impl SoleCopies {
     }
 }
 
-/// True if the last chain of `unit` continued by trusting one restarted unit (P3).
+/// True if the last chain of `unit` continued by trusting restarted units (P3), or is not known.
 async fn continued_on_trust(
     log: &Log,
     newest: &Layout,
@@ -276,8 +276,9 @@ async fn continued_on_trust(
         }
         after = before;
     }
-    // It may have been removed in an earlier term.
-    Ok(newest.term.0 > TERMS)
+    // It was removed in an earlier term, or has another log: one that was initialised with the same
+    // certificates.
+    Ok(true)
 }
 
 /// The removed units that hold records which the log lacks, with the positions of these

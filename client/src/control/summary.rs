@@ -11,7 +11,8 @@ use crate::control::lookup::names;
 /// them.
 pub(crate) const FOUND_LOST: &str = "every unit that had held them lost records";
 
-/// Note in a layout whose missing units may hold more than the one that vouched for their chain.
+/// End of the note in a layout whose missing units may hold more than those that vouched for their chain.
+/// Clients of all versions search for this text.
 pub(crate) const ON_TRUST: &str = "one restarted unit vouches for its chain";
 
 /// Summarizes the differences between two layouts.
