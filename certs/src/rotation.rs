@@ -151,19 +151,23 @@ struct MemberCertificate {
     issuer: String,
 }
 
-/// All certificates in `dir` that have their key beside them.
+/// All certificates in `dir` that have their key beside them, and those of members whose key was moved away.
 fn leaves(dir: &Path) -> Result<Vec<MemberCertificate>, CertificateError> {
     let failed = |why| CertificateError::File {
         path: dir.to_path_buf(),
         why,
     };
-    let mut leaves = vec![];
+    let (cluster, mut leaves) = (cluster_of(&read(&dir.join("ca.pem"), HINT)?)?, vec![]);
     for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let is_member = || {
+            let certificate = read(&path, HINT).and_then(|pem| Certificate::from_pem(&pem));
+            certificate.is_ok_and(|it| matches!(it.subject, CertificateSubject::Member(member) if member.cluster == cluster))
+        };
         let is_leaf = path.extension().is_some_and(|end| end == "pem")
             && !matches!(&*name, "ca" | "ca-next")
-            && path.with_extension("key").exists();
+            && (path.with_extension("key").exists() || is_member());
         if is_leaf {
             let pem = read(&path, HINT)?;
             leaves.push(MemberCertificate {
@@ -314,6 +318,8 @@ mod tests {
             issue(dir.path(), &member, &clock, days, false).unwrap();
         }
         assert_eq!((lasts("long"), lasts("short")), (30, 7));
+        // Regression: one whose key had been moved to its machine was left out.
+        fs::remove_file(dir.path().join("long.key")).unwrap();
         for step in [RotationPhase::Begin, RotationPhase::Reissue] {
             rotate(dir.path(), step, &clock, 3_650).unwrap();
         }

@@ -167,7 +167,7 @@ fn rotate(context: &CommandContext, step: RotationStep, dir: &Path, days: u32) -
         ),
         RotationStep::Reissue => (
             RotationPhase::Reissue,
-            "Copy it to every server and client, each with its own certificate and key. When all of them have read theirs, and `milonga cluster status` shows all servers, run `milonga certs rotate finish`.",
+            "Copy it to every server and client, each with its own certificate and key. Caretakers and front ends need theirs, too. A minute later run `milonga certs rotate finish` in a copy of this folder; if all servers answer `milonga cluster status` with the files of that copy, run it here.",
         ),
         RotationStep::Finish => (
             RotationPhase::Finish,
