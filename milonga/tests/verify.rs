@@ -154,6 +154,7 @@ fn a_stopped_cluster_is_verified_and_repaired_after_its_next_start() {
         .cloned()
         .collect();
     assert_eq!(offline(&units).done().json()["checked"], 300);
+    offline(&[dev.file("layout-1")]).refused(2, &["no directory is a log unit's"]);
     assert!(contents(&dirs) == before, "something was written");
 
     for text in ["line 40 ", "line 199 "] {

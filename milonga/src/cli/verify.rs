@@ -242,6 +242,11 @@ impl StoppedCluster {
                 "the directories belong to different clusters, or two are copies of one; expected each directory of one cluster once",
             ));
         }
+        if stopped.units.is_empty() {
+            return Err(Failure::usage(
+                "no directory is a log unit's; expected those of all units",
+            ));
+        }
         Ok(stopped)
     }
 
