@@ -490,6 +490,11 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
             ))),
         };
     }
+    if matches!(request, ChangeRequest::SetLayoutServers { .. }) {
+        notice(
+            "update `layout` in all cluster files and in the configuration of all servers, before you stop the removed layout servers",
+        );
+    }
     // The client that makes a term recovers the closed positions that units lack. Wait for that:
     // this process is about to exit.
     let clock = &log.host().clock;
