@@ -263,6 +263,8 @@ impl RemovedUnit {
             .description
             .as_ref()
             .map(|description| description.state.as_str());
+        let has_other_data =
+            probed.is_replaced() && !probed.answer().is_some_and(control::is_empty);
         let (text, fix) = match state {
             Err(why) => (
                 format!("does not answer: {why}"),
@@ -275,6 +277,10 @@ impl RemovedUnit {
             Ok("full") => (
                 "takes no new records: its disk is full".to_owned(),
                 "add space, and it is emptied and becomes a spare; or run `milonga cluster reset-unit ADDRESS`",
+            ),
+            Ok(_) if has_other_data => (
+                "answers with another directory than it had last".to_owned(),
+                "it is not emptied automatically; check its mount, or run `milonga cluster reset-unit ADDRESS`, then `milonga cluster add spare ADDRESS`",
             ),
             Ok(_) if is_set_aside => (
                 "answers again".to_owned(),

@@ -109,7 +109,7 @@ pub(super) fn is_too_old(log: &Log, server: &ServerDescription) -> bool {
 }
 
 /// True if a unit holds no entries. It may be sealed all the same, for a term that never came.
-pub(super) fn is_empty(unit: &ServerDescription) -> bool {
+pub fn is_empty(unit: &ServerDescription) -> bool {
     unit.end == Position::FIRST && unit.trimmed == Position::FIRST
 }
 

@@ -59,7 +59,7 @@ pub use drive::{change, reconfigure};
 pub use error::ChangeError;
 pub use genesis::{Genesis, InitError, init};
 pub use heal::{MissingCopy, gaps, heal, needs_healing};
-pub use health::{describe, listed_servers, metrics};
+pub use health::{describe, is_empty, listed_servers, metrics};
 pub use lost::{found_lost, token_holder};
 pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 pub use plan::{LayoutEdit, PlanError, SealAnswers, next};
