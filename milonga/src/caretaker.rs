@@ -19,11 +19,14 @@ use milonga_layout::{ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
 use milonga_wire::{Address, HealthReport, Position, Role, ServerName, Span};
+use tokio::sync::watch;
 
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
 use crate::placement::SequencerPlacement;
-use crate::probe::{ClusterFingerprint, ClusterProbe};
+use crate::probe::{
+    CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, ClusterFingerprint, ClusterProbe, MetricValues,
+};
 
 /// Interval between two checks, before jitter.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -32,6 +35,8 @@ const JITTER_MAX: Duration = Duration::from_millis(400);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// First and longest pause before a repeated attempt; it doubles while nothing changes.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+/// Time without a read of the layout after which `cluster status` names the caretaker.
+const REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// Most positions resolved per report; readers report the rest again.
 const RESOLVED_MAX: u64 = 65_536;
 
@@ -49,8 +54,12 @@ pub(crate) struct Caretaker {
     /// Number of damaged positions per unit that no other unit could replace.
     lost: BTreeMap<ServerName, u64>,
     placement: SequencerPlacement,
+    /// Its own problems, for `cluster status`.
+    health: watch::Sender<MetricValues>,
+    /// Time of the last read of the layout.
+    last_read: Option<Moment>,
     /// Keeps the network connection open.
-    _node: Node,
+    node: Node,
 }
 
 impl Caretaker {
@@ -61,6 +70,7 @@ impl Caretaker {
         files: CredentialFiles,
         layout_servers: Vec<Address>,
         reports: Arc<ReportList>,
+        health: watch::Sender<MetricValues>,
         return_after: Option<Duration>,
     ) -> Outcome<Self> {
         let role = node.caller.role;
@@ -89,7 +99,9 @@ impl Caretaker {
             failed: None,
             lost: BTreeMap::new(),
             placement: SequencerPlacement::default(),
-            _node: node,
+            health,
+            last_read: None,
+            node,
         })
     }
 
@@ -182,10 +194,22 @@ impl Caretaker {
 
     /// Probes all servers; `None` if the cluster is not initialised or has no quorum, which a
     /// caretaker cannot repair.
-    async fn probe(&self) -> Option<ClusterProbe> {
+    async fn probe(&mut self) -> Option<ClusterProbe> {
         let quick = self.log.with_deadline(INTERVAL);
-        let decided = quick.newest_layout().await.ok()?;
-        Some(ClusterProbe::of(&self.log, &decided.layout, ANSWER_TIMEOUT).await)
+        let decided = quick.newest_layout().await.ok();
+        let now = self.log.host().clock.now();
+        if decided.is_some() {
+            self.last_read = Some(now);
+        }
+        let failing = self.last_read.map(|last| now.since(last));
+        self.health.send_replace(vec![
+            (CARETAKER_ENDS_IN, self.node.credentials.expires_soon()),
+            (
+                CARETAKER_FAILS_FOR,
+                failing.filter(|it| *it >= REPORTED_AFTER),
+            ),
+        ]);
+        Some(ClusterProbe::of(&self.log, &decided?.layout, ANSWER_TIMEOUT).await)
     }
 
     /// Starts a new term because of `view`, or checks a server that a client suspects.

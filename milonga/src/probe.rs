@@ -11,6 +11,13 @@ use milonga_wire::{
 
 /// Metric of servers whose certificate expires soon: the remaining seconds.
 pub(crate) const CERTIFICATE_ENDS_IN: &str = "certificate-ends-in-s";
+/// The same for the caretaker of a layout server.
+pub(crate) const CARETAKER_ENDS_IN: &str = "caretaker-certificate-ends-in-s";
+/// Metric of a layout server whose caretaker cannot read the layout any more: the seconds since it could.
+pub(crate) const CARETAKER_FAILS_FOR: &str = "caretaker-fails-for-s";
+
+/// Those metrics, with their values if they apply.
+pub(crate) type MetricValues = Vec<(&'static str, Option<Duration>)>;
 
 /// Everything that may change between two probes: incarnation, term and state of each server.
 pub(crate) type ClusterFingerprint = Vec<Option<(u64, Term, String)>>;

@@ -13,7 +13,8 @@ use serde::Serialize;
 use crate::failure::Outcome;
 use crate::front_ends::FrontEndRow;
 use crate::probe::{
-    self, CERTIFICATE_ENDS_IN, ClusterProbe, ProbedServer, ServerMetrics, probe_all,
+    self, CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, CERTIFICATE_ENDS_IN, ClusterProbe, ProbedServer,
+    ServerMetrics, probe_all,
 };
 
 /// Timeout of a server's description, and of the confirmation of the end.
@@ -201,6 +202,7 @@ impl ClusterStatus {
                 .into_iter()
                 .chain(shared_places(layout))
                 .chain(expiring_certificates(&metrics))
+                .chain(failing_caretakers(&metrics))
                 .chain(unissued_writes(&metrics))
                 .collect(),
             metrics,
@@ -383,6 +385,22 @@ fn expiring_certificates(metrics: &ServerMetrics) -> Vec<ClusterIssue> {
         ))
     });
     due.collect()
+}
+
+/// Caretakers that cannot replace failed servers, now or soon. Their certificates are not those of
+/// their layout servers, and easily forgotten.
+fn failing_caretakers(metrics: &ServerMetrics) -> Vec<ClusterIssue> {
+    let failing = metrics.iter().filter_map(|(name, metrics)| {
+        let text = if let Some(seconds) = metrics.get(CARETAKER_FAILS_FOR) {
+            format!("has a caretaker that has not read the layout for {seconds} s, and replaces no failed server")
+        } else {
+            let days = metrics.get(CARETAKER_ENDS_IN)? / 86_400;
+            format!("has a caretaker whose certificate expires in {days} days")
+        };
+        let fix = "renew its `caretaker-cert` and `caretaker-key` with the current authority, and check its `layout`";
+        Some(issue("caretaker", name.as_str(), text, fix))
+    });
+    failing.collect()
 }
 
 /// Clients that wrote to positions that were never issued.

@@ -74,6 +74,33 @@ async fn an_authority_is_replaced_while_records_are_appended() {
     load.stop().all_acknowledged();
 }
 
+/// Regression: the status was fine until the first failover, which never came.
+#[tokio::test]
+async fn a_caretaker_that_missed_a_rotation_is_reported() {
+    let dev = Dev::start(&SMALL);
+    let is_reported = |text: &str| dev.run(&["cluster", "status"]).out.contains(text);
+    let certs = |line: &str| {
+        let dir = dev.file("certs");
+        run(&line.split(' ').chain(["--dir", &dir]).collect::<Vec<_>>()).done();
+        reload(&dev);
+    };
+    assert!(!is_reported("caretaker"));
+
+    certs("certs rotate begin");
+    for file in ["certs/caretaker.pem", "certs/caretaker.key"] {
+        fs::remove_file(dev.file(file)).unwrap();
+    }
+    certs("certs rotate reissue");
+    certs("certs rotate finish");
+    Wait::until("it is reported", || is_reported("has not read the layout")).await;
+
+    certs("certs issue --role control --name caretaker");
+    Wait::until("it works again", || {
+        is_reported("health ok") && !is_reported("caretaker")
+    })
+    .await;
+}
+
 /// Servers and commands refuse a key that other users can read.
 #[test]
 fn a_key_that_others_can_read_is_refused() {

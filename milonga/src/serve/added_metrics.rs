@@ -1,34 +1,32 @@
-//! Adds the remaining lifetime of a server's certificate to its metrics once it expires soon, for
-//! `cluster status`.
+//! Adds to a server's metrics what its service does not know, for `cluster status`.
 
 use std::sync::Arc;
 
 use milonga_host::net::NetworkRequest;
-use milonga_host::{Credentials, Responder, Service};
+use milonga_host::{Responder, Service};
 use milonga_wire::{Caller, Reply, Request as Wanted};
 
-use crate::probe::CERTIFICATE_ENDS_IN;
+use crate::probe::MetricValues;
 
-pub(super) struct AddedMetrics {
+pub(super) struct AddedMetrics<F> {
     pub(super) service: Arc<dyn Service>,
-    pub(super) credentials: Credentials,
+    pub(super) find: F,
 }
 
-impl Service for AddedMetrics {
+impl<F: Fn() -> MetricValues + Send + Sync + 'static> Service for AddedMetrics<F> {
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
-        let left = match request.head.request {
-            Wanted::Metrics => self.credentials.expires_soon(),
-            _ => None,
-        };
-        let Some(left) = left else {
+        if !matches!(request.head.request, Wanted::Metrics) {
             return self.service.serve(caller, request, respond);
-        };
-        let dated = Responder::new(request.head.id, move |mut head, payload| {
+        }
+        let added = (self.find)().into_iter();
+        let adding = Responder::new(request.head.id, move |mut head, payload| {
             if let Ok(Reply::Metrics(metrics)) = &mut head.reply {
-                metrics.insert(CERTIFICATE_ENDS_IN.to_owned(), left.as_secs());
+                metrics.extend(
+                    added.filter_map(|(name, value)| Some((name.to_owned(), value?.as_secs()))),
+                );
             }
             respond.send_with(head.reply, payload);
         });
-        self.service.serve(caller, request, dated);
+        self.service.serve(caller, request, adding);
     }
 }

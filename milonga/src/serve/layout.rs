@@ -6,12 +6,15 @@ use std::time::Duration;
 use milonga_host::fs::FsDisk;
 use milonga_host::{CredentialFiles, ServerSettings, SettingsReader};
 use milonga_layout::{LayoutConfig, LayoutService, ReportList};
+use tokio::sync::watch;
 
+use super::added_metrics::AddedMetrics;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use crate::caretaker::Caretaker;
 use crate::client_thread::ClientThread;
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
+use crate::probe::MetricValues;
 
 struct CaretakerSettings {
     /// Its certificate. Without one, no caretaker runs.
@@ -53,13 +56,17 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let cluster = node.caller.cluster;
     let service = LayoutService::start(&node.host, Arc::new(disk), cluster, &config)
         .map_err(|error| Failure::from(error).about(dir.display()))?;
-    let caretaker = start_caretaker(&settings, caretaker, service.reports())?;
+    let (health, seen) = watch::channel(vec![]);
+    let caretaker = start_caretaker(&settings, caretaker, service.reports(), health)?;
     let (asked, ending) = (Arc::clone(&service), Arc::clone(&service));
     Ok(ServiceParts {
         node,
         settings,
         ready: Arc::new(move || asked.ready()),
-        service,
+        service: Arc::new(AddedMetrics {
+            service,
+            find: move || seen.borrow().clone(),
+        }),
         disk: None,
         finish: Box::pin(async move {
             ending.flush_progress();
@@ -75,6 +82,7 @@ fn start_caretaker(
     server: &ServerSettings,
     caretaker: CaretakerSettings,
     reports: Arc<ReportList>,
+    health: watch::Sender<MetricValues>,
 ) -> Outcome<Option<ClientThread>> {
     let Some(files) = caretaker.files else {
         tracing::info!("no caretaker: it is off, or has no `caretaker-cert` and `caretaker-key`");
@@ -88,7 +96,7 @@ fn start_caretaker(
     let thread = ClientThread::start("caretaker", move || {
         let node = Node::open(&files, None)?;
         let transport = node.transport.clone();
-        let caretaker = Caretaker::new(node, files, layout, reports, return_after)?;
+        let caretaker = Caretaker::new(node, files, layout, reports, health, return_after)?;
         Ok((transport, caretaker.run()))
     })?;
     Ok(Some(thread))

@@ -23,6 +23,7 @@ use milonga_wire::ServerName;
 
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
+use crate::probe::CERTIFICATE_ENDS_IN;
 use added_metrics::AddedMetrics;
 use audit::AuditedService;
 pub(crate) use parts::ServerRole;
@@ -73,7 +74,7 @@ pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome
     let credentials = node.credentials.clone();
     let service = Arc::new(AddedMetrics {
         service,
-        credentials,
+        find: move || vec![(CERTIFICATE_ENDS_IN, credentials.expires_soon())],
     });
     if let Some(address) = settings.admin {
         let metrics = admin::MetricsRegistry::install()?;
