@@ -38,6 +38,7 @@ mod restore;
 mod serve;
 mod size;
 mod status;
+mod stopped_cluster;
 mod tls_listener;
 mod watch;
 

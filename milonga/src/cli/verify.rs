@@ -2,7 +2,7 @@
 //! `milonga cluster repair`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use milonga_client::control::RepairError;
 use milonga_client::verify::{
@@ -10,19 +10,14 @@ use milonga_client::verify::{
     VerifyOptions, judge,
 };
 use milonga_client::{control, verify};
-use milonga_host::Disk;
-use milonga_host::fs::FsDisk;
-use milonga_layout::ProgressTable;
 use milonga_logunit::storage::SlotContent;
-use milonga_logunit::store::OpenError;
 use milonga_logunit::store::view::StoreView;
-use milonga_wire::{
-    Chain, DecidedLayout, Identity, Layout, Position, ServerName, Span, StreamId, StreamLink,
-};
+use milonga_wire::{Chain, Identity, Layout, Position, ServerName, Span, StreamId, StreamLink};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed, progress, show_on};
+use crate::stopped_cluster::StoppedCluster;
 
 /// Streams per page of a directory's index.
 const STREAMS_PAGE: usize = 4_096;
@@ -202,85 +197,7 @@ fn format_spans(what: &str, spans: &[Span]) -> String {
     format!("\n{what}: {}{more}", shown.join(" "))
 }
 
-/// Locked directories of a stopped cluster, with the newest decided layout among them.
-struct StoppedCluster {
-    units: Vec<StoreView>,
-    /// Highest watermark known to any unit.
-    watermark: Position,
-    layout: Option<Layout>,
-    /// The progress that units reported, for each layout server.
-    reported: Vec<ProgressTable>,
-    /// Keep the directories locked.
-    locks: Vec<FsDisk>,
-}
-
 impl StoppedCluster {
-    fn open(dirs: &[PathBuf]) -> Outcome<Self> {
-        let mut stopped = Self {
-            units: vec![],
-            watermark: Position::FIRST,
-            layout: None,
-            reported: vec![],
-            locks: vec![],
-        };
-        for dir in dirs {
-            stopped
-                .add(dir)
-                .map_err(|failure| failure.about(dir.display()))?;
-        }
-        let clusters: BTreeSet<_> = stopped.units.iter().map(|unit| unit.cluster).collect();
-        let clusters: BTreeSet<_> = stopped
-            .layout
-            .iter()
-            .map(|layout| layout.cluster)
-            .chain(clusters)
-            .collect();
-        let identities: BTreeSet<Identity> =
-            stopped.units.iter().map(|unit| unit.identity).collect();
-        if clusters.len() > 1 || identities.len() < stopped.units.len() {
-            return Err(Failure::conflict(
-                "the directories belong to different clusters, or two are copies of one; expected each directory of one cluster once",
-            ));
-        }
-        if stopped.units.is_empty() {
-            return Err(Failure::usage(
-                "no directory is a log unit's; expected those of all units",
-            ));
-        }
-        Ok(stopped)
-    }
-
-    fn add(&mut self, dir: &Path) -> Outcome {
-        let disk = FsDisk::existing(dir).map_err(|why| match why.kind() {
-            std::io::ErrorKind::NotFound => {
-                Failure::not_found(format!("{why}; expected a server's directory"))
-            }
-            _ => Failure::failed(format!("{why}; expected a server's directory")),
-        })?;
-        match StoreView::open(&disk) {
-            Ok(view) => self.units.push(view),
-            Err(OpenError::OtherKind) => {
-                disk.lock().map_err(|_| Failure::from(OpenError::InUse))?;
-                let found = milonga_layout::LayoutStore::read(&disk)?;
-                self.reported
-                    .extend(found.as_ref().map(|found| found.progress.clone()));
-                let decided = found.and_then(|found| found.decided.into_iter().next_back());
-                let newest = self.layout.as_ref().map(|layout| layout.term);
-                if let Some(DecidedLayout { layout, .. }) = decided
-                    && newest.is_none_or(|newest| layout.term > newest)
-                {
-                    self.layout = Some(layout);
-                }
-            }
-            Err(error @ OpenError::DamagedIdentity) => {
-                return Err(Failure::damage(error));
-            }
-            Err(error) => return Err(error.into()),
-        }
-        self.locks.push(disk);
-        Ok(())
-    }
-
     fn verify(mut self) -> VerificationResult {
         let mut findings = VerificationResult::default();
         for unit in &mut self.units {
