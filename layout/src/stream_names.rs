@@ -37,6 +37,11 @@ impl StreamNames {
         Ok(self.0.len() > before)
     }
 
+    /// All names, in order.
+    pub fn all(&self) -> &BTreeSet<String> {
+        &self.0
+    }
+
     /// The next names after `after`, in order; none at the end.
     pub fn page(&self, after: &str) -> Vec<String> {
         let rest = (Bound::Excluded(after), Bound::Unbounded);

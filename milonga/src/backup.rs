@@ -13,6 +13,8 @@
 //! - BACKUP-2 A directory is continued only by the log that has its last records, unless that has trimmed
 //!   them. A cluster's id does not prove that: wiped or restored servers may keep their certificates.
 
+pub(crate) mod offline;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use milonga_logunit::store::view::StoreView;
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionPolicy;
-use milonga_wire::{ClusterId, EntryHead, Identity, PositionHolder, ServerName};
+use milonga_wire::{ClusterId, EntryHead, Identity, Payload, PositionHolder, ServerName};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
@@ -399,20 +401,17 @@ async fn copy(
     progress: BackupProgress<'_>,
 ) -> Outcome<bool> {
     let mut follower = log.follow(start);
-    let (mut changes, mut bytes) = (vec![], 0);
+    let mut batch = PendingBatch::default();
     while follower.position() < end {
         let Entry { position, kind } = follower.next().await?;
-        // Terms belong to one cluster: a restored log starts in the first term.
-        let term = Term::GENESIS;
         match kind {
             EntryKind::Data {
+                term,
                 stamp,
                 time_ms,
                 streams,
                 payload,
-                ..
             } => {
-                bytes += payload.len();
                 let head = EntryHead {
                     position,
                     term,
@@ -421,20 +420,11 @@ async fn copy(
                     streams,
                     len: payload.len() as u32,
                 };
-                let payload = payload.into();
-                changes.push(StorageChange::Entry { head, payload });
+                batch.push_record(head, payload.into());
             }
-            EntryKind::Junk { .. } => match changes.last_mut() {
-                Some(StorageChange::Junk { span, .. }) if span.end == position => {
-                    span.end = position.next();
-                }
-                Some(_) | None => {
-                    let span = Span::one(position);
-                    changes.push(StorageChange::Junk { span, term });
-                }
-            },
+            EntryKind::Junk { .. } => batch.push_junk(position),
             EntryKind::Trimmed => {
-                commit(store, &changes)?;
+                batch.commit(store)?;
                 return Ok(false);
             }
             EntryKind::Unwritten | EntryKind::Unknown => {
@@ -444,14 +434,48 @@ async fn copy(
                 return Err(Failure::damage(text));
             }
         }
-        if bytes >= BATCH_BYTES || changes.len() >= BATCH_ENTRIES {
-            commit(store, &changes)?;
+        if batch.is_full() {
+            batch.commit(store)?;
             progress(position.next().since(start), end.since(start));
-            (changes, bytes) = (vec![], 0);
         }
     }
-    commit(store, &changes)?;
+    batch.commit(store)?;
     Ok(true)
+}
+
+/// Entries for one write. Terms belong to one cluster: a restored log starts in the first one.
+#[derive(Default)]
+struct PendingBatch {
+    changes: Vec<StorageChange>,
+    bytes: usize,
+}
+
+impl PendingBatch {
+    fn push_record(&mut self, mut head: EntryHead, payload: Payload) {
+        head.term = Term::GENESIS;
+        self.bytes += payload.len();
+        self.changes.push(StorageChange::Entry { head, payload });
+    }
+
+    fn push_junk(&mut self, position: Position) {
+        match self.changes.last_mut() {
+            Some(StorageChange::Junk { span, .. }) if span.end == position => {
+                span.end = position.next();
+            }
+            Some(_) | None => {
+                let (span, term) = (Span::one(position), Term::GENESIS);
+                self.changes.push(StorageChange::Junk { span, term });
+            }
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES || self.changes.len() >= BATCH_ENTRIES
+    }
+
+    fn commit(&mut self, store: &mut UnitStore) -> Outcome {
+        commit(store, &std::mem::take(self).changes)
+    }
 }
 
 /// A complete backup, opened to be restored.
@@ -602,14 +626,10 @@ impl SavedLog for StoredBackup {
 
     fn streams(&self) -> Vec<(StreamId, Backpointers)> {
         // A unit merges the tails that it gets for one stream.
-        let (mut all, mut after) = (self.summary.trimmed_streams.clone(), None);
-        loop {
-            let (some, more) = self.view.stream_tails(after, BATCH_ENTRIES);
-            after = some.last().map(|(stream, _)| *stream);
-            all.extend(some);
-            if !more {
-                return all;
-            }
-        }
+        [
+            self.summary.trimmed_streams.clone(),
+            self.view.all_stream_tails(),
+        ]
+        .concat()
     }
 }

@@ -218,7 +218,7 @@ impl ClusterStatus {
             ),
             None => (
                 format!("are too few: {why}"),
-                "start a majority of the layout servers; compare `layout` and `ca` in the cluster file with theirs",
+                "start a majority of the layout servers; compare `layout` and `ca` in the cluster file with theirs; if most of their directories are lost, see `milonga cluster backup --help`",
             ),
         };
         Self {

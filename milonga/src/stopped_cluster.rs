@@ -19,7 +19,8 @@ pub(crate) struct StoppedCluster {
     pub(crate) watermark: Position,
     pub(crate) layout: Option<Layout>,
     /// The progress that units reported, for each layout server.
-    pub(crate) reported: Vec<ProgressTable>,
+    reported: Vec<ProgressTable>,
+    pub(crate) stream_names: BTreeSet<String>,
     /// Keep the directories locked.
     locks: Vec<FsDisk>,
 }
@@ -31,6 +32,7 @@ impl StoppedCluster {
             watermark: Position::FIRST,
             layout: None,
             reported: vec![],
+            stream_names: BTreeSet::new(),
             locks: vec![],
         };
         for dir in dirs {
@@ -57,6 +59,18 @@ impl StoppedCluster {
                 "no directory is a log unit's; expected those of all units",
             ));
         }
+        for unit in &mut stopped.units {
+            let reported = stopped
+                .reported
+                .iter()
+                .filter_map(|it| it.of(unit.identity));
+            // U13: the directory is an older copy.
+            for reported in reported.filter(|reported| reported.batch > unit.batch) {
+                (unit.lacks, unit.end) = (true, unit.end.max(reported.end));
+            }
+        }
+        let watermark = stopped.units.iter().map(|unit| unit.watermark).max();
+        stopped.watermark = watermark.unwrap_or_default();
         Ok(stopped)
     }
 
@@ -74,6 +88,8 @@ impl StoppedCluster {
                 let found = milonga_layout::LayoutStore::read(&disk)?;
                 self.reported
                     .extend(found.as_ref().map(|found| found.progress.clone()));
+                let names = found.iter().flat_map(|found| found.stream_names.all());
+                self.stream_names.extend(names.cloned());
                 let decided = found.and_then(|found| found.decided.into_iter().next_back());
                 let newest = self.layout.as_ref().map(|layout| layout.term);
                 if let Some(DecidedLayout { layout, .. }) = decided

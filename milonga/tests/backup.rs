@@ -124,6 +124,39 @@ fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
     assert_eq!(read.done().out, lines(0..10));
 }
 
+/// BACKUP-3. Regression: without a backup nothing led back, though the units had all records.
+#[test]
+fn a_cluster_that_lost_its_layout_servers_is_restored_from_one_unit_of_each_chain() {
+    let mut dev = Dev::start(&SHAPE);
+    dev.run(&["log", "append", "x", "--stream", "old"]).done();
+    let append = ["log", "append", "--lines", "-", "--stream", "s"];
+    dev.feed(&append, lines(0..3_000).as_bytes()).done();
+    dev.run(&["kv", "put", "colour", "red"]).done();
+    dev.run(&["log", "trim", "50", "--snapshots"]).done();
+    let others = |dev: &Dev| {
+        let old = dev.run(&["log", "read", "0..", "--stream", "old"]);
+        (old.out, old.err, dev.run(&["log", "streams"]).done().out)
+    };
+    let (then, others_then) = (seen(&dev, "50.."), others(&dev));
+    let (backup, without) = (dev.file("backup"), dev.file("without"));
+    let [one, other, layout] = ["unit-1", "unit-4", "layout-1"].map(|name| dev.file(name));
+    let take =
+        |to: &str, dirs: &[&str]| run(&[&["cluster", "backup", to, "--dirs"], dirs].concat());
+    take(&backup, &[&one]).refused(1, &["in use"]);
+    dev.interrupt();
+
+    take(&backup, &[&one, &layout]).refused(10, &["newest records of unit-3, unit-4"]);
+    assert_eq!(take(&without, &[&one]).code, 10);
+    take(&backup, &[&one, &other, &layout]).done();
+    take(&backup, &[&one, &other, &layout]).refused(4, &["not empty"]);
+    take(&without, &[&one, &other]).done();
+
+    assert_eq!(seen(&restored(&without, &[]), "50.."), then);
+    let new = restored(&backup, &[]);
+    assert_eq!((seen(&new, "50.."), others(&new)), (then, others_then));
+    new.run(&["kv", "put", "colour", "blue"]).done();
+}
+
 /// BACKUP-2. Regression: the backup got the beginning of one history and the end of another.
 #[test]
 fn a_backup_is_not_continued_by_another_history_of_its_cluster() {

@@ -88,14 +88,9 @@ impl StoreView {
         file::entry_of(&head, &bytes)
     }
 
-    /// The last positions of each stream after `after`, at most `count_max`; and true if there are
-    /// more.
-    pub fn stream_tails(
-        &self,
-        after: Option<StreamId>,
-        count_max: usize,
-    ) -> (Vec<(StreamId, Backpointers)>, bool) {
-        self.index.stream_tails(after, count_max)
+    /// The last positions of each stream.
+    pub fn all_stream_tails(&self) -> Vec<(StreamId, Backpointers)> {
+        self.index.stream_tails(None, usize::MAX).0
     }
 
     /// Positions of `stream` held within `span`, ascending, at most `count_max`; and the position

@@ -8,6 +8,7 @@ use crate::backup::{self, BackupOptions};
 use crate::failure::Outcome;
 use crate::output::{progress, show_on};
 use crate::restore::PendingRestore;
+use crate::stopped_cluster::StoppedCluster;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArguments {
@@ -15,6 +16,14 @@ pub(super) struct BackupArguments {
     dir: PathBuf,
     #[command(flatten)]
     options: BackupOptions,
+    /// Reads these directories instead of a running cluster, for one that has lost most of its layout
+    /// servers: of at least one log unit of each chain, and of the layout servers that are left. Stop
+    /// their servers first.
+    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions")]
+    dirs: Vec<PathBuf>,
+    /// Gives up positions that may have had records, and that none of those directories holds.
+    #[arg(long, requires = "dirs")]
+    force_lose_data: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -34,9 +43,14 @@ pub(super) struct RestoreArguments {
 
 impl BackupArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let log = context.cluster.connect()?;
         let bar = progress(Some(0), "positions");
-        let summary = backup::take(&log, &self.dir, self.options, &show_on(&bar)).await?;
+        let summary = if self.dirs.is_empty() {
+            let log = context.cluster.connect()?;
+            backup::take(&log, &self.dir, self.options, &show_on(&bar)).await?
+        } else {
+            let stopped = StoppedCluster::open(&self.dirs)?;
+            backup::offline::take(stopped, &self.dir, self.force_lose_data, &show_on(&bar))?
+        };
         bar.finish_and_clear();
         context.output.one(&summary, || {
             format!(

@@ -60,7 +60,8 @@ pub(super) enum ClusterCommand {
     /// Copies the log to a directory. The backup holds every record acknowledged before it started.
     #[command(after_help = "Example:
   milonga cluster backup /backup/milonga
-  milonga cluster backup /backup/milonga     # later: new records only")]
+  milonga cluster backup /backup/milonga     # later: new records only
+  milonga cluster backup rescued --dirs unit-1 unit-4 layout-1    # of a cluster that cannot start")]
     Backup(backup::BackupArguments),
     /// Starts a new cluster from a backup. The servers must be running and blank.
     #[command(after_help = "Example:

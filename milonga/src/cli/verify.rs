@@ -200,15 +200,6 @@ fn format_spans(what: &str, spans: &[Span]) -> String {
 impl StoppedCluster {
     fn verify(mut self) -> VerificationResult {
         let mut findings = VerificationResult::default();
-        for unit in &mut self.units {
-            let reported = self.reported.iter().filter_map(|it| it.of(unit.identity));
-            // U13: the directory is an older copy.
-            for reported in reported.filter(|reported| reported.batch > unit.batch) {
-                (unit.lacks, unit.end) = (true, unit.end.max(reported.end));
-            }
-        }
-        let watermark = self.units.iter().map(|unit| unit.watermark).max();
-        self.watermark = watermark.unwrap_or_default();
         let torn = self.units.iter().filter(|unit| !unit.synced);
         findings.torn = torn.map(|unit| unit.name.clone()).collect();
         let trims: Vec<(String, Position)> = self
@@ -375,17 +366,11 @@ impl StoppedCluster {
 }
 
 fn streams_of(view: &StoreView, trails: &StreamTrails) -> BTreeSet<StreamId> {
-    let mut streams: BTreeSet<StreamId> = trails.streams().collect();
-    let mut after = None;
-    loop {
-        let (tails, more) = view.stream_tails(after, STREAMS_PAGE);
-        after = tails.last().map(|(stream, _)| *stream).or(after);
-        let is_empty = tails.is_empty();
-        streams.extend(tails.into_iter().map(|(stream, _)| stream));
-        if !more || is_empty {
-            return streams;
-        }
-    }
+    let indexed = view
+        .all_stream_tails()
+        .into_iter()
+        .map(|(stream, _)| stream);
+    trails.streams().chain(indexed).collect()
 }
 
 /// A unit of a chain, with its index among the given directories, if it is one of them.

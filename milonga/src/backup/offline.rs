@@ -1,0 +1,346 @@
+//! Backups from the directories of a stopped cluster: for one that cannot start again, since a
+//! majority of its layout servers is lost.
+//!
+//! An acknowledged record is on every unit of its chain, so one directory of each chain is enough.
+//! Units differ only where a removed one kept a write that a later term decided otherwise: the entry
+//! of the highest term stands.
+//!
+//! - BACKUP-3 A position that no directory holds becomes junk only on request, or if a unit of its chain
+//!   proves that no record was acknowledged there. That takes the layout of the units' last term.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use milonga_client::{Backpointers, Position, Span, StreamId, Term};
+use milonga_host::{Clock, Random};
+use milonga_logunit::storage::{SlotContent, Storage};
+use milonga_logunit::store::view::StoreView;
+use milonga_wire::{Chain, EntryHead, Layout, Payload};
+
+use super::{BackupProgress, BackupSummary, PendingBatch, STORE, open_store, publish};
+use crate::failure::{Failure, Outcome};
+use crate::history::format_seconds;
+use crate::output::notice;
+use crate::stopped_cluster::StoppedCluster;
+
+/// Missing spans that a message lists.
+const SHOWN_MAX: usize = 8;
+
+/// Writes a backup of `stopped` into the empty `dir`. With `loses_data`, positions that may have had an
+/// acknowledged record, and that no directory holds, become junk.
+pub(crate) fn take(
+    mut stopped: StoppedCluster,
+    dir: &Path,
+    loses_data: bool,
+    progress: BackupProgress<'_>,
+) -> Outcome<BackupSummary> {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    if entries.any(|entry| entry.file_name() != "lost+found") {
+        return Err(Failure::conflict(format!(
+            "{} is not empty; a backup from directories needs an empty one",
+            dir.display()
+        )));
+    }
+    stopped.choose_units()?;
+    let taken = stopped.copy_to(dir, loses_data, progress);
+    if taken.is_err() {
+        // The next attempt needs an empty directory. This one had nothing else.
+        let _ = fs::remove_dir_all(dir.join(STORE));
+    }
+    taken
+}
+
+impl StoppedCluster {
+    /// Keeps the layout if no unit has seen a later term, and then only the units that it lists.
+    fn choose_units(&mut self) -> Outcome {
+        let term = self.units.iter().map(|unit| unit.term).max();
+        self.layout.take_if(|layout| Some(layout.term) < term);
+        let Some(layout) = &self.layout else {
+            notice(
+                "warning: no directory has the units' last layout; if a whole chain is left out, its newest records are missing unnoticed",
+            );
+            return Ok(());
+        };
+        for unit in self
+            .units
+            .extract_if(.., |unit| layout.unit(unit.identity).is_none())
+        {
+            if unit.end > Position::FIRST {
+                notice(format_args!(
+                    "{} is left out: the layout of term {} does not list it",
+                    unit.name, layout.term
+                ));
+            }
+        }
+        if self.units.is_empty() {
+            return Err(Failure::not_found(
+                "the layout lists none of these units; add those that it lists, or leave out the layout servers",
+            ));
+        }
+        Ok(())
+    }
+
+    fn copy_to(
+        &mut self,
+        dir: &Path,
+        loses_data: bool,
+        progress: BackupProgress<'_>,
+    ) -> Outcome<BackupSummary> {
+        let highest =
+            |of: fn(&StoreView) -> Position| self.units.iter().map(of).max().unwrap_or_default();
+        let open = self.layout.as_ref().map(|it| it.open_segment().start);
+        let end = highest(|unit| unit.end).max(open.unwrap_or_default());
+        let all = Span::new(highest(|unit| unit.trimmed), end);
+        let give_up = |what: String| {
+            if loses_data {
+                notice(format_args!("given up: {what}"));
+                return Ok(());
+            }
+            Err(Failure::damage(format!(
+                "missing: {what}; add directories of log units and layout servers, or give that up with --force-lose-data"
+            )))
+        };
+        if let Some(layout) = &self.layout {
+            let chains = layout.open_segment().chains.iter();
+            for chain in chains.filter(|chain| self.whole_units(chain).next().is_none()) {
+                let units: Vec<_> = layout.units_of(chain).map(|it| it.name.as_str()).collect();
+                give_up(format!(
+                    "the newest records of {}, of which no complete directory is given",
+                    units.join(", ")
+                ))?;
+            }
+        }
+        let cluster = self.units[0].cluster;
+        let mut store = open_store(dir, cluster, &Random::real())?;
+        let (mut batch, mut missing) = (PendingBatch::default(), Vec::<Span>::new());
+        let mut last_time = None;
+        for position in all.positions() {
+            match self.entry_at(position)? {
+                Some(Some((head, payload))) => {
+                    last_time = last_time.max(head.time_ms);
+                    batch.push_record(head, payload);
+                }
+                found => {
+                    batch.push_junk(position);
+                    if found.is_none() && !self.is_hole(position) {
+                        match missing.last_mut() {
+                            Some(last) if last.end == position => last.end = position.next(),
+                            Some(_) | None => missing.push(Span::one(position)),
+                        }
+                    }
+                }
+            }
+            if batch.is_full() {
+                batch.commit(&mut store)?;
+                progress(position.since(all.start), all.len());
+            }
+        }
+        batch.commit(&mut store)?;
+        if !missing.is_empty() {
+            let count: u64 = missing.iter().map(|span| span.len()).sum();
+            let first: Vec<_> = missing
+                .iter()
+                .take(SHOWN_MAX)
+                .map(Span::to_string)
+                .collect();
+            give_up(format!(
+                "{count} positions that may have had records, first {}",
+                first.join(", ")
+            ))?;
+        }
+        // The machines that are left may have been cut off before the others were lost.
+        if let Some(time) = last_time {
+            notice(format_args!(
+                "the newest record was appended {}",
+                format_seconds(time)
+            ));
+        }
+        let summary = BackupSummary {
+            cluster,
+            identity: store.identity(),
+            from: all.start.0,
+            end: end.0,
+            restorable_from: if all.start > Position::FIRST {
+                end.0
+            } else {
+                0
+            },
+            taken: format_seconds(Clock::real().wall_ms()),
+            stream_names: self.stream_names.iter().cloned().collect(),
+            trimmed_streams: self.streams_below(all.start),
+        };
+        publish(dir, &mut store, summary)
+    }
+
+    /// The entry of the highest term, with `None` for junk; `None` if no unit can read one.
+    #[expect(clippy::option_option, reason = "junk is an entry")]
+    fn entry_at(&mut self, position: Position) -> Outcome<Option<Option<(EntryHead, Payload)>>> {
+        let mut entries: BTreeMap<Term, Option<(EntryHead, Payload)>> = BTreeMap::new();
+        for unit in &mut self.units {
+            if let (SlotContent::Junk(term), _) = unit.run(Span::one(position)) {
+                entries.entry(term).or_default();
+            } else if let Ok((head, payload)) = unit.read(position) {
+                let (term, stamp) = (head.term, head.stamp);
+                let other = entries.insert(term, Some((head, payload))).flatten();
+                if other.is_some_and(|(other, _)| other.stamp != stamp) {
+                    return Err(Failure::conflict(format!(
+                        "{} and another unit hold different records at position {position}, of one term; leave out the directories of another log",
+                        unit.name
+                    )));
+                }
+            }
+        }
+        Ok(entries.pop_last().map(|(_, entry)| entry))
+    }
+
+    /// True if a unit proves that no record was acknowledged at `position` (BACKUP-3). In closed segments
+    /// holes get junk, so a gap there is likelier a record that the unit had yet to recover.
+    fn is_hole(&self, position: Position) -> bool {
+        let is_open = |layout: &&Layout| position >= layout.open_segment().start;
+        self.layout.as_ref().filter(is_open).is_some_and(|layout| {
+            self.whole_units(layout.chain_of(position).0).any(|unit| {
+                // A torn end may hide lost records, as far as any unit has a watermark.
+                let watermark = if unit.synced {
+                    unit.watermark
+                } else {
+                    self.watermark
+                };
+                position >= watermark && unit.run(Span::one(position)).0 == SlotContent::Absent
+            })
+        })
+    }
+
+    /// The units of `chain` whose directories show no loss.
+    fn whole_units<'a>(&'a self, chain: &'a Chain) -> impl Iterator<Item = &'a StoreView> {
+        let units = self.units.iter();
+        units.filter(|unit| !unit.lacks && chain.units.contains(&unit.identity))
+    }
+
+    /// Each unit's last positions of the streams that have records below `trimmed` (H39).
+    fn streams_below(&self, trimmed: Position) -> Vec<(StreamId, Backpointers)> {
+        let mut all: Vec<_> = self
+            .units
+            .iter()
+            .flat_map(StoreView::all_stream_tails)
+            .collect();
+        all.retain(|(_, last)| match last {
+            Backpointers::Known(last) => last.iter().any(|position| *position < trimmed),
+            Backpointers::Unknown => true,
+        });
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use milonga_client::control::SavedLog;
+    use milonga_logunit::storage::StorageChange;
+    use milonga_wire::{ClusterId, Session, Stamp};
+
+    use super::*;
+    use crate::backup::{StoredBackup, commit};
+
+    fn record(position: u64, term: u64, text: &'static str) -> StorageChange {
+        let session = Session::new([text.as_bytes()[0]; 16]);
+        let head = EntryHead {
+            position: Position(position),
+            term: Term(term),
+            stamp: Stamp {
+                session,
+                request: position,
+                record: 0,
+            },
+            time_ms: None,
+            streams: vec![],
+            len: text.len() as u32,
+        };
+        let payload = bytes::Bytes::from(text).into();
+        StorageChange::Entry { head, payload }
+    }
+
+    /// Opens a directory for each list of changes. A layout of term 1 has the first `listed` in its chain.
+    fn stopped(home: &Path, units: &[&[StorageChange]], listed: usize) -> StoppedCluster {
+        let dirs = units.iter().enumerate().map(|(number, changes)| {
+            let dir = home.join(number.to_string());
+            let mut store = open_store(&dir, ClusterId([9; 16]), &Random::real()).unwrap();
+            commit(&mut store, changes).unwrap();
+            dir.join(STORE)
+        });
+        let mut stopped = StoppedCluster::open(&dirs.collect::<Vec<PathBuf>>()).unwrap();
+        if listed > 0 {
+            let layout = crate::placement::tests::layout(&[], &["s"], &["a", "b"][..listed], &[]);
+            for (unit, listed) in stopped.units.iter_mut().zip(&layout.units) {
+                unit.identity = listed.identity;
+            }
+            stopped.layout = Some(layout);
+        }
+        stopped
+    }
+
+    /// The records of the backup, with `-` for junk; or its error.
+    fn taken(
+        units: &[&[StorageChange]],
+        listed: usize,
+        loses_data: bool,
+    ) -> Result<String, String> {
+        let home = tempfile::tempdir().unwrap();
+        let (stopped, dir) = (
+            stopped(home.path(), units, listed),
+            home.path().join("backup"),
+        );
+        let summary = take(stopped, &dir, loses_data, &|_, _| ()).map_err(|error| {
+            assert!(!dir.join(STORE).exists(), "it can be repeated");
+            error.to_string()
+        })?;
+        let all = Span::new(Position::FIRST, Position(summary.end));
+        let entries = StoredBackup::open(&dir).unwrap().read(all).unwrap();
+        let texts = entries
+            .iter()
+            .map(|entry| entry.payload().map_or(&b"-"[..], |it| it));
+        Ok(texts.map(String::from_utf8_lossy).collect())
+    }
+
+    #[test]
+    fn a_removed_unit_overrules_no_later_term() {
+        let (span, term) = (Span::one(Position(1)), Term(1));
+        let junk = StorageChange::Junk { span, term };
+        let member = [record(0, 0, "a"), junk, record(2, 1, "c")];
+        let removed = [
+            record(0, 0, "a"),
+            record(1, 0, "x"),
+            record(2, 0, "y"),
+            record(3, 0, "z"),
+        ];
+
+        assert_eq!(taken(&[&member, &removed], 0, false).unwrap(), "a-cz");
+        assert_eq!(taken(&[&removed, &member], 0, false).unwrap(), "a-cz");
+        assert_eq!(taken(&[&member, &removed], 1, false).unwrap(), "a-c");
+        let other = taken(&[&member, &[record(0, 0, "b")]], 0, false).unwrap_err();
+        assert!(other.contains("different records at position 0"), "{other}");
+    }
+
+    /// BACKUP-3.
+    #[test]
+    fn a_gap_is_a_hole_only_if_a_unit_of_its_chain_proves_that() {
+        let around = [record(0, 1, "a"), record(2, 1, "c")];
+        assert_eq!(taken(&[&around], 2, false).unwrap(), "a-c");
+        assert_eq!(
+            taken(&[&around, &[record(1, 1, "b")]], 2, false).unwrap(),
+            "abc"
+        );
+
+        let with = |change| [&around[..], &[change]].concat();
+        for (changes, listed) in [
+            (around.to_vec(), 0),
+            (with(StorageChange::Term(Term(2))), 2),
+            (with(StorageChange::Watermark(Position(2))), 2),
+        ] {
+            let error = taken(&[&changes], listed, false).unwrap_err();
+            assert!(error.contains("first 1..2"), "{error}");
+            assert_eq!(taken(&[&changes], listed, true).unwrap(), "a-c");
+        }
+    }
+}
