@@ -38,9 +38,7 @@ pub(crate) enum EtcdError {
     PermissionDenied,
     #[error("the keys are being imported; if that has failed, begin it again")]
     Importing,
-    #[error(
-        "there are keys already; start without --import to serve them, or import into another keyspace"
-    )]
+    #[error("there are keys already")]
     NotEmpty,
     #[error("another import has begun, and replaces this one")]
     OtherImport,
@@ -56,6 +54,9 @@ pub(crate) enum EtcdError {
     /// This front end has lost the log: its watchers miss what others write.
     #[error("etcdserver: no leader")]
     LogLost,
+    /// This front end shuts down.
+    #[error("etcdserver: server stopped")]
+    Stopping,
     /// Other large requests came between the two records of this one, or too many snapshots are being
     /// sent; nothing was changed.
     #[error("etcdserver: too many requests")]
@@ -79,9 +80,11 @@ impl EtcdError {
             Self::Compacted | Self::FutureRevision | Self::TtlTooLarge => Code::OutOfRange,
             Self::LeaseNotFound => Code::NotFound,
             Self::LeaseExists | Self::NotEmpty | Self::OtherImport => Code::FailedPrecondition,
-            Self::TimedOut | Self::Unavailable(_) | Self::Importing | Self::LogLost => {
-                Code::Unavailable
-            }
+            Self::TimedOut
+            | Self::Unavailable(_)
+            | Self::Importing
+            | Self::LogLost
+            | Self::Stopping => Code::Unavailable,
             Self::TooManyLargeRequests | Self::NoSpace => Code::ResourceExhausted,
             Self::PermissionDenied => Code::PermissionDenied,
             Self::NoLeader | Self::NotLeader | Self::SessionExpired => Code::Unknown,

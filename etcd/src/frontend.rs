@@ -50,6 +50,24 @@ pub(crate) type Answer<M> = Result<M, EtcdError>;
 /// Messages to or from a client.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
+/// Ends `answers` with `error` once `event` has happened.
+fn fail_after<P: Send + 'static>(
+    answers: Messages<P>,
+    event: impl Future<Output = ()> + Send + 'static,
+    error: EtcdError,
+) -> Messages<P> {
+    let answers = answers.take_until(Box::pin(event));
+    let guarded = unfold(Some((answers, error)), |state| async move {
+        let (mut answers, error) = state?;
+        if let Some(answer) = answers.next().await {
+            return Some((answer, Some((answers, error))));
+        }
+        answers.take_result()?;
+        Some((Err(error.into()), None))
+    });
+    guarded.boxed()
+}
+
 /// Name and addresses of a front end, as it reports them, and what it promises to its clients.
 #[derive(Clone, Debug)]
 pub struct FrontendInfo {
@@ -112,6 +130,8 @@ pub(crate) struct FrontendState {
     pub(crate) leases: Mutex<LeaseClocks>,
     pub(crate) compacted_bytes: Mutex<CompactedBytes>,
     pub(crate) snapshots: Semaphore,
+    /// Cancelled by [`Frontend::end_waiting_calls`].
+    pub(crate) stopping: CancellationToken,
 }
 
 impl Frontend {
@@ -138,6 +158,7 @@ impl Frontend {
             leases: Mutex::default(),
             compacted_bytes: Mutex::default(),
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
+            stopping: CancellationToken::new(),
             view,
             info,
         });
@@ -289,16 +310,20 @@ impl Frontend {
                 clock.sleep(PAUSE).await;
             }
         };
-        let answers = answers.take_until(Box::pin(lost));
-        let guarded = unfold(Some(answers), |answers| async move {
-            let mut answers = answers?;
-            if let Some(answer) = answers.next().await {
-                return Some((answer, Some(answers)));
-            }
-            answers.take_result()?;
-            Some((Err(EtcdError::LogLost.into()), None))
-        });
-        guarded.boxed()
+        fail_after(answers, lost, EtcdError::LogLost)
+    }
+
+    /// Ends gRPC streams and waits for locks with `UNAVAILABLE`, also later ones, so that their clients
+    /// go to another front end. Call it before a graceful shutdown: etcd's client for Go gives up a watch
+    /// whose connection is closed after a `GOAWAY`.
+    pub fn end_waiting_calls(&self) {
+        self.shared.stopping.cancel();
+    }
+
+    pub(crate) fn until_stopping<P: Send + 'static>(&self, answers: Messages<P>) -> Messages<P> {
+        // Streams that shared a token would share its lock.
+        let stopping = self.shared.stopping.child_token().cancelled_owned();
+        fail_after(answers, stopping, EtcdError::Stopping)
     }
 
     pub(crate) fn subscribe(&self) -> KeySubscription {

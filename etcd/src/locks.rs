@@ -270,7 +270,8 @@ impl Frontend {
                 let waiter = subscription.wait_after(revision, move |keys| {
                     both.iter().any(|it| keys.overlaps(it))
                 });
-                waiter.changed().await;
+                let changed = self.shared.stopping.run_until_cancelled(waiter.changed());
+                changed.await.ok_or(EtcdError::Stopping)?;
             }
         }
     }
@@ -368,6 +369,20 @@ mod tests {
         clock.sleep(Duration::from_secs(5)).await;
         let read = |keyspace: &Keyspace| (keyspace.revision(), oldest(keyspace, &queue_of(&name)));
         assert_eq!(front.read(read).await.unwrap(), (3, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiter_is_sent_away_before_a_shutdown() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let (name, lease) = (Bytes::from("mutex"), 0);
+        let request = LockRequest { name, lease };
+        front.clone().lock(request.clone()).await.unwrap();
+        let waiter = tokio::spawn(front.clone().lock(request));
+        front.host().clock.sleep(Duration::from_secs(1)).await;
+
+        front.end_waiting_calls();
+
+        assert_eq!(waiter.await.unwrap().unwrap_err(), EtcdError::Stopping);
     }
 
     /// Regression: it erased the value, unlike etcd.

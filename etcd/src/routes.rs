@@ -145,7 +145,8 @@ impl Methods {
                 let method = service_fn(|request: tonic::Request<Streaming<Q>>| {
                     let needs_log = request.metadata().get(REQUIRE_LEADER);
                     let needs_log = needs_log.is_some_and(|value| value == "true");
-                    let mut answers = call(front.clone(), request.into_inner().boxed());
+                    let mut answers =
+                        front.until_stopping(call(front.clone(), request.into_inner().boxed()));
                     if needs_log {
                         answers = front.clone().while_synced(answers);
                     }

@@ -35,6 +35,8 @@ const BLOBS_AHEAD: usize = 4;
 const COPIED_AT_ONCE: usize = 1_024;
 /// Time after which a client that has stopped reading loses its snapshot to make room for others.
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
+/// The size of a database is a multiple of this.
+const SECTOR: u64 = 512;
 /// Bytes read at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -79,6 +81,7 @@ pub struct ImportedKeys {
 pub struct EtcdSnapshot {
     keys: ImportedKeys,
     steps: Vec<ImportStep>,
+    has_checksum: bool,
 }
 
 impl EtcdSnapshot {
@@ -87,20 +90,31 @@ impl EtcdSnapshot {
     /// # Errors
     /// [`ImportError::Snapshot`] or [`ImportError::TooLarge`].
     pub fn read(mut file: impl Read + Seek) -> Result<Self, ImportError> {
-        check_hash(&mut file)?;
-        let stored = StoredKeyspace::read(file).map_err(|error| match error {
-            BoltError::Io(why) if why.kind() == ErrorKind::UnexpectedEof => {
-                BoltError::Damaged("its end is missing; copy or save it again")
-            }
+        let has_checksum = check_hash(&mut file)?;
+        let stored = StoredKeyspace::read(&mut file).map_err(|error| match error {
+            BoltError::Io(why) if why.kind() == ErrorKind::UnexpectedEof => CUT_SHORT,
             other => other,
         })?;
+        if !has_checksum && file.seek(SeekFrom::End(0)).map_err(BoltError::from)? % SECTOR != 0 {
+            return Err(CUT_SHORT.into());
+        }
         let keys = ImportedKeys {
             revision: stored.revision,
             versions: stored.versions.len(),
             leases: stored.leases.len(),
         };
         let steps = stored.steps()?;
-        Ok(Self { keys, steps })
+        Ok(Self {
+            keys,
+            steps,
+            has_checksum,
+        })
+    }
+
+    /// False for a copy of etcd's database file. That lacks the last acknowledged writes, unless etcd
+    /// was shut down before.
+    pub fn has_checksum(&self) -> bool {
+        self.has_checksum
     }
 }
 
@@ -230,6 +244,8 @@ fn keep_last_changes(versions: &mut Vec<(Bytes, KeyVersion)>) {
     versions.reverse();
 }
 
+const CUT_SHORT: BoltError =
+    BoltError::Damaged("its end is missing or changed; copy or save it again");
 const UNREADABLE: BoltError = BoltError::Damaged("an entry is of another form");
 
 /// The revision that a key of the database begins with.
@@ -317,12 +333,11 @@ fn blobs(stored: StoredKeyspace) -> impl Iterator<Item = SnapshotResponse> + Sen
     })
 }
 
-/// Checks the SHA-256 at the end, if there is one: a database that was copied has none.
-fn check_hash(from: &mut (impl Read + Seek)) -> Result<(), BoltError> {
-    const SECTOR: u64 = 512;
+/// Checks the SHA-256 at the end. Returns false if there is none, as in a copy of a database.
+fn check_hash(from: &mut (impl Read + Seek)) -> Result<bool, BoltError> {
     let bytes = from.seek(SeekFrom::End(0))?;
     if bytes % SECTOR != SHA256_OUTPUT_LEN as u64 {
-        return Ok(());
+        return Ok(false);
     }
     from.seek(SeekFrom::Start(0))?;
     let mut hash = Context::new(&SHA256);
@@ -334,10 +349,22 @@ fn check_hash(from: &mut (impl Read + Seek)) -> Result<(), BoltError> {
     let mut expected = [0; SHA256_OUTPUT_LEN];
     from.read_exact(&mut expected)?;
     if hash.finish().as_ref() == expected {
-        Ok(())
+        Ok(true)
     } else {
         Err(BoltError::Damaged("its checksum is another"))
     }
+}
+
+/// The error for a keyspace at the revision `has`, and a snapshot that ends at `wanted`.
+fn not_empty(has: i64, wanted: i64) -> ImportError {
+    let advice = if has < wanted {
+        "they are not those of this snapshot; import into another keyspace"
+    } else {
+        "if it was imported before, start without --import; otherwise import into another keyspace"
+    };
+    ImportError::Refused(format!(
+        "there are keys already, up to revision {has}, and the snapshot ends at {wanted}; {advice}"
+    ))
 }
 
 impl Frontend {
@@ -386,6 +413,10 @@ impl Frontend {
                 // The answer was lost, and the state tells whether the import has ended.
                 Err(EtcdError::TimedOut)
                     if is_last && self.read(Keyspace::is_ready).await == Ok(true) => {}
+                Err(EtcdError::NotEmpty) => {
+                    let has = self.shared.view.read_stale(Keyspace::revision);
+                    return Err(not_empty(has, snapshot.keys.revision));
+                }
                 Err(error) => return Err(ImportError::Refused(error.to_string())),
             }
         }
@@ -395,9 +426,10 @@ impl Frontend {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::io::Cursor;
 
-    use futures_util::stream::{StreamExt, empty};
+    use futures_util::stream::{StreamExt, empty, iter};
     use milonga_objects::Object;
     use milonga_wire::Position;
     use miniature::Cluster;
@@ -406,7 +438,10 @@ mod tests {
     use super::*;
     use crate::frontend::SNAPSHOTS_MAX;
     use crate::leases::tests::frontend;
-    use crate::proto::{Operation, PutRequest, RequestOp, TxnRequest};
+    use crate::proto::{
+        Operation, PutRequest, RequestOp, TxnRequest, WatchCommand, WatchCreateRequest,
+        WatchRequest,
+    };
 
     fn put(key: usize, lease: i64) -> RequestOp {
         let put = PutRequest {
@@ -473,6 +508,61 @@ mod tests {
         let mut copy = KeyspaceCopy::begin(keyspace, usize::MAX);
         while !copy.advance(keyspace) {}
         copy.finish()
+    }
+
+    /// Regression: deleted values stayed in backups, and the restored etcd exceeded its quota.
+    #[test]
+    fn a_snapshot_has_no_compacted_versions() {
+        let mut keyspace = filled();
+        let (revision, before) = (keyspace.revision(), copied(&keyspace));
+        let compact = KeyspaceUpdate::Compact { revision };
+        keyspace.apply(Position(0), compact).result.unwrap();
+
+        let after = copied(&keyspace);
+
+        let newest: BTreeMap<_, _> = before.versions.iter().cloned().collect();
+        let stays = |(key, it): &&(Bytes, KeyVersion)| {
+            newest[key] == *it && (it.value.is_some() || it.revision == revision)
+        };
+        assert!(
+            after
+                .versions
+                .iter()
+                .eq(before.versions.iter().filter(stays))
+        );
+        assert!(after.versions.len() < before.versions.len());
+    }
+
+    /// Regression: the watch began at revision 1, and got the whole history. The message for keys that
+    /// another client had written first advised to go on without the import.
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_come_before_the_end_of_an_import_do_no_silent_harm() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let (id, step) = (1, ImportStep::Begin);
+        front
+            .update(&KeyspaceUpdate::Import { id, step })
+            .await
+            .unwrap();
+        let request = Some(WatchCommand::Create(WatchCreateRequest::default()));
+        let requests = iter([Ok(WatchRequest { request })]).boxed();
+
+        let answer = front.clone().watch(requests).next().await.unwrap();
+
+        assert_eq!(answer.unwrap_err().code(), Code::Unavailable);
+        let step = ImportStep::End {
+            revision: 2,
+            compacted: -1,
+        };
+        front
+            .update(&KeyspaceUpdate::Import { id, step })
+            .await
+            .unwrap();
+        let file: Vec<_> = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
+        let refused = front
+            .import(EtcdSnapshot::read(Cursor::new(file)).unwrap())
+            .await;
+        let why = refused.unwrap_err().to_string();
+        assert!(why.contains("not those of this snapshot"), "{why}");
     }
 
     /// Regression: a copy in one step held up all requests, a second for a million keys.
@@ -632,6 +722,11 @@ mod tests {
         let cut = EtcdSnapshot::read(Cursor::new(&file[..file.len() / 2]));
         let why = cut.err().unwrap().to_string();
         assert!(why.contains("its end is missing"), "{why}");
+
+        // Regression: with another length, the checksum was ignored.
+        let without = |bytes| EtcdSnapshot::read(Cursor::new(&file[..file.len() - bytes]));
+        assert!(without(1).is_err());
+        assert!(!without(SHA256_OUTPUT_LEN).unwrap().has_checksum());
 
         file[5_000] ^= 1;
         assert!(check_hash(&mut Cursor::new(&file)).is_err());

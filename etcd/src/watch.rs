@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use self::watchers::{NO_WATCHER, Watchers};
+use crate::error::EtcdError;
 use crate::frontend::{Frontend, Messages};
 use crate::keyspace::Keyspace;
 use crate::proto::{WatchCommand, WatchRequest, WatchResponse};
@@ -93,8 +94,12 @@ impl WatchSession {
         match request.request {
             Some(WatchCommand::Create(request)) => {
                 // Events from before this request must not come.
-                let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.compacted);
-                let (revision, compacted) = self.front.read(read).await?;
+                let read = |keyspace: &Keyspace| {
+                    // During an import, all its history would count as new.
+                    keyspace.check_revision(0)?;
+                    Ok::<_, EtcdError>((keyspace.revision(), keyspace.compacted))
+                };
+                let (revision, compacted) = self.front.read(read).await??;
                 // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);

@@ -45,7 +45,7 @@ const STREAMS_MAX: u32 = 1 << 16;
 /// Bytes of a connection's requests that may wait. The HTTP/2 library ends a connection if small
 /// messages that wait would fill half of it with 256 bytes each: clients renew all their leases at once.
 const WINDOW_BYTES: u32 = 64 << 20;
-/// Time for the requests in flight during a graceful shutdown. Watches never end by themselves.
+/// Time for the requests in flight during a graceful shutdown. Streams over JSON never end by themselves.
 const DRAIN: Duration = Duration::from_secs(1);
 /// Default keyspace.
 pub(crate) const KEYSPACE: &str = "etcd";
@@ -170,6 +170,10 @@ impl EtcdServer {
         let metrics = get(|| async move { metrics.response() });
         let others = LogApi::new(&self.log).routes().route("/metrics", metrics);
         let routes = self.frontend.routes(others);
+        let stop = async {
+            stop.await;
+            self.frontend.end_waiting_calls();
+        };
         let served = serve(self.listener, routes, stop, &self.log.host().clock);
         tokio::select! {
             biased;

@@ -181,12 +181,17 @@ fn a_front_end_that_is_stopped_sends_its_clients_away_first() {
     let dev = Dev::start(&SMALL);
     let mut front = Frontend::start(&dev);
     let watch = frame(HEADERS, 4, 1, b"\x83\x86\x04\x19/etcdserverpb.Watch/Watch");
-    let mut frames = http2(&front.address, &[watch, version_request(3, b"")]);
-    frames.find(|(kind, ..)| *kind == DATA);
+    let mut frames = http2(&front.address, &[watch]).map(|(kind, stream, _)| (kind, stream));
+    frames.find(|frame| *frame == (HEADERS, 1));
 
     kill_process(Pid::from_child(&front.process), Signal::TERM).unwrap();
 
-    assert!(frames.any(|(kind, ..)| kind == GOAWAY));
+    // Without its trailers, etcd's client for Go gives up the watch.
+    let mut awaited = vec![(GOAWAY, 0), (HEADERS, 1)];
+    while !awaited.is_empty() {
+        let frame = frames.next();
+        awaited.retain(|it| Some(*it) != frame);
+    }
     assert_eq!(front.process.wait().unwrap().code(), Some(0));
 }
 

@@ -1,5 +1,7 @@
 //! The whole keyspace as a list of versions, for the snapshots of etcd's tools.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::{KeyVersion, Keyspace};
@@ -79,9 +81,18 @@ impl KeyspaceCopy {
         self.next_change == end
     }
 
-    /// Sorts the whole copy, which takes long.
+    /// Sorts the whole copy, which takes long. Leaves out what is compacted, but still kept for watchers:
+    /// etcd would never delete that.
     pub(crate) fn finish(mut self) -> StoredKeyspace {
-        self.stored.versions.sort_by_key(|(_, it)| it.revision);
+        let (versions, compacted) = (&mut self.stored.versions, self.stored.compacted);
+        versions.sort_by_key(|(_, it)| it.revision);
+        let mut seen = BTreeSet::new();
+        versions.reverse();
+        versions.retain(|(key, it)| {
+            it.revision > compacted
+                || seen.insert(key.clone()) && (it.value.is_some() || it.revision == compacted)
+        });
+        versions.reverse();
         self.stored
     }
 }

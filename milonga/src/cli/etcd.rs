@@ -64,5 +64,11 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
 fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
     let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
     let file = File::open(path).map_err(|why| named(why.to_string()))?;
-    EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))
+    let snapshot = EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))?;
+    if !snapshot.has_checksum() {
+        notice(
+            "warning: the file has no checksum; a copy of etcd's database lacks its last writes unless etcd was shut down first; prefer `etcdctl snapshot save`",
+        );
+    }
+    Ok(snapshot)
 }
