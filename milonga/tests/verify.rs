@@ -185,12 +185,18 @@ fn copy_over(dev: &Dev, from: &str, to: &str) {
 
 /// A stopped cluster with 301 records. `old-1` and `old-2` are its units before the last one.
 fn with_old_copies() -> Dev {
-    let mut dev = filled();
+    with_copies_before(filled(), &[&["log", "append", "the last"]])
+}
+
+/// Stops `dev` after `commands`. `old-1` and `old-2` are its units before those.
+fn with_copies_before(mut dev: Dev, commands: &[&[&str]]) -> Dev {
     assert_eq!(dev.interrupt(), 0);
     copy_over(&dev, "unit-1", "old-1");
     copy_over(&dev, "unit-2", "old-2");
     dev.start_again();
-    dev.run(&["log", "append", "the last"]).done();
+    for command in commands {
+        dev.run(command).done();
+    }
     assert_eq!(dev.interrupt(), 0);
     dev
 }
@@ -214,22 +220,59 @@ fn old_directories_of_a_stopped_cluster_are_reported_as_damaged() {
     }
 }
 
-/// The advice for `lost`: a newer directory that turns up later has its records appended again.
-#[test]
-fn lost_records_are_appended_again_from_a_newer_directory() {
-    let mut dev = with_old_copies();
-    copy_over(&dev, "unit-2", "new-2");
-    copy_over(&dev, "old-1", "unit-1");
-    copy_over(&dev, "old-2", "unit-2");
+/// Starts `dev` on its old directories, and then the removed `unit-2` on its new one. Returns its address.
+fn lose_and_find(dev: &mut Dev) -> String {
+    copy_over(dev, "unit-2", "new-2");
+    copy_over(dev, "old-1", "unit-1");
+    copy_over(dev, "old-2", "unit-2");
     dev.start_again();
     dev.run(&["cluster", "repair"]).done();
 
     let remove = ["cluster", "remove", "unit", "unit-2", "--now"];
     dev.run(&remove).done();
     dev.tell("stop", "unit-2", &[]).done();
-    copy_over(&dev, "new-2", "unit-2");
+    copy_over(dev, "new-2", "unit-2");
     dev.tell("restart", "unit-2", &[]).done();
-    let address = dev.address("unit-2");
+    dev.address("unit-2")
+}
+
+/// Regression: the roll-back left its map unreadable, and the removal hit a map that was in use again.
+#[test]
+fn lost_roll_backs_and_removals_are_not_appended_again() {
+    let dev = filled();
+    dev.run(&["kv", "put", "a", "1"]).done();
+    dev.run(&["kv", "put", "b", "2", "--map", "old"]).done();
+    let lost: [&[&str]; 3] = [
+        &["object", "roll-back", "default", "--to", "300"],
+        &["object", "remove", "old"],
+        &["kv", "put", "c", "3"],
+    ];
+    let mut dev = with_copies_before(dev, &lost);
+    let reset = [
+        "cluster",
+        "reset-unit",
+        &lose_and_find(&mut dev),
+        "--append",
+    ];
+
+    dev.run(&reset).refused(4, &["not emptied: 5 others"]);
+
+    for (key, map, value) in [
+        ("a", "default", "1\n"),
+        ("b", "old", "2\n"),
+        ("c", "default", "3\n"),
+    ] {
+        assert_eq!(dev.run(&["kv", "get", key, "--map", map]).done().out, value);
+    }
+    dev.run(&[&reset[..3], &["--force-lose-data"]].concat())
+        .done();
+}
+
+/// The advice for `lost`: a newer directory that turns up later has its records appended again.
+#[test]
+fn lost_records_are_appended_again_from_a_newer_directory() {
+    let mut dev = with_old_copies();
+    let address = lose_and_find(&mut dev);
     dev.run(&["cluster", "reset-unit", &address, "--append"])
         .done();
 

@@ -74,6 +74,7 @@ mod pending_outcomes;
 mod playback;
 mod player;
 pub mod queue;
+mod reappend;
 pub mod register;
 mod replay_state;
 #[cfg(test)]
@@ -111,6 +112,7 @@ pub use map::Map;
 pub use objects::Objects;
 pub use part::{ObjectPart, PartVersion};
 pub use queue::Queue;
+pub use reappend::is_bound_to_position;
 pub use register::Register;
 pub use retention::RetentionPolicy;
 pub use roll_back::RollBackError;

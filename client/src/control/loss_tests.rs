@@ -577,7 +577,9 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
     assert!(error.contains("log lacks, at 6..10"), "{error}");
 
     for again in [4, 0] {
-        let appended = reappend_records(&log, &late.address).await.unwrap();
+        let appended = reappend_records(&log, &late.address, |_, _| true)
+            .await
+            .unwrap();
         assert_eq!(appended, again);
     }
     maintain(&log).await;
@@ -614,12 +616,16 @@ async fn a_unit_that_no_layout_has_listed_is_compared_before_its_reset() {
 #[tokio::test(start_paused = true)]
 async fn a_record_is_not_appended_again_while_its_copy_is_unreadable() {
     let (cluster, log, late) = late_unit(&["u-00"]).await;
-    reappend_records(&log, &late.address).await.unwrap();
+    reappend_records(&log, &late.address, |_, _| true)
+        .await
+        .unwrap();
     for unit in ["u-00", "u-01"] {
         cluster.damage(unit, 7);
     }
 
-    let error = reappend_records(&log, &late.address).await.unwrap_err();
+    let error = reappend_records(&log, &late.address, |_, _| true)
+        .await
+        .unwrap_err();
 
     assert!(error.to_string().contains("position 7 may hold"), "{error}");
 }

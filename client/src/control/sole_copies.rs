@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Address, Chain, Identity, Layout, Position, ServerEntry, ServerKind, Span, Stamp, Term,
+    Address, Chain, Identity, Layout, Position, ServerEntry, ServerKind, Span, Stamp, StreamId,
+    Term,
 };
 
 use crate::append::outcome::AppendError;
@@ -56,13 +57,15 @@ impl From<Interruption> for ReappendError {
 /// Appends the records that only the unit at `address` holds, in their order and with their
 /// original stamps: each is in the log once, however often this is repeated. They get new positions
 /// at the end of the log. Returns their number. Some may never have been acknowledged, and their
-/// writers may have appended the same data again.
+/// writers may have appended the same data again. Leaves out those whose streams and payload `wanted`
+/// refuses.
 ///
 /// # Errors
 /// [`ReappendError`].
 pub fn reappend_records<'a>(
     log: &'a Log,
     address: &'a Address,
+    mut wanted: impl FnMut(&[StreamId], &[u8]) -> bool + Send + 'a,
 ) -> BoxFuture<'a, Result<u64, ReappendError>> {
     Box::pin(async move {
         let held = SoleCopies::find(log, address, true).await?;
@@ -77,9 +80,11 @@ pub fn reappend_records<'a>(
                 for found in held.read(log, &mut rest).await? {
                     if let UnitContent::Data(head, payload) = found {
                         let streams: Vec<_> = head.streams.iter().map(|link| link.stream).collect();
-                        log.append_as(head.stamp, payload.into_bytes(), &streams)
-                            .await?;
-                        count += 1;
+                        let payload = payload.into_bytes();
+                        if wanted(&streams, &payload) {
+                            log.append_as(head.stamp, payload, &streams).await?;
+                            count += 1;
+                        }
                     }
                 }
             }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use milonga_client::control::{self, InitError, relocate};
+use milonga_objects::is_bound_to_position;
 use milonga_wire::Address;
 
 use super::change::{ChangeCommand, ChangeOptions, connect_for_change};
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use super::{backup, latency, mirror, status, verify};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::history;
 use crate::output::printed;
 
@@ -104,7 +105,8 @@ configuration of servers. A log unit that was down for long has been removed, an
     ResetUnit {
         /// Address of the unit.
         address: Address,
-        /// First appends the records that the log lacks, in their order and with their streams.
+        /// First appends the records that the log lacks, in their order and with their streams. Leaves
+        /// out snapshots, roll-backs, and the creation and removal of objects.
         #[arg(long, conflicts_with = "force_lose_data")]
         append: bool,
         /// Discards the records that only this unit holds (admin).
@@ -185,11 +187,21 @@ async fn reset_unit(
 ) -> Outcome {
     let log = context.cluster.connect()?;
     log.layout().await?;
-    let appended = if append {
-        control::reappend_records(&log, address).await?
-    } else {
-        0
-    };
+    let (mut appended, mut left_out) = (0, 0_u64);
+    if append {
+        let wanted = |streams: &[_], record: &[u8]| {
+            let is_bound = is_bound_to_position(streams, record);
+            left_out += u64::from(is_bound);
+            !is_bound
+        };
+        appended = control::reappend_records(&log, address, wanted).await?;
+    }
+    if left_out > 0 {
+        return Err(Failure::conflict(format!(
+            "{appended} records were appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
+             and retention, which would do harm at new positions; `--force-lose-data` gives those up"
+        )));
+    }
     let reset = control::reset_removed_unit(&log, address, give_up).await?;
     let emptied = printed! {
         name: reset.unit.name,
