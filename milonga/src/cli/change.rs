@@ -407,6 +407,9 @@ impl ChangeOptions {
         if self.plan {
             let preview = control::plan(log, request).await?;
             crowded_chains(&preview.layout).iter().for_each(notice);
+            if !preview.lost.is_empty() {
+                notice(format_args!("after a loss, {AFTER_LOSS}"));
+            }
             return print_plan(context, &preview);
         }
         if request.may_lose() {
@@ -427,6 +430,11 @@ impl ChangeOptions {
         {
             notice(AFTER_LOSS);
         }
+        if matches!(request, ChangeRequest::Beyond { .. }) {
+            notice(
+                "restart all clients and front ends, unless --end is surely above every earlier position: they would miss new records below that",
+            );
+        }
         if !self.wait {
             report_pending_copies(&layout);
         }
@@ -444,7 +452,8 @@ impl ChangeOptions {
     }
 }
 
-const AFTER_LOSS: &str = "objects go on without the lost records. Later etcd revisions and Kafka offsets are renumbered: restart watchers, and reset consumer groups. \
+const AFTER_LOSS: &str = "objects go on without the lost records. Later ones that depend on them lose their effect, too: conditional writes, new holders of locks, batches of idempotent Kafka producers, \
+    and all of an object that was created there. Later etcd revisions and Kafka offsets are renumbered: restart lock holders, watchers and producers, reset consumer groups, and create change feeds of etcd again. \
     An object that has lost its snapshot cannot be read: restore a backup, or `milonga object remove` it; `milonga log trim 0 --force` replaces a lost directory of objects by an empty one";
 
 /// Warns if older records have fewer copies than new ones will have.
