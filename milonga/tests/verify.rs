@@ -242,7 +242,9 @@ fn lost_roll_backs_and_removals_are_not_appended_again() {
     let dev = filled();
     dev.run(&["kv", "put", "a", "1"]).done();
     dev.run(&["kv", "put", "b", "2", "--map", "old"]).done();
-    let lost: [&[&str]; 3] = [
+    let lost: [&[&str]; 4] = [
+        // It begins like a record of an object.
+        &["log", "append", "--stream", "s", "\x01\x06abc"],
         &["object", "roll-back", "default", "--to", "300"],
         &["object", "remove", "old"],
         &["kv", "put", "c", "3"],

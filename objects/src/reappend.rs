@@ -6,25 +6,20 @@ use crate::Object;
 use crate::codec::{EncodedChange, ObjectRecord};
 use crate::directory::DirectoryState;
 use crate::retention::RetentionState;
+use crate::snapshot::stream_of;
 
-/// True for a record that has its meaning only at its original position: snapshots, roll-backs and
-/// decisions refer to other positions, and a late change of a name would hit another object.
+/// True for a record that does harm at another position: snapshots and roll-backs refer to positions, and
+/// a late change of a name would hit another object. Those name their own stream, so records of other
+/// programs are not taken for them.
 pub fn is_bound_to_position(streams: &[StreamId], record: &[u8]) -> bool {
     let internal = [DirectoryState::KIND, RetentionState::KIND].map(StreamId::of_name);
-    let refers_to_positions = || match ObjectRecord::parse(record) {
-        Ok(ObjectRecord::Update(_) | ObjectRecord::Once(..)) | Err(_) => false,
-        Ok(ObjectRecord::Commit(commit)) => {
-            let mut changes = commit.writes.iter().map(|write| &write.change);
-            changes.any(|change| matches!(change, EncodedChange::Reset(_)))
-        }
-        Ok(
-            ObjectRecord::Decision(_)
-            | ObjectRecord::Chunk(..)
-            | ObjectRecord::Manifest(_)
-            | ObjectRecord::Value(_),
-        ) => true,
+    let refers_to_positions = match ObjectRecord::parse(record) {
+        Ok(ObjectRecord::Manifest(manifest)) => streams.contains(&stream_of(&manifest.object)),
+        Ok(ObjectRecord::Commit(commit)) => commit.writes.iter().any(|write| {
+            matches!(write.change, EncodedChange::Reset(_))
+                && streams.contains(&commit.object(write.object).stream)
+        }),
+        Ok(_) | Err(_) => false,
     };
-    streams
-        .iter()
-        .any(|stream| internal.contains(stream) || refers_to_positions())
+    refers_to_positions || streams.iter().any(|stream| internal.contains(stream))
 }

@@ -199,7 +199,7 @@ async fn reset_unit(
     if left_out > 0 {
         return Err(Failure::conflict(format!(
             "{appended} records were appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
-             and retention, which would do harm at new positions; `--force-lose-data` gives those up"
+             and retention, which would do harm at new positions; objects that were created there stay lost, with their updates; `--force-lose-data` gives those up"
         )));
     }
     let reset = control::reset_removed_unit(&log, address, give_up).await?;
