@@ -119,8 +119,11 @@ pub(crate) async fn take(
     }
     let cluster = log.caller().cluster;
     let mut store = open_store(dir, cluster, &log.host().random)?;
-    if before.is_none() {
-        before = recover_summary(log, dir, &store).await?;
+    if before
+        .as_ref()
+        .is_none_or(|it| it.identity != store.identity())
+    {
+        before = recover_summary(log, dir, &store).await?.or(before);
     }
     let drops_trimmed = options.drop_trimmed;
     let replaces = drops_trimmed && before.is_some();
@@ -185,7 +188,7 @@ pub(crate) async fn take(
     publish(dir, &mut store, summary)
 }
 
-/// Writes the summary of a finished backup again, which has lost it. Otherwise its records would be
+/// Writes the summary of a finished backup again, which has lost it or has another one's. Otherwise its records would be
 /// replaced like those of an interrupted one.
 async fn recover_summary(
     log: &Log,
@@ -208,7 +211,7 @@ async fn recover_summary(
     };
     summary.write(dir)?;
     notice(format_args!(
-        "{SUMMARY} was missing, and is written again for positions {from}..{end}"
+        "{SUMMARY} was missing or of another backup, and is written again for positions {from}..{end}"
     ));
     Ok(Some(summary))
 }

@@ -194,11 +194,14 @@ fn a_backup_that_lost_its_summary_gets_it_back() {
     dev.run(&["cluster", "backup", &backup]).done();
     dev.feed(&append, lines(10..20).as_bytes()).done();
     dev.run(&["log", "trim", "15"]).done();
-    fs::remove_file(dev.file("backup/backup.json")).unwrap();
+    dev.run(&["cluster", "backup", &dev.file("other")]).done();
+    let summary = dev.file("backup/backup.json");
 
-    let refused = dev.run(&["cluster", "backup", &backup]);
+    fs::remove_file(&summary).unwrap();
+    assert_eq!(dev.run(&["cluster", "backup", &backup]).code, 4);
+    fs::copy(dev.file("other/backup.json"), summary).unwrap();
+    assert_eq!(dev.run(&["cluster", "backup", &backup]).code, 4);
 
-    assert_eq!(refused.code, 4, "{}", refused.err);
     let read = restored(&backup, &[]).run(&["log", "read", "0..10", "--raw"]);
     assert_eq!(read.done().out, lines(0..10));
 }
