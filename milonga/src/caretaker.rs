@@ -9,13 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use milonga_client::{Log, Options, control};
 use milonga_host::{Clock, CredentialFiles, Host, Moment};
-use milonga_layout::{ReceivedReport, ReportList};
+use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
 use milonga_wire::{Address, HealthReport, Position, Role, ServerName, Span};
@@ -47,6 +47,13 @@ struct FailedAttempt {
     pause: Duration,
 }
 
+/// Tells `cluster status` of a caretaker's own problems.
+pub(crate) struct CaretakerHealth {
+    pub(crate) metrics: watch::Sender<MetricValues>,
+    /// Its layout server. While that does not vote, as before `cluster init`, no layout is expected.
+    pub(crate) server: Weak<LayoutService>,
+}
+
 pub(crate) struct Caretaker {
     log: Log,
     reports: Arc<ReportList>,
@@ -54,10 +61,9 @@ pub(crate) struct Caretaker {
     /// Number of damaged positions per unit that no other unit could replace.
     lost: BTreeMap<ServerName, u64>,
     placement: SequencerPlacement,
-    /// Its own problems, for `cluster status`.
-    health: watch::Sender<MetricValues>,
-    /// Time of the last read of the layout.
-    last_read: Option<Moment>,
+    health: CaretakerHealth,
+    /// Time of the last read of the layout, or of the last excuse.
+    last_read: Moment,
     /// Keeps the network connection open.
     node: Node,
 }
@@ -70,7 +76,7 @@ impl Caretaker {
         files: CredentialFiles,
         layout_servers: Vec<Address>,
         reports: Arc<ReportList>,
-        health: watch::Sender<MetricValues>,
+        health: CaretakerHealth,
         return_after: Option<Duration>,
     ) -> Outcome<Self> {
         let role = node.caller.role;
@@ -100,7 +106,7 @@ impl Caretaker {
             lost: BTreeMap::new(),
             placement: SequencerPlacement::default(),
             health,
-            last_read: None,
+            last_read: node.host.clock.now(),
             node,
         })
     }
@@ -198,11 +204,12 @@ impl Caretaker {
         let quick = self.log.with_deadline(INTERVAL);
         let decided = quick.newest_layout().await.ok();
         let now = self.log.host().clock.now();
-        if decided.is_some() {
-            self.last_read = Some(now);
+        let server = self.health.server.upgrade();
+        if decided.is_some() || server.is_none_or(|server| server.ready().is_err()) {
+            self.last_read = now;
         }
-        let failing = self.last_read.map(|last| now.since(last));
-        self.health.send_replace(vec![
+        let failing = Some(now.since(self.last_read));
+        self.health.metrics.send_replace(vec![
             (CARETAKER_ENDS_IN, self.node.credentials.expires_soon()),
             (
                 CARETAKER_FAILS_FOR,

@@ -10,11 +10,10 @@ use tokio::sync::watch;
 
 use super::added_metrics::AddedMetrics;
 use super::parts::{ServerRole, ServiceParts, open_node};
-use crate::caretaker::Caretaker;
+use crate::caretaker::{Caretaker, CaretakerHealth};
 use crate::client_thread::ClientThread;
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
-use crate::probe::MetricValues;
 
 struct CaretakerSettings {
     /// Its certificate. Without one, no caretaker runs.
@@ -56,7 +55,8 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let cluster = node.caller.cluster;
     let service = LayoutService::start(&node.host, Arc::new(disk), cluster, &config)
         .map_err(|error| Failure::from(error).about(dir.display()))?;
-    let (health, seen) = watch::channel(vec![]);
+    let ((metrics, seen), server) = (watch::channel(vec![]), Arc::downgrade(&service));
+    let health = CaretakerHealth { metrics, server };
     let caretaker = start_caretaker(&settings, caretaker, service.reports(), health)?;
     let (asked, ending) = (Arc::clone(&service), Arc::clone(&service));
     Ok(ServiceParts {
@@ -82,7 +82,7 @@ fn start_caretaker(
     server: &ServerSettings,
     caretaker: CaretakerSettings,
     reports: Arc<ReportList>,
-    health: watch::Sender<MetricValues>,
+    health: CaretakerHealth,
 ) -> Outcome<Option<ClientThread>> {
     let Some(files) = caretaker.files else {
         tracing::info!("no caretaker: it is off, or has no `caretaker-cert` and `caretaker-key`");
