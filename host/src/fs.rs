@@ -23,6 +23,8 @@ const PARTS_MAX: usize = 1024;
 pub struct FsDisk {
     directory: OwnedFd,
     path: PathBuf,
+    /// The mode in which files are opened.
+    access: OFlags,
 }
 
 impl FsDisk {
@@ -44,12 +46,25 @@ impl FsDisk {
         Ok(Self {
             directory: rustix::fs::open(path, flags, Mode::empty())?,
             path: path.to_owned(),
+            access: OFlags::RDWR,
+        })
+    }
+
+    /// Like [`FsDisk::existing`], for files that are only read: they may be on a read-only file system.
+    ///
+    /// # Errors
+    /// Errors of the operating system.
+    pub fn read_only(path: &Path) -> io::Result<Self> {
+        let access = OFlags::RDONLY;
+        Ok(Self {
+            access,
+            ..Self::existing(path)?
         })
     }
 
     fn open_at(&self, name: &str, flags: OFlags) -> io::Result<OwnedFd> {
         let mode = Mode::RUSR | Mode::WUSR;
-        let flags = flags | OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let flags = flags | self.access | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         match rustix::fs::openat(&self.directory, name, flags, mode) {
             // The process has too many files and connections open. That is temporary, like a full
             // disk, and no disk failure.
@@ -225,6 +240,18 @@ mod tests {
         assert_eq!(file.size(), 16_384);
         let beyond = file.read_at(16_380, &mut [0; 8]).unwrap_err();
         assert_eq!(beyond.kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn files_of_a_read_only_directory_are_not_opened_for_writing() {
+        let (temporary, disk) = directory();
+        disk.create("a", 8).unwrap();
+
+        let disk = FsDisk::read_only(&temporary.path().join("unit")).unwrap();
+
+        let file = disk.open("a").unwrap();
+        file.read_at(0, &mut [0; 8]).unwrap();
+        file.write_at(0, &[IoSlice::new(b"x")]).unwrap_err();
     }
 
     /// Two processes on one directory would overwrite each other's acknowledged entries.

@@ -500,7 +500,7 @@ impl StoredBackup {
             return Err(Failure::not_found(text));
         };
         let path = dir.join(STORE);
-        let disk = FsDisk::existing(&path).map_err(|why| Failure::file(&path, why))?;
+        let disk = FsDisk::read_only(&path).map_err(|why| Failure::file(&path, why))?;
         let view =
             StoreView::open(&disk).map_err(|error| Failure::from(error).about(path.display()))?;
         let saved = Self {

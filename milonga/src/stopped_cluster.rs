@@ -75,7 +75,7 @@ impl StoppedCluster {
     }
 
     fn add(&mut self, dir: &Path) -> Outcome {
-        let disk = FsDisk::existing(dir).map_err(|why| match why.kind() {
+        let disk = FsDisk::read_only(dir).map_err(|why| match why.kind() {
             std::io::ErrorKind::NotFound => {
                 Failure::not_found(format!("{why}; expected a server's directory"))
             }

@@ -58,7 +58,12 @@ struct PrintedLayoutServer {
 
 impl InspectArguments {
     pub(super) fn run(&self, context: &CommandContext) -> Outcome {
-        let disk = FsDisk::existing(&self.dir).map_err(|why| {
+        let open = if self.repair {
+            FsDisk::existing
+        } else {
+            FsDisk::read_only
+        };
+        let disk = open(&self.dir).map_err(|why| {
             let text = format!(
                 "cannot use {}: {why}; expected a server's directory",
                 self.dir.display()
