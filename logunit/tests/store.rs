@@ -1532,6 +1532,28 @@ fn a_truncated_file_without_a_successor_is_a_loss() {
     assert!(open(&cut).durable().lacks);
 }
 
+/// Found by review: a backup from an interrupted copy of the last unit lacked its end unnoticed.
+#[test]
+fn a_view_lacks_records_if_its_newest_file_is_truncated() {
+    let cut = disk(8);
+    let mut store = open(&cut);
+    for position in 0..10 {
+        store.commit(&[entry(position, 1, 1_000)]).unwrap();
+    }
+    drop(store);
+    cut.kill();
+    assert!(!StoreView::open(&*cut.attach()).unwrap().lacks);
+    cut.kill();
+    let (attached, name) = (cut.attach(), &data_files(&cut)[0]);
+    let bytes = &cut.bytes(name).unwrap()[..8_192];
+    attached.remove(name).unwrap();
+    let file = attached.create(name, bytes.len() as u64).unwrap();
+    file.write_at(0, &[io::IoSlice::new(bytes)]).unwrap();
+    cut.kill();
+
+    assert!(StoreView::open(&*cut.attach()).unwrap().lacks);
+}
+
 /// Regression: under load it always prepared the next file instead, so a restart scanned all files.
 #[test]
 fn a_closed_file_gets_its_footer_before_the_next_one_is_prepared() {

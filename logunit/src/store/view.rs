@@ -54,8 +54,11 @@ impl StoreView {
         let (owned, names) = directory::open_read_only(disk)?;
         let found = recovery::recover(disk, owned.owner, &names, AccessMode::ReadOnly)?;
         let before = progress::load(disk, owned.owner, &names)?;
+        // The newest file with a batch: no later one lists its end.
+        let newest = found.files.values().rfind(|it| it.summary.last > 0);
+        let is_cut = newest.is_some_and(|it| recovery::is_truncated(&*it.file, owned.owner));
         Ok(Self {
-            lacks: before.shows_loss(&found),
+            lacks: before.shows_loss(&found) || is_cut,
             batch: found.last,
             cluster: owned.owner.cluster,
             identity: owned.owner.identity,

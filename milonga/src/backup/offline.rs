@@ -7,8 +7,9 @@
 //!
 //! - BACKUP-3 A position that no directory holds becomes junk only on request, or if a unit of its chain
 //!   proves that no record was acknowledged there. That takes the layout of the units' last term.
+//!   Directories that are all older than the log cannot be detected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -16,7 +17,7 @@ use milonga_client::{Backpointers, Position, Span, StreamId, Term};
 use milonga_host::{Clock, Random};
 use milonga_logunit::storage::{SlotContent, Storage};
 use milonga_logunit::store::view::StoreView;
-use milonga_wire::{Chain, EntryHead, Layout, Payload};
+use milonga_wire::{Chain, EntryHead, Identity, Payload};
 
 use super::{BackupProgress, BackupSummary, PendingBatch, STORE, open_store, publish};
 use crate::failure::{Failure, Outcome};
@@ -26,6 +27,10 @@ use crate::stopped_cluster::StoppedCluster;
 
 /// Missing spans that a message lists.
 const SHOWN_MAX: usize = 8;
+/// Positions that are searched for a unit's newest record.
+const SEARCHED_MAX: usize = 1 << 16;
+/// Time within which the units of all chains have their last records, if they stop together under load.
+const RECENT_MS: u64 = 10_000;
 
 /// Writes a backup of `stopped` into the empty `dir`. With `loses_data`, positions that may have had an
 /// acknowledged record, and that no directory holds, become junk.
@@ -114,16 +119,13 @@ impl StoppedCluster {
         let cluster = self.units[0].cluster;
         let mut store = open_store(dir, cluster, &Random::real())?;
         let (mut batch, mut missing) = (PendingBatch::default(), Vec::<Span>::new());
-        let mut last_time = None;
+        let recent = self.report_times();
         for position in all.positions() {
             match self.entry_at(position)? {
-                Some(Some((head, payload))) => {
-                    last_time = last_time.max(head.time_ms);
-                    batch.push_record(head, payload);
-                }
+                Some(Some((head, payload))) => batch.push_record(head, payload),
                 found => {
                     batch.push_junk(position);
-                    if found.is_none() && !self.is_hole(position) {
+                    if found.is_none() && !self.is_hole(position, &recent) {
                         match missing.last_mut() {
                             Some(last) if last.end == position => last.end = position.next(),
                             Some(_) | None => missing.push(Span::one(position)),
@@ -149,13 +151,6 @@ impl StoppedCluster {
                 first.join(", ")
             ))?;
         }
-        // The machines that are left may have been cut off before the others were lost.
-        if let Some(time) = last_time {
-            notice(format_args!(
-                "the newest record was appended {}",
-                format_seconds(time)
-            ));
-        }
         let summary = BackupSummary {
             cluster,
             identity: store.identity(),
@@ -173,10 +168,44 @@ impl StoppedCluster {
         publish(dir, &mut store, summary)
     }
 
-    /// The entry of the highest term, with `None` for junk; `None` if no unit can read one.
+    /// Prints the time of each unit's newest record: no directory proves that it is not an older one.
+    /// Returns the units whose time is close to the newest of all.
+    fn report_times(&mut self) -> BTreeSet<Identity> {
+        let mut times = BTreeMap::new();
+        for unit in &mut self.units {
+            let last = (unit.trimmed.0..unit.end.0).rev().take(SEARCHED_MAX);
+            let Some(time) = last
+                .filter_map(|it| unit.read(Position(it)).ok())
+                .find_map(|(head, _)| head.time_ms)
+            else {
+                continue;
+            };
+            let torn = if unit.synced {
+                ""
+            } else {
+                "; a later write is torn or damaged"
+            };
+            notice(format_args!(
+                "the newest record of {} is of {}{torn}",
+                unit.name,
+                format_seconds(time)
+            ));
+            times.insert(unit.identity, time);
+        }
+        notice(
+            "warning: later records are missing if those are older copies, or if their machines were down or cut off before the others were lost",
+        );
+        let newest = times.values().copied().max().unwrap_or_default();
+        times.retain(|_, time| newest - *time <= RECENT_MS);
+        times.into_keys().collect()
+    }
+
+    /// The entry of the highest term, with `None` for junk. `None` if no unit can read one, or only units
+    /// that were removed before another one lost its entry.
     #[expect(clippy::option_option, reason = "junk is an entry")]
     fn entry_at(&mut self, position: Position) -> Outcome<Option<Option<(EntryHead, Payload)>>> {
         let mut entries: BTreeMap<Term, Option<(EntryHead, Payload)>> = BTreeMap::new();
+        let (mut held_in, mut lost_in) = (None, None);
         for unit in &mut self.units {
             if let (SlotContent::Junk(term), _) = unit.run(Span::one(position)) {
                 entries.entry(term).or_default();
@@ -189,26 +218,38 @@ impl StoppedCluster {
                         unit.name
                     )));
                 }
+            } else {
+                if unit.lacks || unit.run(Span::one(position)).0 == SlotContent::Damaged {
+                    lost_in = lost_in.max(Some(unit.term));
+                }
+                continue;
             }
+            held_in = held_in.max(Some(unit.term));
         }
-        Ok(entries.pop_last().map(|(_, entry)| entry))
+        let entry = entries.pop_last().map(|(_, entry)| entry);
+        Ok(entry.filter(|_| held_in >= lost_in))
     }
 
-    /// True if a unit proves that no record was acknowledged at `position` (BACKUP-3). In closed segments
-    /// holes get junk, so a gap there is likelier a record that the unit had yet to recover.
-    fn is_hole(&self, position: Position) -> bool {
-        let is_open = |layout: &&Layout| position >= layout.open_segment().start;
-        self.layout.as_ref().filter(is_open).is_some_and(|layout| {
-            self.whole_units(layout.chain_of(position).0).any(|unit| {
-                // A torn end may hide lost records, as far as any unit has a watermark.
-                let watermark = if unit.synced {
-                    unit.watermark
-                } else {
-                    self.watermark
-                };
-                position >= watermark && unit.run(Span::one(position)).0 == SlotContent::Absent
-            })
-        })
+    /// True if `position` was given up, or a unit proves that no record was acknowledged there (BACKUP-3).
+    /// In closed segments holes get junk, so a gap there is likelier a record that the unit had yet to
+    /// recover. Above its end, only a `recent` unit counts: another one may be an older copy.
+    fn is_hole(&self, position: Position, recent: &BTreeSet<Identity>) -> bool {
+        let Some(layout) = &self.layout else {
+            return false;
+        };
+        let proves = |unit: &StoreView| {
+            // A torn end may hide lost records, as far as any unit has a watermark.
+            let watermark = if unit.synced {
+                unit.watermark
+            } else {
+                self.watermark
+            };
+            position >= watermark.max(layout.open_segment().start)
+                && (position < unit.end || recent.contains(&unit.identity))
+                && unit.run(Span::one(position)).0 == SlotContent::Absent
+        };
+        layout.lost_around(position).is_some()
+            || self.whole_units(layout.chain_of(position).0).any(proves)
     }
 
     /// The units of `chain` whose directories show no loss.
@@ -253,7 +294,7 @@ mod tests {
                 request: position,
                 record: 0,
             },
-            time_ms: None,
+            time_ms: Some(position * 3_000),
             streams: vec![],
             len: text.len() as u32,
         };
@@ -320,6 +361,36 @@ mod tests {
         assert_eq!(taken(&[&member, &removed], 1, false).unwrap(), "a-c");
         let other = taken(&[&member, &[record(0, 0, "b")]], 0, false).unwrap_err();
         assert!(other.contains("different records at position 0"), "{other}");
+    }
+
+    /// Found by review: the record that was never acknowledged took the place of the damaged one.
+    #[test]
+    fn a_removed_unit_does_not_stand_in_for_a_damaged_record() {
+        let home = tempfile::tempdir().unwrap();
+        let member = [record(0, 1, "a"), StorageChange::Term(Term(1))];
+        let mut stopped = stopped(home.path(), &[&member, &[record(1, 0, "x")]], 0);
+        assert!(stopped.entry_at(Position(1)).unwrap().is_some());
+
+        stopped.units[0].lacks = true;
+
+        assert_eq!(stopped.entry_at(Position(1)).unwrap(), None);
+    }
+
+    /// Found by review: all later records of an older copy's chain counted as holes.
+    #[test]
+    fn a_unit_far_behind_the_others_proves_no_hole_above_its_end() {
+        for (last, is_hole) in [(3, true), (5, false)] {
+            let home = tempfile::tempdir().unwrap();
+            let mut stopped = stopped(
+                home.path(),
+                &[&[record(0, 1, "a")], &[record(last, 1, "b")]],
+                1,
+            );
+
+            let recent = stopped.report_times();
+
+            assert_eq!(stopped.is_hole(Position(1), &recent), is_hole);
+        }
     }
 
     /// BACKUP-3.
