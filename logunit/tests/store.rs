@@ -1546,6 +1546,8 @@ fn a_view_lacks_records_if_its_newest_file_is_truncated() {
     cut.kill();
     let (attached, name) = (cut.attach(), &data_files(&cut)[0]);
     let bytes = &cut.bytes(name).unwrap()[..8_192];
+    // After a crash it names none of the last batches.
+    attached.remove("progress").unwrap();
     attached.remove(name).unwrap();
     let file = attached.create(name, bytes.len() as u64).unwrap();
     file.write_at(0, &[io::IoSlice::new(bytes)]).unwrap();
