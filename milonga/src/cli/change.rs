@@ -430,6 +430,19 @@ impl ChangeOptions {
         {
             notice(AFTER_LOSS);
         }
+        let is_listed = |old: &ServerEntry| {
+            layout
+                .layout_servers
+                .iter()
+                .any(|it| it.address == old.address)
+        };
+        if matches!(request, ChangeRequest::SetLayoutServers { .. })
+            && !before.layout.layout_servers.iter().all(is_listed)
+        {
+            notice(
+                "update `layout` in all cluster files and in the configuration of all servers, before you stop the removed layout servers",
+            );
+        }
         if matches!(request, ChangeRequest::Beyond { .. }) {
             notice(
                 "restart all clients and front ends, unless --end is surely above every earlier position: they would miss new records below that",
@@ -498,11 +511,6 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
                 "still under-replicated: {issue}"
             ))),
         };
-    }
-    if matches!(request, ChangeRequest::SetLayoutServers { .. }) {
-        notice(
-            "update `layout` in all cluster files and in the configuration of all servers, before you stop the removed layout servers",
-        );
     }
     // The client that makes a term recovers the closed positions that units lack. Wait for that:
     // this process is about to exit.
