@@ -115,6 +115,11 @@ impl StoppedCluster {
                     units.join(", ")
                 ))?;
             }
+        } else if let Some(unit) = self.units.iter().find(|unit| unit.lacks) {
+            give_up(format!(
+                "records of {}, whose directory is incomplete",
+                unit.name
+            ))?;
         }
         let cluster = self.units[0].cluster;
         let mut store = open_store(dir, cluster, &Random::real())?;
@@ -374,6 +379,8 @@ mod tests {
         stopped.units[0].lacks = true;
 
         assert_eq!(stopped.entry_at(Position(1)).unwrap(), None);
+        let refused = take(stopped, &home.path().join("backup"), false, &|_, _| ());
+        assert!(refused.unwrap_err().to_string().contains("is incomplete"));
     }
 
     /// Found by review: all later records of an older copy's chain counted as holes.
