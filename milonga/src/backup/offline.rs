@@ -10,7 +10,8 @@
 //!   Directories that are all older than the log cannot be detected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use milonga_client::{Backpointers, Position, Span, StreamId, Term};
@@ -41,17 +42,27 @@ pub(crate) fn take(
     progress: BackupProgress<'_>,
 ) -> Outcome<BackupSummary> {
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    if entries.any(|entry| entry.file_name() != "lost+found") {
+    if entries.any(|entry| entry.file_name() != "lost+found" && entry.file_name() != STORE) {
         return Err(Failure::conflict(format!(
             "{} is not empty; a backup from directories needs an empty one",
             dir.display()
         )));
     }
     stopped.choose_units()?;
+    // Only the run that creates the store may delete it.
+    let (store, mut builder) = (dir.join(STORE), DirBuilder::new());
+    let created = builder.mode(0o700).recursive(true).create(dir);
+    let created = created.and_then(|()| builder.recursive(false).create(&store));
+    created.map_err(|why| {
+        Failure::conflict(format!(
+            "{why}; expected an empty directory that no other backup uses"
+        ))
+        .about(store.display())
+    })?;
     let taken = stopped.copy_to(dir, loses_data, progress);
     if taken.is_err() {
-        // The next attempt needs an empty directory. This one had nothing else.
-        let _ = fs::remove_dir_all(dir.join(STORE));
+        // The next attempt needs an empty directory.
+        let _ = fs::remove_dir_all(store);
     }
     taken
 }
@@ -398,6 +409,19 @@ mod tests {
 
             assert_eq!(stopped.is_hole(Position(1), &recent), is_hole);
         }
+    }
+
+    /// BACKUP-1: the cleanup after a failure must not hit a run that began at the same time.
+    #[test]
+    fn the_store_of_another_run_is_left_alone() {
+        let home = tempfile::tempdir().unwrap();
+        let stopped = stopped(home.path(), &[&[record(0, 1, "a")]], 1);
+        let dir = home.path().join("backup");
+        let _other = open_store(&dir, ClusterId([9; 16]), &Random::real()).unwrap();
+
+        take(stopped, &dir, false, &|_, _| ()).unwrap_err();
+
+        assert!(dir.join(STORE).exists());
     }
 
     /// BACKUP-3.
