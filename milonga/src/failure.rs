@@ -306,7 +306,8 @@ convert! {
         Damage: Backup,
     }
     MirrorError wraps Change | Source as "the source" | Mirror as "the mirror" {
-        Conflict: SerialWrites | TakesAppends | Incomparable | SameCluster | Promoted | SourceIsMirror,
+        Conflict: SerialWrites | TakesAppends | Incomparable | SameCluster | Promoted | SourceIsMirror
+            | MirrorAgain,
         Damage: Diverged | Unreadable,
     }
     RepairError wraps Change | Unit as "not repaired" {

@@ -15,7 +15,8 @@
 //!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that the
 //!   trim has overtaken begins anew at the trim point.
 //! - MIRROR-4 A source hands over to one mirror, once. The term that ends its appends names that
-//!   cluster, and the term since which that has been a mirror.
+//!   cluster, and the term since which that has been a mirror. A promotion that finds its cluster a
+//!   mirror since a later term than its own start does nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,6 +86,12 @@ pub enum MirrorError {
          if none takes appends, promote the longest with `--force-lose-data`"
     )]
     SourceIsMirror,
+    /// Another client promoted the cluster during this call, and made it a mirror again (MIRROR-4).
+    #[error(
+        "the cluster was promoted meanwhile, and is a mirror again; see with `milonga cluster status` which cluster takes appends; \
+         if none does, promote the longest with `--force-lose-data`"
+    )]
+    MirrorAgain,
     /// The clusters hold different records.
     #[error(
         "the clusters hold different records from position {start} on; save those that only one of them has, \
@@ -123,6 +130,7 @@ impl MirrorError {
             | Self::SerialWrites
             | Self::Promoted
             | Self::SourceIsMirror
+            | Self::MirrorAgain
             | Self::Diverged(_) => false,
         }
     }
@@ -514,6 +522,7 @@ pub fn promote<'a>(
     source: Option<&'a Log>,
 ) -> BoxFuture<'a, Result<Arc<DecidedLayout>, MirrorError>> {
     Box::pin(async move {
+        let before = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
         if let Some(source) = source {
             match take_over(source, mirror).await {
                 // An earlier call may have come this far, and another client completed its last step.
@@ -528,8 +537,29 @@ pub fn promote<'a>(
                 taken => taken?,
             }
         }
-        Ok(set_mirror(mirror, false, "it was promoted").await?)
+        end_mirror(mirror, before.layout.term).await
     })
+}
+
+/// Begins a term in which `log` is no mirror, if it has been one in all terms from `since` on.
+async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, MirrorError> {
+    let change = LayoutEdit {
+        mirror: Some(false),
+        ..LayoutEdit::default()
+    };
+    for _ in 0..TERMS {
+        let newest = log.shared.layouts.read().await;
+        let newest = newest.map_err(ChangeError::from)?.decided;
+        if !newest.layout.settings.mirror {
+            return Ok(Arc::new(newest));
+        }
+        let first = first_as_mirror(log, &newest, since).await;
+        if first.map_err(MirrorError::Mirror)?.term > since {
+            return Err(MirrorError::MirrorAgain);
+        }
+        make_layout(log, newest.layout.term, &change, "it was promoted").await?;
+    }
+    Err(ChangeError::Outranked.into())
 }
 
 /// Copies as much as it can while `source` takes appends, then ends those, and copies the rest.
@@ -547,12 +577,12 @@ pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
         }
         behind = copied;
     }
-    let began = first_as_mirror(mirror, &decided).await;
+    let began = first_as_mirror(mirror, &decided, Term::GENESIS).await;
     let Layout { cluster, term, .. } = began.map_err(MirrorError::Mirror)?;
     // A repeated call compares this text, also after an upgrade.
     let why = format!("cluster {cluster}, its mirror since term {term}, takes over");
     let ended = set_mirror(source, true, &why).await?;
-    let ended = first_as_mirror(source, &ended).await;
+    let ended = first_as_mirror(source, &ended, Term::GENESIS).await;
     if ended.map_err(MirrorError::Source)?.origin.why != why {
         return Err(MirrorError::SourceIsMirror);
     }
@@ -560,11 +590,16 @@ pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
     MirrorTrimmer::default().trim(source, mirror).await
 }
 
-/// The layout with which `log` last became the mirror that it is in `decided`.
-async fn first_as_mirror(log: &Log, decided: &DecidedLayout) -> Result<Layout, Unavailable> {
+/// The layout with which `log` last became the mirror that it is in `decided`, or that of term
+/// `lowest` if that is later.
+async fn first_as_mirror(
+    log: &Log,
+    decided: &DecidedLayout,
+    lowest: Term,
+) -> Result<Layout, Unavailable> {
     let (clock, mut first) = (&log.host().clock, decided.layout.clone());
     let began = clock.now();
-    for term in (0..first.term.0).rev() {
+    for term in (lowest.0..first.term.0).rev() {
         let Some(DecidedLayout { layout, .. }) = log.layout_of(Term(term)).await else {
             let why = format!("the layout of term {term} cannot be read");
             return Err(Unavailable::Deadline(clock.now().since(began), why));

@@ -212,6 +212,28 @@ async fn a_promotion_is_repeated_after_the_source_has_handed_over() {
     pair.mirror.append("x").await.unwrap();
 }
 
+/// MIRROR-4. Regression: the handover of the first call was used twice.
+#[tokio::test(start_paused = true)]
+async fn a_promotion_that_stalls_until_after_a_switch_back_leaves_one_writer_at_most() {
+    for polls in 1.. {
+        let pair = Pair::new().await;
+        pair.copy_all().await.unwrap();
+        let (first, second) = (&pair.source, &pair.mirror);
+        let clients = [&pair.original, &pair.mirrored].map(|it| it.client(Role::Control));
+        let mut stalled = promote(&clients[1], Some(&clients[0]));
+        if poll_times(polls, &mut stalled).await.is_some() {
+            return;
+        }
+        promote(second, Some(first)).await.unwrap();
+        promote(first, Some(second)).await.unwrap();
+
+        let outcome = stalled.await.map(drop);
+
+        let appended = [first.append("x").await, second.append("y").await];
+        assert!(appended.iter().any(Result::is_err), "{polls}: {outcome:?}");
+    }
+}
+
 /// An append that lands just before the source takes no more is copied, too.
 #[tokio::test(start_paused = true)]
 async fn a_planned_promotion_misses_no_record() {
