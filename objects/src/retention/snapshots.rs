@@ -48,6 +48,8 @@ pub(super) struct SnapshotWriter {
     pub(super) kinds: Vec<&'static str>,
     /// Name of the only object that gets snapshots; `None` for all.
     pub(super) name: Option<String>,
+    /// A later round makes up for snapshots that this one leaves to other tasks.
+    pub(super) has_next_round: bool,
     lock: Option<Lock>,
     log_size: LogSize,
     /// Valid for the snapshot interval `every` and for `term`: a later term may issue positions again.
@@ -108,6 +110,7 @@ impl SnapshotWriter {
             budget_bytes: None,
             kinds: vec![],
             name: None,
+            has_next_round: true,
             lock: None,
             log_size: LogSize::default(),
             examined: BTreeMap::new(),
@@ -368,10 +371,11 @@ impl SnapshotWriter {
         to: Position,
     ) -> Result<SnapshotOutcome, RetentionError> {
         let (history, objects) = (&candidate.history, self.policy.objects());
-        // Another task may have written one while this one waited for the lock.
+        // Another task may have written one while this one waited for the lock. That one may still
+        // block the trim.
         let newest = snapshot::manifests(self.log(), &history.object).await?;
         let newest = newest.values().filter(|it| !it.is_past).map(|it| it.as_of);
-        if newest.max() > history.listed_as_of {
+        if self.has_next_round && newest.max() > history.listed_as_of {
             return Ok(SnapshotOutcome::NotDue);
         }
         let view = UntypedView::new(objects, history.object.stream, candidate.kind);

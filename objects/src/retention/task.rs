@@ -156,6 +156,7 @@ impl RetentionTask {
     /// [`RetentionError`].
     pub fn work(&mut self) -> BoxFuture<'_, Result<Option<TrimResult>, RetentionError>> {
         Box::pin(async move {
+            self.snapshots.has_next_round = true;
             // The end comes first: after a pause between the two, new records must not look old.
             let end = self.log().end().await.map_err(PlayError::from)?.counter;
             // Trimmed records cannot be restored, so no single clock decides.
@@ -243,6 +244,7 @@ impl RetentionTask {
     /// [`RetentionError`].
     pub fn trim(&mut self, to: Position) -> BoxFuture<'_, Result<TrimResult, RetentionError>> {
         Box::pin(async move {
+            self.snapshots.has_next_round = false;
             let every = self.policy.read(RetentionState::every).await?;
             let lost_parts = || self.policy.objects().losses().snapshot_parts.len();
             loop {

@@ -6,6 +6,8 @@ use milonga_wire::{Request, Role, Span, Term, UnitRequest};
 use miniature::Slot;
 
 use super::*;
+use crate::any_object::ObjectKind;
+use crate::counter::CounterState;
 use crate::cursors::CursorCondition;
 use crate::cursors::CursorsState;
 use crate::directory::DirectoryState;
@@ -456,6 +458,36 @@ pub(super) async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<
         counters.push(counter);
     }
     (objects.log().clone(), counters)
+}
+
+/// R4. Regression: a caretaker's snapshot of an earlier state took the place of the trim's own, so
+/// `log trim --snapshots --force` failed after it had deleted the records of Kafka.
+#[tokio::test(start_paused = true)]
+async fn a_trim_does_not_rely_on_the_snapshots_of_another_task() {
+    for overtaken in 0..2 {
+        let cluster = Cluster::new(1, 1, 1);
+        let (log, counters) = many_counters(&cluster, 2).await;
+        let objects = Objects::new(&cluster.client(Role::Control));
+        let lock = Lock::open(&objects, "milonga/keeper").await.unwrap();
+        let guard = lock.acquire("other", Duration::from_secs(60)).await;
+        let counter = &counters[overtaken];
+        let as_of = counter.set(0).await.unwrap().next();
+        let to = counter.add(1).await.unwrap().next();
+        let mut task = RetentionTask::new(counter.objects());
+        let other_task = async {
+            while lock.read(|it| it.waiting().count()).await.unwrap() == 0 {
+                log.host().clock.sleep(Duration::from_millis(1)).await;
+            }
+            let image = (ObjectKind::of::<CounterState>().fresh)(Position::FIRST).snapshot();
+            let written = snapshot::write(&log, counter.named().clone(), as_of, false, image, None);
+            written.await.unwrap();
+            guard.unwrap().release().await.unwrap();
+        };
+
+        let (result, ()) = tokio::join!(task.trim(to), other_task);
+
+        assert_eq!(result.unwrap().held_by, None, "{overtaken}");
+    }
 }
 
 /// R7. Regression: from about 3,000 objects on, the records of the lock made the next round due. An idle
