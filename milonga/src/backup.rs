@@ -14,17 +14,18 @@
 //!   them. A cluster's id does not prove that: wiped or restored servers may keep their certificates.
 
 pub(crate) mod offline;
+pub(crate) mod stored;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use milonga_client::control::{self, SavedLog};
-use milonga_client::{Backpointers, Entry, EntryKind, Log, Position, Span, StreamId, Term};
+use milonga_client::{
+    Backpointers, Entry, EntryKind, Log, Position, Span, StreamId, Term, control,
+};
 use milonga_host::Random;
 use milonga_host::fs::FsDisk;
 use milonga_logunit::storage::{CommitError, SlotContent, Storage, StorageChange};
-use milonga_logunit::store::view::StoreView;
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionPolicy;
@@ -478,161 +479,5 @@ impl PendingBatch {
 
     fn commit(&mut self, store: &mut UnitStore) -> Outcome {
         commit(store, &std::mem::take(self).changes)
-    }
-}
-
-/// A complete backup, opened to be restored.
-pub(crate) struct StoredBackup {
-    pub(crate) summary: BackupSummary,
-    path: PathBuf,
-    view: StoreView,
-    /// Keeps the directory locked.
-    _disk: FsDisk,
-}
-
-impl StoredBackup {
-    pub(crate) fn open(dir: &Path) -> Outcome<Self> {
-        let Some(summary) = BackupSummary::read(dir)? else {
-            let text = format!(
-                "there is no finished backup in {}; repeat `milonga cluster backup` with this directory",
-                dir.display()
-            );
-            return Err(Failure::not_found(text));
-        };
-        let path = dir.join(STORE);
-        let disk = FsDisk::read_only(&path).map_err(|why| Failure::file(&path, why))?;
-        let view =
-            StoreView::open(&disk).map_err(|error| Failure::from(error).about(path.display()))?;
-        let saved = Self {
-            summary,
-            path,
-            view,
-            _disk: disk,
-        };
-        if saved.summary.identity != saved.view.identity {
-            return Err(saved.damaged("summary and data belong to different backups"));
-        }
-        Ok(saved)
-    }
-
-    /// Checks that every position up to `end` is present and readable.
-    fn check(&mut self, end: Position) -> Outcome {
-        let BackupSummary {
-            from,
-            restorable_from,
-            ..
-        } = self.summary;
-        let mut rest = Span::new(Position(from), end);
-        while !rest.is_empty() {
-            let (slot, run) = self.view.run(rest);
-            let missing = match slot {
-                SlotContent::Data => run.positions().find(|it| self.view.read(*it).is_err()),
-                SlotContent::Junk(_) => None,
-                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
-                    Some(run.start)
-                }
-            };
-            if let Some(start) = missing {
-                let before = if start.0 > restorable_from {
-                    format!(" (`--to {start}` restores the part below)")
-                } else {
-                    String::new()
-                };
-                return Err(self.damaged(&format!(
-                    "the backup is cut short or damaged: position {start} is missing, of {from}..{end}{before}"
-                )));
-            }
-            rest.start = run.end;
-        }
-        Ok(())
-    }
-
-    fn damaged(&self, why: &str) -> Failure {
-        let text =
-            format!("{why}; copy the whole directory again, or repeat the backup with --verify");
-        Failure::damage(text).about(self.path.display())
-    }
-
-    /// The end of the restored log: `wanted`, or that of the backup. Everything below has been
-    /// checked.
-    pub(crate) fn end(&mut self, wanted: Option<u64>) -> Outcome<Position> {
-        let BackupSummary {
-            restorable_from,
-            end,
-            ..
-        } = self.summary;
-        let wanted = wanted.unwrap_or(end);
-        if (restorable_from..=end).contains(&wanted) {
-            self.check(Position(wanted))?;
-            return Ok(Position(wanted));
-        }
-        let text = format!(
-            "cannot restore up to position {wanted}; expected one from {restorable_from} to {end}"
-        );
-        Err(Failure::not_found(text))
-    }
-}
-
-impl SavedLog for StoredBackup {
-    fn identity(&self) -> Identity {
-        self.view.identity
-    }
-
-    fn trimmed(&self) -> Position {
-        Position(self.summary.from)
-    }
-
-    fn read(&mut self, span: Span) -> Result<Vec<Entry>, String> {
-        let (mut entries, mut bytes, mut rest) = (vec![], 0, span);
-        while !rest.is_empty() && entries.len() < BATCH_ENTRIES && bytes < BATCH_BYTES {
-            let (slot, run) = self.view.run(rest);
-            let position = rest.start;
-            let missing = |why: &str| {
-                let path = self.path.display();
-                format!("{path}: position {position} cannot be read: {why}")
-            };
-            match slot {
-                SlotContent::Data => {
-                    let read = self.view.read(position);
-                    let (head, payload) = read.map_err(|why| missing(&why.to_string()))?;
-                    bytes += payload.len();
-                    let kind = EntryKind::Data {
-                        term: head.term,
-                        stamp: head.stamp,
-                        time_ms: head.time_ms,
-                        streams: head.streams,
-                        payload: payload.into_bytes(),
-                    };
-                    entries.push(Entry { position, kind });
-                    rest.start = position.next();
-                }
-                SlotContent::Junk(term) => {
-                    let room = BATCH_ENTRIES - entries.len();
-                    let junk = run.positions().take(room);
-                    entries.extend(junk.map(|position| Entry {
-                        position,
-                        kind: EntryKind::Junk { term },
-                    }));
-                    rest.start = entries.last().map_or(run.end, |last| last.position.next());
-                }
-                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
-                    return Err(missing("it is missing"));
-                }
-            }
-        }
-        Ok(entries)
-    }
-
-    fn stream_names(&self) -> Vec<String> {
-        self.summary.stream_names.clone()
-    }
-
-    fn streams(&self) -> Vec<(StreamId, Backpointers)> {
-        // A unit merges the tails that it gets for one stream.
-        [
-            self.summary.trimmed_streams.clone(),
-            self.view.all_stream_tails(),
-        ]
-        .concat()
     }
 }

@@ -10,7 +10,8 @@ use milonga_objects::Objects;
 use milonga_objects::retention::{Retention, RetentionPolicy, RetentionState, RetentionUpdate};
 use milonga_wire::DecidedLayout;
 
-use crate::backup::{BackupProgress, StoredBackup};
+use crate::backup::BackupProgress;
+use crate::backup::stored::StoredBackup;
 use crate::failure::Outcome;
 use crate::mirror::remove_mirror_cursors;
 use crate::output::notice;

@@ -298,7 +298,8 @@ mod tests {
     use milonga_wire::{ClusterId, Session, Stamp};
 
     use super::*;
-    use crate::backup::{StoredBackup, commit};
+    use crate::backup::commit;
+    use crate::backup::stored::StoredBackup;
 
     fn record(position: u64, term: u64, text: &'static str) -> StorageChange {
         let session = Session::new([text.as_bytes()[0]; 16]);
