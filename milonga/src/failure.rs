@@ -307,7 +307,7 @@ convert! {
     }
     MirrorError wraps Change | Source as "the source" | Mirror as "the mirror" {
         Conflict: SerialWrites | TakesAppends | Incomparable | SameCluster | Promoted | SourceIsMirror
-            | MirrorAgain,
+            | Superseded,
         Damage: Diverged | Unreadable,
     }
     RepairError wraps Change | Unit as "not repaired" {

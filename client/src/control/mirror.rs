@@ -15,8 +15,8 @@
 //!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that the
 //!   trim has overtaken begins anew at the trim point.
 //! - MIRROR-4 A source hands over to one mirror, once. The term that ends its appends names that
-//!   cluster, and the term since which that has been a mirror. A promotion that finds its cluster a
-//!   mirror since a later term than its own start does nothing.
+//!   cluster, and the term since which that has been a mirror. A promotion fails if its cluster was
+//!   promoted meanwhile and is a mirror again. It fails, or is undone, if its source was promoted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,15 +83,15 @@ pub enum MirrorError {
     /// The source is a mirror, and did not become one for this promotion (MIRROR-4).
     #[error(
         "the source is a mirror itself, so another cluster may take appends; make this one a mirror of that, and name it as the source; \
-         if none takes appends, promote the longest with `--force-lose-data`"
+         if none takes appends, repeat an interrupted promotion, or promote the longest with `--force-lose-data`"
     )]
     SourceIsMirror,
-    /// Another client promoted the cluster during this call, and made it a mirror again (MIRROR-4).
+    /// Another client promoted one of the clusters during this call (MIRROR-4).
     #[error(
-        "the cluster was promoted meanwhile, and is a mirror again; see with `milonga cluster status` which cluster takes appends; \
+        "another promotion came in between, and this cluster is a mirror; see with `milonga cluster status` which cluster takes appends; \
          if none does, promote the longest with `--force-lose-data`"
     )]
-    MirrorAgain,
+    Superseded,
     /// The clusters hold different records.
     #[error(
         "the clusters hold different records from position {start} on; save those that only one of them has, \
@@ -130,7 +130,7 @@ impl MirrorError {
             | Self::SerialWrites
             | Self::Promoted
             | Self::SourceIsMirror
-            | Self::MirrorAgain
+            | Self::Superseded
             | Self::Diverged(_) => false,
         }
     }
@@ -537,8 +537,23 @@ pub fn promote<'a>(
                 taken => taken?,
             }
         }
-        end_mirror(mirror, before.layout.term).await
+        let promoted = end_mirror(mirror, before.layout.term).await?;
+        // The source may have been promoted while this call stalled. It need not answer any more.
+        if let Some(source) = source
+            && let Err(error @ MirrorError::Superseded) = check_handed_over(source).await
+        {
+            set_mirror(mirror, true, "its source was promoted, too").await?;
+            return Err(error);
+        }
+        Ok(promoted)
     })
+}
+
+/// Fails if a source that has handed over takes appends again.
+async fn check_handed_over(source: &Log) -> Result<(), MirrorError> {
+    let newest = source.newest_layout().await.map_err(MirrorError::Source)?;
+    let is_mirror = newest.layout.settings.mirror;
+    is_mirror.then_some(()).ok_or(MirrorError::Superseded)
 }
 
 /// Begins a term in which `log` is no mirror, if it has been one in all terms from `since` on.
@@ -555,7 +570,7 @@ async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, Mirror
         }
         let first = first_as_mirror(log, &newest, since).await;
         if first.map_err(MirrorError::Mirror)?.term > since {
-            return Err(MirrorError::MirrorAgain);
+            return Err(MirrorError::Superseded);
         }
         make_layout(log, newest.layout.term, &change, "it was promoted").await?;
     }
@@ -568,6 +583,19 @@ pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
     if !decided.layout.settings.mirror {
         return Err(MirrorError::Promoted);
     }
+    let began = first_as_mirror(mirror, &decided, Term::GENESIS).await;
+    let Layout { cluster, term, .. } = began.map_err(MirrorError::Mirror)?;
+    // A repeated call compares this text, also after an upgrade.
+    let why = format!("cluster {cluster}, its mirror since term {term}, takes over");
+    let check_reason = async |theirs: &DecidedLayout| {
+        let ended = first_as_mirror(source, theirs, Term::GENESIS).await;
+        let is_ours = ended.map_err(MirrorError::Source)?.origin.why == why;
+        is_ours.then_some(()).ok_or(MirrorError::SourceIsMirror)
+    };
+    let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
+    if theirs.layout.settings.mirror && source.caller().cluster != cluster {
+        check_reason(&theirs).await?;
+    }
     let mut copier = MirrorCopier::begin(source, mirror, false).await?;
     let mut behind = u64::MAX;
     loop {
@@ -577,17 +605,10 @@ pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
         }
         behind = copied;
     }
-    let began = first_as_mirror(mirror, &decided, Term::GENESIS).await;
-    let Layout { cluster, term, .. } = began.map_err(MirrorError::Mirror)?;
-    // A repeated call compares this text, also after an upgrade.
-    let why = format!("cluster {cluster}, its mirror since term {term}, takes over");
-    let ended = set_mirror(source, true, &why).await?;
-    let ended = first_as_mirror(source, &ended, Term::GENESIS).await;
-    if ended.map_err(MirrorError::Source)?.origin.why != why {
-        return Err(MirrorError::SourceIsMirror);
-    }
+    check_reason(&*set_mirror(source, true, &why).await?).await?;
     copier.catch_up().await?;
-    MirrorTrimmer::default().trim(source, mirror).await
+    MirrorTrimmer::default().trim(source, mirror).await?;
+    check_handed_over(source).await
 }
 
 /// The layout with which `log` last became the mirror that it is in `decided`, or that of term

@@ -10,7 +10,7 @@ use milonga_wire::{Position, Refusal, Role, ServerKind, Span, StreamId};
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
 use crate::control::mirror::{
-    MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote, take_over,
+    MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote, set_mirror, take_over,
 };
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once};
@@ -212,26 +212,59 @@ async fn a_promotion_is_repeated_after_the_source_has_handed_over() {
     pair.mirror.append("x").await.unwrap();
 }
 
-/// MIRROR-4. Regression: the handover of the first call was used twice.
-#[tokio::test(start_paused = true)]
-async fn a_promotion_that_stalls_until_after_a_switch_back_leaves_one_writer_at_most() {
+/// Stalls a promotion at each of its steps while `meanwhile` runs. Afterwards, at most one cluster may
+/// take appends.
+async fn stall_promotion(meanwhile: impl AsyncFn(&Log, &Log)) {
     for polls in 1.. {
         let pair = Pair::new().await;
-        pair.copy_all().await.unwrap();
         let (first, second) = (&pair.source, &pair.mirror);
+        pair.copy_all().await.unwrap();
         let clients = [&pair.original, &pair.mirrored].map(|it| it.client(Role::Control));
         let mut stalled = promote(&clients[1], Some(&clients[0]));
         if poll_times(polls, &mut stalled).await.is_some() {
             return;
         }
-        promote(second, Some(first)).await.unwrap();
-        promote(first, Some(second)).await.unwrap();
+        meanwhile(first, second).await;
 
         let outcome = stalled.await.map(drop);
 
         let appended = [first.append("x").await, second.append("y").await];
         assert!(appended.iter().any(Result::is_err), "{polls}: {outcome:?}");
     }
+}
+
+/// MIRROR-4. Regression: the handover of the first call was used twice.
+#[tokio::test(start_paused = true)]
+async fn a_promotion_stalls_until_after_a_switch_back() {
+    stall_promotion(async |first, second| {
+        promote(second, Some(first)).await.unwrap();
+        promote(first, Some(second)).await.unwrap();
+    })
+    .await;
+}
+
+/// MIRROR-4. Regression: it reported that nothing was missing, and both took appends.
+#[tokio::test(start_paused = true)]
+async fn a_promotion_stalls_until_its_source_is_promoted_by_force() {
+    stall_promotion(async |first, second| {
+        if second.newest_layout().await.unwrap().layout.settings.mirror {
+            promote(first, None).await.unwrap();
+        }
+    })
+    .await;
+}
+
+/// Regression: the advice was to begin with new servers, since the clusters seemed to have diverged.
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_promotion_is_not_reversed() {
+    let pair = Pair::new().await;
+    pair.copy_all().await.unwrap();
+    pair.source.append("not copied").await.unwrap();
+    set_mirror(&pair.source, true, "a test").await.unwrap();
+
+    let reversed = promote(&pair.source, Some(&pair.mirror)).await;
+
+    assert!(matches!(reversed, Err(MirrorError::SourceIsMirror)));
 }
 
 /// An append that lands just before the source takes no more is copied, too.

@@ -114,7 +114,7 @@ impl PromoteArguments {
             let last = promoted.last.as_ref();
             let last = last.map_or(String::new(), |last| format!(", appended {last}"));
             let lacks = if source.is_some() {
-                "nothing is missing, and the former source can follow this cluster with `milonga cluster mirror`"
+                "nothing is missing; the former source serves old data until it follows this cluster, with `milonga cluster mirror`"
             } else {
                 "records that the source had from there on are missing"
             };
