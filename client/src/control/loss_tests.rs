@@ -612,6 +612,68 @@ async fn a_unit_that_no_layout_has_listed_is_compared_before_its_reset() {
     assert!(error.contains("log lacks, at 6..10"), "{error}");
 }
 
+/// Regression: it was emptied, also after `--append` had found nothing to append.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_is_kept_while_the_other_copies_cannot_be_read() {
+    for is_dead in [true, false] {
+        let cluster = Cluster::new(1, 2, 4);
+        let log = cluster.client(Role::Admin);
+        fill_up(&log, 10).await;
+        let removed = cluster.layout().units[1].address.clone();
+        done(&log, evict("u-01", false)).await;
+        if is_dead {
+            dead(&cluster, "u-00");
+        } else {
+            cluster.damage("u-00", 5);
+        }
+
+        let appended = reappend_records(&log, &removed, |_, _| true).await;
+        let reset = reset_removed_unit(&log, &removed, false).await;
+
+        assert!(
+            appended.is_err() && reset.is_err(),
+            "{appended:?} {reset:?}"
+        );
+        assert!(cluster.slot("u-01", 5).is_some());
+    }
+}
+
+/// The units that stayed have all records between them, so the removed one may replace one of them.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_is_emptied_if_damaged_units_can_read_its_records() {
+    let cluster = Cluster::new(1, 3, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    let removed = cluster.layout().units[2].address.clone();
+    done(&log, evict("u-02", false)).await;
+    cluster.damage("u-00", 5);
+    cluster.damage("u-01", 6);
+
+    reset_removed_unit(&log, &removed, false).await.unwrap();
+}
+
+/// Regression: only those below the end were appended again, and then the unit was emptied.
+#[tokio::test(start_paused = true)]
+async fn records_above_too_low_an_end_are_appended_again() {
+    let cluster = Cluster::new(1, 1, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    let removed = cluster.layout().units[0].address.clone();
+    dead(&cluster, "u-00");
+    cluster.restart_sequencer("q-0");
+    let request = Box::new(ChangeRequest::LoseChains {
+        chains: vec![0],
+        instead: vec![address(&cluster.add_unit("s-0"))],
+    });
+    let end = Position(7);
+    done(&log, ChangeRequest::Beyond { end, request }).await;
+    cluster.heal();
+
+    let appended = reappend_records(&log, &removed, |_, _| true).await;
+
+    assert_eq!(appended.unwrap(), 10);
+}
+
 /// Found by review: it was appended once more.
 #[tokio::test(start_paused = true)]
 async fn a_record_is_not_appended_again_while_its_copy_is_unreadable() {

@@ -18,6 +18,7 @@ use crate::control::heal::{CopyScope, heal_scope, needs_healing};
 use crate::control::health::{describe_writable, is_empty};
 use crate::control::plan::LayoutEdit;
 use crate::control::reset::{ResetError, reset_unit};
+use crate::control::sole_copies::describe_sound;
 use crate::log::Log;
 
 /// The first pause.
@@ -186,11 +187,7 @@ pub(super) async fn return_removed_now(log: &Log) -> bool {
 /// True if data is unreachable, damaged or lost, as far as the layout and its units report.
 async fn misses_data(log: &Log, layout: &Layout) -> bool {
     let units = layout.units.iter();
-    let descriptions = join_all(units.map(|unit| async move {
-        let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
-        description.filter(|now| now.damaged == 0 && now.state != "failed")
-    }));
-    let descriptions = descriptions.await;
+    let descriptions = join_all(units.map(|unit| describe_sound(log, unit))).await;
     let trimmed = descriptions.iter().flatten().map(|now| now.trimmed).max();
     let is_missed = |lost: &Span| Some(lost.end) > trimmed;
     let mut chains = layout.chains();

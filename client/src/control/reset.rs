@@ -63,7 +63,10 @@ pub enum ResetError {
     #[error("a {0} certificate may not give up records; use one of role admin")]
     WrongRole(Role),
     /// It could not be compared with the log, for this reason.
-    #[error("{0} was not emptied, since its records could not be compared with the log: {1}")]
+    #[error(
+        "{0} was not emptied, since it may have the last copy of records, and could not be compared with the log: {1}; \
+         first start the other units or give them up, as `milonga cluster status` says"
+    )]
     NotCompared(ServerName, String),
     /// It did not answer, or refused.
     #[error(transparent)]

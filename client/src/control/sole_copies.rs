@@ -1,7 +1,8 @@
 //! Records that only a removed unit holds. Such a unit is not emptied automatically, and its
 //! records can be appended again.
 //!
-//! There are two causes. Positions were given up while the unit was down. Or its chain continued by
+//! There are three causes. The units that stayed are dead or damaged. Positions were given up while
+//! the unit was down, maybe with too low an end. Or its chain continued by
 //! trusting restarted units (P3): if those had older directories, which may go undetected, the
 //! missing unit has the only copy. An older directory lacks the newest records, so the unit's last
 //! records are looked for in the log. In all other cases the other units prove that what they lack
@@ -12,8 +13,8 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Address, Chain, Identity, Layout, Position, ServerEntry, ServerKind, Span, Stamp, StreamId,
-    Term,
+    Address, Chain, Identity, Layout, Position, ServerDescription, ServerEntry, ServerKind, Span,
+    Stamp, StreamId, Term,
 };
 
 use crate::append::outcome::AppendError;
@@ -41,7 +42,9 @@ const READ_BYTES: u32 = 1 << 20;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReappendError {
     /// The unit or the log could not be read.
-    #[error("{0}; records that were appended again stay; repeat the command")]
+    #[error(
+        "{0}; records that were appended again stay; repeat the command once the log can be read"
+    )]
     Unread(String),
     /// A record could not be appended.
     #[error("{0}; records that were appended again stay; repeat the command")]
@@ -93,6 +96,17 @@ pub fn reappend_records<'a>(
     })
 }
 
+/// The records that a comparison looks for.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum ComparisonScope {
+    /// All that the log lacks.
+    All,
+    /// Those above the last window that the log has completely.
+    Newest,
+    /// Those at positions that no listed unit can read.
+    Unreadable,
+}
+
 /// The records of a unit that the log lacks.
 pub(super) struct SoleCopies {
     unit: ServerEntry,
@@ -137,26 +151,32 @@ impl SoleCopies {
         }
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
-        for lost in &newest.lost {
-            held.compare(log, lost.intersect(stored), limit, false)
+        let mut has_lost = false;
+        for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
+            has_lost |= !lost.is_empty();
+            held.compare(log, lost, limit, ComparisonScope::All).await?;
+        }
+        if has_lost || continued_on_trust(log, newest, description.identity).await? {
+            held.compare(log, stored, limit, ComparisonScope::Newest)
                 .await?;
         }
-        if continued_on_trust(log, newest, description.identity).await? {
-            held.compare(log, stored, limit, true).await?;
+        // This reads all of the unit. Caretakers empty no unit in that state.
+        if all && has_unsound_chain(log, newest).await {
+            held.compare(log, stored, limit, ComparisonScope::Unreadable)
+                .await?;
         }
         held.drop_reappended(log, if all { u64::MAX } else { REAPPENDED_WITHIN })
             .await?;
         Ok(held)
     }
 
-    /// Compares `span` backwards until `limit` records are missing. With `newest`, stops at the
-    /// first window that the log has completely.
+    /// Compares `span` backwards until `limit` records are missing.
     fn compare<'a>(
         &'a mut self,
         log: &'a Log,
         span: Span,
         limit: usize,
-        newest: bool,
+        scope: ComparisonScope,
     ) -> BoxFuture<'a, Result<(), Interruption>> {
         Box::pin(async move {
             let mut above = span.end;
@@ -166,12 +186,18 @@ impl SoleCopies {
                 let has_records = !records.is_empty();
                 let mut below_end: Vec<Position> = records.keys().copied().collect();
                 below_end.retain(|position| *position < self.end);
+                if scope == ComparisonScope::Unreadable {
+                    records.retain(|position, _| *position < self.end);
+                }
                 let mut rest = &below_end[..];
                 while !rest.is_empty() {
                     let entries = log.read_first(rest, READ_BYTES as usize).await?;
                     rest = &rest[entries.len().clamp(1, rest.len())..];
                     for entry in &entries {
                         let is_there = match &entry.kind {
+                            kind if scope == ComparisonScope::Unreadable => {
+                                *kind != EntryKind::Unknown
+                            }
                             EntryKind::Data { stamp, .. } => {
                                 records.get(&entry.position) == Some(stamp)
                             }
@@ -185,7 +211,7 @@ impl SoleCopies {
                         }
                     }
                 }
-                if newest && has_records && records.is_empty() {
+                if scope == ComparisonScope::Newest && has_records && records.is_empty() {
                     break;
                 }
                 let missing = records.into_iter();
@@ -260,6 +286,20 @@ impl SoleCopies {
         positions.sort_unstable();
         spans::of_positions(&positions)
     }
+}
+
+/// The description of a listed unit, if it answers and knows of no damage.
+pub(super) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<ServerDescription> {
+    let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
+    description.filter(|now| now.damaged == 0 && now.state != "failed")
+}
+
+/// True if all units of some chain are silent or damaged.
+async fn has_unsound_chain(log: &Log, layout: &Layout) -> bool {
+    let sound = join_all(layout.units.iter().map(|unit| describe_sound(log, unit))).await;
+    let sound: Vec<_> = sound.iter().flatten().map(|it| it.identity).collect();
+    let mut chains = layout.chains();
+    chains.any(|(chain, _)| chain.unreachable || !chain.units.iter().any(|it| sound.contains(it)))
 }
 
 /// True if the last chain of `unit` continued by trusting restarted units (P3), or is not known.
