@@ -1228,6 +1228,55 @@ fn a_damaged_footer_costs_a_scan_and_is_repaired() {
     );
 }
 
+/// Regression: the repair replaced the footer by one without the whole batch.
+#[test]
+fn a_repair_keeps_the_intact_records_of_a_damaged_last_batch() {
+    for is_footer_damaged in [false, true] {
+        let disk = disk(8);
+        let mut store = open(&disk);
+        for position in 0..100 {
+            let batch = [entry(position, 1, 40), entry(1_000 + position, 2, 500)];
+            store.commit(&batch).unwrap();
+            tidy(&mut store);
+        }
+        drop(store);
+        let name = &data_files(&disk)[0];
+        let last = inspect(&*disk.attach(), false).unwrap().files[0].span;
+        let last = last.unwrap().end.0 - 1;
+        let record = payload(last, 2, 500).into_bytes();
+        disk.flip(name, find(&disk, name, &record), 1);
+        if is_footer_damaged {
+            disk.flip(name, FILE_BYTES - 45, 1);
+        }
+        let before = disk.bytes(name);
+
+        let report = inspect(&*disk.attach(), true).unwrap();
+
+        assert_ne!(report.violations, []);
+        assert!(disk.bytes(name) == before, "{is_footer_damaged}");
+    }
+}
+
+/// FILE-7. Regression: only a start noticed it.
+#[test]
+fn the_inspector_misses_the_newest_file_of_a_stopped_store() {
+    let disk = disk(8);
+    let mut store = open(&disk);
+    for position in 0..100 {
+        store.commit(&[entry(position, 1, 500)]).unwrap();
+        tidy(&mut store);
+    }
+    drop(store);
+    let newest = inspect(&*disk.attach(), false).unwrap().files.pop();
+    let name = data_files(&disk)[newest.unwrap().number as usize - 1].clone();
+    disk.attach().remove(&name).unwrap();
+
+    let report = inspect(&*disk.attach(), false).unwrap();
+
+    assert_eq!(report.violations.len(), 1, "{report:?}");
+    assert_eq!(report.violations[0].file, "progress");
+}
+
 /// D1: the disk alone decides what survives; a directory on a real file system opens as it was
 /// left.
 #[test]

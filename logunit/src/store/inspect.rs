@@ -21,7 +21,7 @@ use super::format::{
 use super::recovery::{FileContents, is_truncated};
 use super::scan::{ScanStep, ScannedRecord, Scanner, read};
 use super::streams::Tails;
-use super::trimmed_streams;
+use super::{progress, trimmed_streams};
 
 /// Content and damage of a directory.
 #[derive(Clone, Debug, Serialize)]
@@ -205,6 +205,12 @@ impl<'a> Inspection<'a> {
         }
         self.report.files.reverse();
         self.missing();
+        let saved = progress::load(self.disk, self.owner, names)?.batch;
+        let last = self.report.files.last().map_or(0, |file| file.last_batch);
+        if saved > last {
+            let what = format!("batches after {last} are missing or damaged; there were {saved}");
+            self.violation(directory::PROGRESS, 0, what);
+        }
         let tails = &mut Tails::default();
         if let Err(why) = trimmed_streams::load(self.disk, self.owner, names, tails)? {
             self.violation(directory::STREAMS, 0, why.to_string());
@@ -352,22 +358,24 @@ impl<'a> Inspection<'a> {
         key: FileKey,
     ) -> Result<(), OpenError> {
         let frozen = scanned.index.freeze();
-        let good = if let Some((summary, index)) = DataFile::read_footer(&key, &**file) {
+        // A footer that verifies is never replaced: it finds the intact records of damaged batches.
+        if let Some((summary, index)) = DataFile::read_footer(&key, &**file) {
+            found.footer = "written";
             let same = summary.last == scanned.summary.last && index.same_records(&frozen);
-            let good = same || !summary.whole;
-            found.footer = if good { "written" } else { "damaged" };
-            good
-        } else {
-            if DataFile::has_trailer(&key, &**file) {
-                found.footer = "damaged";
+            if summary.whole && !same {
+                let what = "batches that the footer lists are damaged";
+                self.violation(name, scanned.summary.data_end, what);
             }
-            false
-        };
-        if found.footer == "damaged" {
-            self.violation(name, file.size(), "the footer contradicts the batches");
+            return Ok(());
         }
-        let is_closed = self.newer.is_some();
-        if self.repair && is_closed && !good && scanned.summary.whole {
+        if DataFile::has_trailer(&key, &**file) {
+            found.footer = "damaged";
+            self.violation(name, file.size(), "the footer is damaged");
+        }
+        // A new footer would hide the loss of the last batches from a start (RECOVERY-4).
+        let is_complete =
+            self.newer.as_ref().map(|newer| newer.after) == Some(scanned.summary.last);
+        if self.repair && is_complete && scanned.summary.whole {
             let mut data = DataFile::new(key, Arc::clone(file), scanned.summary.clone());
             data.write_footer(&frozen)
                 .map_err(OpenError::io("write a footer"))?;
