@@ -398,6 +398,21 @@ fn refused_changes_say_why_and_what_to_do() {
     bench.check();
 }
 
+/// Regression: the command that `cluster status` advises for `waits` was a usage error.
+#[test]
+fn an_admin_gives_up_two_units_at_once() {
+    let shape = ["--chains", "1", "--layout-servers", "1", "--spares", "0"];
+    let mut bench = Bench::new(&shape);
+    bench.append(10);
+    let remove = ["cluster", "remove", "unit", "unit-2,unit-3", "--now"];
+    bench.dev.run(&remove).refused(2, &["expected one name"]);
+
+    let forced = [&remove[..], &["--force-lose-data"]].concat();
+    bench.dev.run(&forced).done();
+
+    bench.check();
+}
+
 /// P7: the data that may be lost is listed before the change, and recorded in the layout.
 #[test]
 fn an_admin_gives_up_what_only_a_dead_unit_held() {

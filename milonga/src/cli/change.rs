@@ -339,12 +339,16 @@ fn remove(
     instead: Vec<String>,
 ) -> Outcome<ChangeRequest> {
     let [unit] = names.as_slice() else {
-        if !matches!(part, ClusterPart::Chain) {
-            return Err(Failure::usage(
-                "expected one name; only chains can be removed several at a time",
-            ));
-        }
-        return remove_chains(&names, force, instead);
+        return match part {
+            ClusterPart::Chain => remove_chains(&names, force, instead),
+            ClusterPart::Unit if now && force && instead.is_empty() => {
+                let unit = names.join(",");
+                Ok(ChangeRequest::Evict { unit, force })
+            }
+            ClusterPart::Unit | ClusterPart::Spare | ClusterPart::Standby => Err(Failure::usage(
+                "expected one name; several only of chains, or of units with --now --force-lose-data",
+            )),
+        };
     };
     let unit = unit.clone();
     Ok(match (part, force) {
