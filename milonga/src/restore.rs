@@ -12,7 +12,7 @@ use milonga_wire::DecidedLayout;
 
 use crate::backup::BackupProgress;
 use crate::backup::stored::StoredBackup;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::mirror::remove_mirror_cursors;
 use crate::output::notice;
 
@@ -44,6 +44,13 @@ impl PendingRestore {
         progress: BackupProgress<'_>,
     ) -> Outcome<Arc<DecidedLayout>> {
         let (saved, end) = (&mut self.saved, self.end);
+        // Only the cluster's id tells clients and front ends that their state is of another history.
+        if saved.summary.cluster == log.caller().cluster {
+            return Err(Failure::conflict(
+                "these are the certificates of the cluster that was backed up, whose running clients would mix up both logs; \
+                 expected new ones: run `milonga certs init` in another directory, and start the blank servers with those",
+            ));
+        }
         if self.keeps_all && end > Position::FIRST {
             // This comes first, so that no caretaker reads the restored policy without it.
             control::begin_restore(log, genesis, saved.identity(), end).await?;

@@ -343,6 +343,10 @@ fn what_is_no_backup_is_refused_and_nothing_is_written_over() {
     run(&restore).refused(5, &["no finished backup", "cluster backup"]);
 
     dev.run(&["cluster", "backup", backup]).done();
+    // Regression: front ends of the old cluster went on with their old state.
+    let servers = ["--layout", "a:1", "--sequencer", "a:2", "--chain", "a:3"];
+    dev.run(&[&["cluster", "restore", backup], &servers[..]].concat())
+        .refused(4, &["certs init"]);
     // Directories of clusters are refused as targets, both of a restore and of a backup.
     let there = dev.file("");
     let mut other = Dev::start(&SHAPE);
