@@ -144,6 +144,9 @@ impl Frontend {
         let view = Objects::new(log).open::<Keyspace>(name).await?;
         view.sync().await?;
         let (caller, dropped) = (log.caller(), CancellationToken::new());
+        if !caller.may_write_to(view.stream()) {
+            tracing::warn!("writes will fail: the certificate is limited to other streams");
+        }
         let cluster_id = hash(caller.cluster.to_string().as_bytes());
         let shared = Arc::new(FrontendState {
             cluster_id,

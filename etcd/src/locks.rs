@@ -165,7 +165,10 @@ impl Frontend {
         let (reply, queued) = oneshot::channel();
         // In a task, which finds out if the caller goes meanwhile, and drops the key.
         self.host().tasks.spawn(async move {
-            let _ = reply.send(front.write_queued(&name, lease, value).await);
+            // After a pause of this process, cancellations are read together with their requests.
+            if !reply.is_closed() {
+                let _ = reply.send(front.write_queued(&name, lease, value).await);
+            }
         });
         queued.await.unwrap_or(Err(EtcdError::TimedOut))
     }
@@ -335,6 +338,7 @@ fn oldest(keyspace: &Keyspace, prefix: &Bytes) -> Option<KeyValue> {
 mod tests {
     use std::time::Duration;
 
+    use futures_util::FutureExt;
     use milonga_wire::{Request, UnitRequest};
     use miniature::{Cluster, Fault, Gate};
     use tokio::task::JoinHandle;
@@ -342,6 +346,21 @@ mod tests {
     use super::*;
     use crate::leases::tests::frontend;
     use crate::proto::LeaseId;
+
+    /// Regression: a front end that resumed took locks again that their callers had released elsewhere.
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_is_cancelled_as_it_arrives_writes_nothing() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let request = LockRequest {
+            name: "mutex".into(),
+            lease: 0,
+        };
+
+        assert!(front.clone().lock(request).now_or_never().is_none());
+
+        front.host().clock.sleep(Duration::from_secs(5)).await;
+        assert_eq!(front.read(Keyspace::revision).await.unwrap(), 1);
+    }
 
     /// Its lease may live on, and the key would hold up all waiters behind it.
     #[tokio::test(start_paused = true)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::Uri;
 use axum::http::{self, StatusCode, Version, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
@@ -61,7 +62,7 @@ pub(crate) struct EtcdOptions {
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:2379")]
     pub(crate) listen: SocketAddr,
     /// URL advertised to clients [default: that of ADDR].
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = parse_url)]
     pub(crate) advertise: Option<String>,
     /// Keyspace: front ends with the same name serve the same keys.
     #[arg(long, value_name = "NAME", default_value = KEYSPACE, value_parser = NonEmptyStringValueParser::new())]
@@ -86,6 +87,16 @@ pub(crate) struct EtcdOptions {
     pub(crate) import: Option<PathBuf>,
     #[command(flatten)]
     encryption: EncryptionOptions,
+}
+
+/// Accepts a URL that clients can use: one bad entry in the member list fails those that try all members.
+fn parse_url(text: &str) -> Result<String, &'static str> {
+    let url = text.parse::<Uri>().unwrap_or_default();
+    let is_valid = matches!(url.scheme_str(), Some("http" | "https"))
+        && !matches!(url.host(), None | Some("" | "0.0.0.0" | "[::]"));
+    let expected =
+        "expected a URL at which clients reach this front end, such as https://db-1:2379";
+    is_valid.then(|| text.to_owned()).ok_or(expected)
 }
 
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {

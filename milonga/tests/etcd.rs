@@ -265,6 +265,11 @@ fn a_front_end_refuses_what_it_cannot_protect_or_serve() {
     let (code, why) = run(&["0.0.0.0:0", "--plaintext"]);
     assert_eq!(code, Some(2), "{why}");
     assert!(why.contains("--advertise"), "{why}");
+    for url in ["db-1:2379", "http://0.0.0.0:2379"] {
+        let (code, why) = run(&["127.0.0.1:0", "--advertise", url, "--import", &file]);
+        assert_eq!(code, Some(2), "{why}");
+        assert!(why.contains("expected a URL"), "{why}");
+    }
 }
 
 /// Sends a request over TLS, as `who`. None if the front end refuses the connection.
