@@ -259,6 +259,22 @@ impl Catalog {
         self.groups.get(group).map(|group| group.generation.number)
     }
 
+    /// Updates that stop all running front ends, and remove the members of all groups (KAFKA-9).
+    pub(crate) fn removals_of_participants(&self) -> Vec<CatalogUpdate> {
+        let brokers = self.brokers();
+        let brokers = brokers.map(|(broker, _, renewed)| CatalogUpdate::Leave { broker, renewed });
+        let groups = self.used_groups().into_iter().map(|group| {
+            let last = &self.groups[&group].generation;
+            let generation = SavedGeneration {
+                number: last.number.saturating_add(1),
+                protocol_type: last.protocol_type.clone(),
+                ..SavedGeneration::default()
+            };
+            CatalogUpdate::SaveGeneration { group, generation }
+        });
+        brokers.chain(groups).collect()
+    }
+
     /// Groups with members.
     pub(crate) fn used_groups(&self) -> Vec<String> {
         let groups = self.groups.iter();

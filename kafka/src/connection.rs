@@ -120,8 +120,9 @@ impl Frontend {
             let Ok(Some(frame)) = frame else {
                 return Ok(());
             };
-            // The request may have waited in the socket while this process was suspended.
-            if self.online_period() != period {
+            // The request may have waited in the socket while this process was suspended. Without the
+            // log, answers would name this front end as a leader.
+            if period.is_none() || self.online_period() != period {
                 while let Some((_, answer)) = writes.next().await {
                     clock.within(SEND_MAX, send(&mut writer, answer)).await??;
                 }

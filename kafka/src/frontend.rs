@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use milonga_client::Log;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
@@ -42,6 +43,8 @@ const CLEANUP: Duration = Duration::from_secs(60);
 const DRAIN: Duration = Duration::from_millis(300);
 /// Time without the log after which clients go to other front ends.
 const OFFLINE_AFTER: Duration = Duration::from_secs(8);
+/// Updates that an adoption appends concurrently, so that they share a batch.
+const REMOVED_TOGETHER: usize = 256;
 
 /// Bytes of batches in all responses that are being read or sent. Beyond that, responses are small.
 const RESPONSE_BUDGET_BYTES: usize = 256 << 20;
@@ -87,22 +90,20 @@ fn is_local(host: &str) -> bool {
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Removes the front ends of another cluster from the catalogue of a restored backup or a promoted
-/// mirror: clients would go on to write there. Returns the position since which it is this cluster's.
+/// Removes the front ends and group members of another cluster from the catalogue of a restored backup or a
+/// promoted mirror: clients would go on to write there, or commit its offsets here. Returns the position since which it is this cluster's.
 async fn adopt(catalog: &View<Catalog>, name: &str) -> Result<Position, OpenError> {
     let own = catalog.log().caller().cluster.to_string();
     // Read first: front ends of this cluster join only after the owner has changed.
-    let running = |catalog: &Catalog| catalog.brokers().map(|(id, _, at)| (id, at)).collect();
-    let running: Vec<_> = catalog.read(running).await?;
+    let removals = catalog.read(Catalog::removals_of_participants).await?;
     let owner = Register::open(catalog.objects(), &format!("{name}/cluster")).await?;
     let mut known = owner.get().await?;
     loop {
         match &known {
             Some(known) if known.value == own => return Ok(known.version),
             Some(_) => {
-                for &(broker, renewed) in &running {
-                    let leave = CatalogUpdate::Leave { broker, renewed };
-                    let _ = catalog.update(&leave).await?;
+                for some in removals.chunks(REMOVED_TOGETHER) {
+                    try_join_all(some.iter().map(|it| catalog.update(it))).await?;
                 }
             }
             None => {}
@@ -194,14 +195,13 @@ impl Frontend {
     /// [`StartError`].
     pub async fn open(log: &Log, mut options: FrontendOptions) -> Result<Self, StartError> {
         options.sources.push(("map", open_map));
-        let catalog = Objects::new(log).open::<Catalog>(&options.name).await?;
+        let objects = Objects::new(log);
+        Self::register(&objects);
+        let catalog = objects.open::<Catalog>(&options.name).await?;
         let adopted = adopt(&catalog, &options.name).await?;
         check_reach(&catalog, &options).await?;
         let transactions = format!("{}/transactions", options.name);
-        let transactions = catalog
-            .objects()
-            .open::<Transactions>(&transactions)
-            .await?;
+        let transactions = objects.open::<Transactions>(&transactions).await?;
         // Loaded from the start: it decides what partitions hold, and when transactions take too long.
         transactions.sync().await.map_err(OpenError::from)?;
         let incarnation = log.host().random.next();
@@ -389,7 +389,9 @@ impl Frontend {
     async fn follow(&self, pause: Duration) -> Duration {
         let before = self.shared.catalog.played();
         if let Err(error) = self.shared.catalog.sync().await {
-            tracing::debug!(%error, "the log cannot be followed");
+            if pause < PAUSE {
+                tracing::warn!(%error, "the log cannot be followed; clients are sent away");
+            }
             return PAUSE;
         }
         if self.online_period().is_none() {

@@ -28,6 +28,18 @@ async fn begin_transaction(front: &Frontend, producer: ProducerName) {
     added.await.unwrap();
 }
 
+/// Makes `copy` a cluster with the present records of `original`, as a restore does.
+async fn promote_copy(original: &Cluster, copy: &Cluster) {
+    let source = connect_as(original, Role::Control);
+    let mirror = connect_as(copy, Role::Control);
+    let end = source.end().await.unwrap().counter;
+    let mut copier = MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+    while copier.position() < end {
+        copier.copy().await.unwrap();
+    }
+    promote(&mirror, None).await.unwrap();
+}
+
 /// KAFKA-5. Regression: it aborted the next one, whose records were acknowledged.
 #[tokio::test(start_paused = true)]
 async fn a_late_end_of_a_transaction_leaves_the_next_one_open() {
@@ -48,6 +60,95 @@ async fn a_late_end_of_a_transaction_leaves_the_next_one_open() {
 
     assert_eq!(late, Err(KafkaError::NotCoordinator));
     other.end_transaction("p", producer, true).await.unwrap();
+}
+
+/// KAFKA-5. Regression: the next transaction committed the offsets of an aborted one.
+#[tokio::test(start_paused = true)]
+async fn late_offsets_and_partitions_do_not_join_the_next_transaction() {
+    for is_offset in [true, false] {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+        create(&slow, "t").await;
+        let producer = slow.begin_producer("p", 60_000, None).await.unwrap();
+        begin_transaction(&slow, producer).await;
+        let gate = hold_next_append(&cluster);
+        let add = async || {
+            let (arrival, offsets) = (slow.arrival(), vec![offset_of(0)]);
+            if is_offset {
+                return slow
+                    .add_offsets(arrival, "p", producer, "g".into(), offsets)
+                    .await;
+            }
+            slow.add_partitions("p", producer, vec![offset_of(0).0])
+                .await
+        };
+
+        let aborted = async {
+            gate.arrived().await;
+            other.end_transaction("p", producer, false).await.unwrap();
+            cluster.rule(|_, _| Some(Fault::Down));
+            other.log().host().clock.sleep(SECOND * 2).await;
+            cluster.heal();
+            gate.open();
+        };
+        let (late, ()) = tokio::join!(biased; add(), aborted);
+
+        assert_eq!(late, Err(KafkaError::NotCoordinator), "{is_offset}");
+        let began = other
+            .shared
+            .transactions
+            .read(|it| it.get("p").unwrap().began);
+        assert_eq!(began.await.unwrap(), None);
+        assert_eq!(add().await, Ok(()), "a retry is served");
+    }
+}
+
+/// Regression: no front end could start, since the catalogue was replayed before the type of the
+/// transactions was known.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_starts_after_a_commit_whose_writer_died_before_its_decision() {
+    let cluster = Cluster::with_writes(1, 1, 1, 1, true);
+    let dying = front_end(&cluster, 1).await;
+    create(&dying, "t").await;
+    let producer = dying.begin_producer("p", 60_000, None).await.unwrap();
+    let added = dying.add_offsets(
+        dying.arrival(),
+        "p",
+        producer,
+        "g".into(),
+        vec![offset_of(0)],
+    );
+    added.await.unwrap();
+    let mut appends = 0;
+    cluster.rule(move |_, request| {
+        let is_append = request.verb() == "take tokens";
+        appends += u32::from(is_append);
+        (is_append && appends > 1).then_some(Fault::Down)
+    });
+    dying.end_transaction("p", producer, true).await.unwrap();
+    // The copy has no writer that could still publish the decision.
+    let copy = Cluster::another(1);
+    promote_copy(&cluster, &copy).await;
+
+    let front = front_end(&copy, 2).await;
+
+    let saved = front.read(|catalog| catalog.groups["g"].offsets.len());
+    assert_eq!(saved.await, Ok(1));
+}
+
+/// Regression: it named itself as the leader of partitions that it could not serve, for minutes.
+#[tokio::test(start_paused = true)]
+async fn a_front_end_without_the_log_serves_no_new_client() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    cluster.rule(|_, _| Some(Fault::Down));
+    front.log().host().clock.sleep(OFFLINE_AFTER).await;
+    let (mut client, server) = duplex(1 << 10);
+    client.write_all(&produce(0)).await.unwrap();
+
+    let served = front.serve(server, "h").await;
+
+    assert!(matches!(served, Err(crate::ConnectionError::Outage)));
 }
 
 /// KAFKA-4. Regression: the group's offsets went back, and its next consumer repeated records.
@@ -204,7 +305,13 @@ async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (behind, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
     let producer = other.begin_producer("p", 900_000, None).await.unwrap();
-    let added = other.add_offsets("p", producer, "g".to_owned(), vec![offset_of(0)]);
+    let added = other.add_offsets(
+        other.arrival(),
+        "p",
+        producer,
+        "g".to_owned(),
+        vec![offset_of(0)],
+    );
     added.await.unwrap();
     behind.objects().sync().await.unwrap();
     let sequencer = cluster.layout().sequencer.name.to_string();
@@ -243,13 +350,7 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
     let open = theirs.begin_producer("p", 60_000, None).await.unwrap();
     let idle = theirs.begin_producer("q", 60_000, None).await.unwrap();
     begin_transaction(&theirs, open).await;
-    let source = connect_as(&original, Role::Control);
-    let mirror = connect_as(&copy, Role::Control);
-    let mut copier = MirrorCopier::begin(&source, &mirror, false).await.unwrap();
-    while copier.position() < theirs.shared.transactions.played() {
-        copier.copy().await.unwrap();
-    }
-    promote(&mirror, None).await.unwrap();
+    promote_copy(&original, &copy).await;
     let uncopied = theirs.begin_producer("p", 60_000, None).await.unwrap();
 
     let (own, other) = tokio::join!(front_end(&copy, 2), front_end(&copy, 3));
@@ -257,7 +358,8 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
     let fenced = Err(KafkaError::InvalidProducerEpoch);
     let added = own.add_partitions("p", open, vec![("t".to_owned(), 0)]);
     assert_eq!(added.await, fenced);
-    assert_eq!(own.add_offsets("p", open, "g".into(), vec![]).await, fenced);
+    let added = own.add_offsets(own.arrival(), "p", open, "g".into(), vec![]);
+    assert_eq!(added.await, fenced);
     assert_eq!(own.end_transaction("p", open, true).await, fenced);
     assert_eq!(own.end_transaction("q", idle, true).await, fenced);
     assert_eq!(*own.shared.adopted.lock(), *other.shared.adopted.lock());
@@ -265,4 +367,39 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
     begin_transaction(&other, next).await;
     assert!(other.end_transaction("p", uncopied, true).await.is_err());
     other.end_transaction("p", next, true).await.unwrap();
+}
+
+/// KAFKA-9. Regression: its offset lay above the partition's end, so the group skipped new records.
+#[tokio::test(start_paused = true)]
+async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
+    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let theirs = front_end(&original, 1).await;
+    let (id, generation) = join(&theirs).await;
+    promote_copy(&original, &copy).await;
+    let own = front_end(&copy, 2).await;
+
+    let committed = own.commit_offsets(member(&id, generation), vec![offset_of(0)]);
+
+    assert_eq!(committed.await, Err(KafkaError::UnknownMember));
+    assert!(join(&own).await.1 > generation);
+}
+
+/// Regression: the time in a backup counted, so groups lost their offsets a minute after a restore.
+#[tokio::test(start_paused = true)]
+async fn a_group_of_an_old_copy_is_kept_for_another_week() {
+    const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let theirs = front_end(&original, 1).await;
+    let committed = theirs.commit_offsets(member("", -1), vec![offset_of(0)]);
+    committed.await.unwrap();
+    create(&theirs, "t").await;
+    promote_copy(&original, &copy).await;
+    let own = front_end(&copy, 2).await;
+    // In this cluster the time of a record is its position.
+    let adopted = own.shared.adopted.lock().unwrap();
+
+    for (since, groups) in [(adopted, 1), (adopted.next(), 0)] {
+        own.clean_up_at(WEEK_MS + since.0).await.unwrap();
+        assert_eq!(own.read(|it| it.groups.len()).await, Ok(groups));
+    }
 }

@@ -107,7 +107,7 @@ async fn delete_below(
 
 impl Frontend {
     /// Makes the types of catalogues and transactions known to `objects`, for snapshots without a front
-    /// end. Snapshots of partitions would release nothing.
+    /// end, and to decide a commit whose front end has died. Snapshots of partitions would release nothing.
     pub fn register(objects: &Objects) {
         objects.register::<Catalog>();
         objects.register::<Transactions>();
@@ -138,6 +138,7 @@ impl Frontend {
     /// # Errors
     /// [`PlayError`]: the log could not be read.
     pub async fn feeds_of(objects: &Objects, source: &str) -> Result<Vec<String>, PlayError> {
+        Self::register(objects);
         let (all, mut feeds) = (objects.all().await?.into_iter(), vec![]);
         for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
             let catalog: View<Catalog> = objects.host(listed.stream);
@@ -183,6 +184,7 @@ impl Frontend {
     /// # Errors
     /// [`OpenError`]. Some topics may have been changed; call it again.
     pub async fn keep_old_records(objects: &Objects) -> Result<(), OpenError> {
+        Self::register(objects);
         let all = objects.all().await?.into_iter();
         for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
             let catalog: View<Catalog> = objects.host(listed.stream);
@@ -538,6 +540,10 @@ impl Frontend {
     async fn forget_unused(&self, now_ms: u64) -> Result<(), KafkaError> {
         let objects = self.shared.catalog.objects();
         let since = older_than(objects, UNUSED_MS, now_ms).await?;
+        // Time spent in a backup does not count.
+        if self.shared.adopted.lock().is_none_or(|it| since <= it) {
+            return Ok(());
+        }
         let groups = self.read_stale(|catalog| catalog.unused_groups(since));
         for group in groups {
             let unchanged_since = Some(since);

@@ -202,7 +202,7 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
         let (offset, metadata) = (5, String::new());
         let read = vec![((topic.to_owned(), 0), CommittedOffset { offset, metadata })];
         front
-            .add_offsets("p", producer, "g".into(), read)
+            .add_offsets(front.arrival(), "p", producer, "g".into(), read)
             .await
             .unwrap();
     }

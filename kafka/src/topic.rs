@@ -8,6 +8,7 @@ use crate::batch::{TopicRecord, of_records};
 use crate::catalog::{Catalog, object_of};
 use crate::partition::{Partition, PartitionUpdate};
 use crate::settings::CHANGES;
+use crate::transactions::Transactions;
 
 /// A topic that transactions write to. Consumers get its records from any front end.
 ///
@@ -58,6 +59,8 @@ impl Topic {
         front_ends: &str,
         topic: &str,
     ) -> Result<Option<Self>, OpenError> {
+        // To decide a commit whose front end has died.
+        objects.register::<Transactions>();
         let Some(catalog) = objects.find::<Catalog>(front_ends).await? else {
             return Ok(None);
         };

@@ -1,5 +1,8 @@
 //! Transactions of producers at a front end. Any front end may serve any transaction: the log decides.
 
+use std::time::Duration;
+
+use milonga_host::Moment;
 use milonga_objects::{DecideError, TransactError, View};
 use milonga_wire::{Position, Role};
 
@@ -16,6 +19,17 @@ use crate::transactions::{
 const PARTITIONS_MAX: usize = 60;
 /// Longest time that a transaction may stay open, as in Kafka.
 const TIMEOUT_MS_MAX: i32 = 900_000;
+/// Time after which a client may have repeated its request at another front end, and gone on.
+const LATE_AFTER: Duration = Duration::from_secs(1);
+
+/// The state of a front end when a request arrived. Requests do not name their transaction.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestArrival {
+    at: Moment,
+    period: Option<u64>,
+    /// The transactions had been replayed up to here.
+    played: Position,
+}
 
 impl From<TransactError<Self>> for KafkaError {
     fn from(error: TransactError<Self>) -> Self {
@@ -47,11 +61,11 @@ impl Frontend {
             return Err(KafkaError::InvalidTransactionTimeout);
         }
         let fresh = (self.log().host().random.next() >> 1).cast_signed();
-        let (period, adopted) = (self.online_period(), self.adopted()?);
+        let (arrival, adopted) = (self.arrival(), self.adopted()?);
         loop {
             let find = |all: &Transactions| all.get(id).cloned();
             let before = self.shared.transactions.read(find).await?;
-            self.check_online(period)?;
+            self.check_timely(arrival, before.as_ref())?;
             if let (Some(before), Some(_)) = (&before, expected)
                 && Some(before.producer) != expected
             {
@@ -85,6 +99,7 @@ impl Frontend {
         if !added.iter().all(|(topic, _)| self.may_write(topic)) {
             return Err(KafkaError::TopicForbidden);
         }
+        let arrival = self.arrival();
         self.check_cluster(id).await?;
         let named = added
             .iter()
@@ -97,7 +112,9 @@ impl Frontend {
         let transactions = &self.shared.transactions;
         let begun = transactions.objects().transact(|write| {
             let known = |all: &Transactions| {
-                let known = &all.of(id, producer)?.partitions;
+                let entry = all.of(id, producer)?;
+                self.check_timely(arrival, Some(entry))?;
+                let known = &entry.partitions;
                 let new = added.iter().filter(|name| !known.contains(*name));
                 Ok::<_, KafkaError>(known.len() + new.count())
             };
@@ -127,6 +144,7 @@ impl Frontend {
     /// Adds offsets of a group to the transaction of a producer.
     pub(crate) async fn add_offsets(
         &self,
+        arrival: RequestArrival,
         id: &str,
         producer: ProducerName,
         group: String,
@@ -139,20 +157,29 @@ impl Frontend {
             partitions: vec![],
             group: Some((group, offsets)),
         };
-        self.shared.transactions.update(&extend).await?.1
+        let transactions = &self.shared.transactions;
+        let added = transactions.objects().transact(|write| {
+            let check =
+                |all: &Transactions| self.check_timely(arrival, Some(all.of(id, producer)?));
+            write.read_part(transactions, part_of(id), check)??;
+            write.update(transactions, &extend);
+            Ok(())
+        });
+        added.await.map(drop).map_err(KafkaError::from)
     }
 
     /// Adds the offsets of a group's member to the transaction of a producer. After an error the
     /// producer must abort it.
     pub(crate) async fn add_member_offsets(
         &self,
+        arrival: RequestArrival,
         id: &str,
         producer: ProducerName,
         name: MemberName,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
         let checked = self.check_offsets(&name, &offsets).await?;
-        let added = self.add_offsets(id, producer, name.group.clone(), offsets);
+        let added = self.add_offsets(arrival, id, producer, name.group.clone(), offsets);
         added.await?;
         // Members of a generation that was saved meanwhile may have read the old offsets.
         let saved = |catalog: &Catalog| catalog.generation_of(&name.group);
@@ -169,12 +196,12 @@ impl Frontend {
         producer: ProducerName,
         committed: bool,
     ) -> Result<(), KafkaError> {
-        let (period, mut began) = (self.online_period(), None);
+        let (arrival, mut began) = (self.arrival(), None);
         self.check_cluster(id).await?;
         loop {
             let find = |all: &Transactions| all.of(id, producer).cloned();
             let found = self.shared.transactions.read(find).await??;
-            self.check_online(period)?;
+            self.check_timely(arrival, Some(&found))?;
             if found.began.is_none() {
                 // The answer to an earlier request may have been lost.
                 let is_repeated = found.committed.is_none_or(|before| before == committed);
@@ -214,11 +241,28 @@ impl Frontend {
         Ok(())
     }
 
-    /// Checks that this front end has had the log since a request arrived in `period`. Otherwise the
-    /// entry that it has read may be of a later transaction or producer.
-    fn check_online(&self, period: Option<u64>) -> Result<(), KafkaError> {
-        let is_same = period.is_some() && period == self.online_period();
-        is_same.then_some(()).ok_or(KafkaError::NotCoordinator)
+    /// Notes that a request arrives now.
+    pub(crate) fn arrival(&self) -> RequestArrival {
+        RequestArrival {
+            at: self.log().host().clock.now(),
+            period: self.online_period(),
+            played: self.shared.transactions.played(),
+        }
+    }
+
+    /// Refuses a request whose `entry` may be of a later transaction or producer: this front end has lost the
+    /// log meanwhile, or was slow while the entry changed. The client's retry finds the entry unchanged.
+    fn check_timely(
+        &self,
+        arrival: RequestArrival,
+        entry: Option<&ProducerTransaction>,
+    ) -> Result<(), KafkaError> {
+        let is_online = arrival.period.is_some() && arrival.period == self.online_period();
+        let is_late = self.log().host().clock.now().since(arrival.at) >= LATE_AFTER
+            && entry.is_some_and(|entry| !entry.is_older_than(arrival.played));
+        (is_online && !is_late)
+            .then_some(())
+            .ok_or(KafkaError::NotCoordinator)
     }
 
     /// Ends a transaction in one record (KAFKA-5): at its producer's request, or because another

@@ -9,8 +9,8 @@
 //!   none ever does.
 //! - KAFKA-6 A producer aborts the transaction of the previous one with the same transactional id,
 //!   and fences it.
-//! - KAFKA-9 A restored backup or a promoted mirror fences the producers of the original cluster: it may
-//!   lack some of their batches, or their aborts.
+//! - KAFKA-9 A restored backup or a promoted mirror fences the producers and group members of the original
+//!   cluster: it may lack some of their batches, their aborts, or the records below their offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

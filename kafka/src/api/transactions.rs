@@ -63,11 +63,13 @@ impl Frontend {
         &self,
         request: &mut ClientRequest<'_>,
     ) -> Answer {
-        let body = &mut request.body;
+        let (arrival, body) = (self.arrival(), &mut request.body);
         let id = body.string()?;
         if request.api == ApiKey::AddOffsetsToTxn {
             let (producer, group) = (producer(body)?, body.string()?);
-            let added = self.add_offsets(&id, producer, group, vec![]).await;
+            let added = self
+                .add_offsets(arrival, &id, producer, group, vec![])
+                .await;
             let mut response = request.throttled(0);
             response.i16(KafkaError::group_code_of(&added));
             return Ok(response);
@@ -93,7 +95,7 @@ impl Frontend {
             generation,
             instance,
         };
-        let add = |offsets| self.add_member_offsets(&id, producer, name, offsets);
+        let add = |offsets| self.add_member_offsets(arrival, &id, producer, name, offsets);
         let results = self.commit_known(topics, add).await;
         let mut response = request.throttled(0);
         response.topics(&results, |response, result| {

@@ -26,7 +26,7 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
     let started = Arc::new(OnceLock::<Frontend>::new());
     let mut admin = None;
     if let Some(address) = options.admin {
-        let (started, scraped) = (started.clone(), started.clone());
+        let (started, scraped, checked) = (started.clone(), started.clone(), log.clone());
         let metrics =
             metrics.with_transient(move || scraped.get().map_or((), Frontend::report_lag));
         let ready = move || match started.get().map(Frontend::is_offline) {
@@ -34,6 +34,7 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
             Some(true) => Err(
                 "the log is unreachable, or this front end was replaced or is stopping".to_owned(),
             ),
+            Some(false) if checked.is_mirror() => Err("the cluster is a mirror".to_owned()),
             Some(false) => Ok(()),
         };
         admin = Some(admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?);
