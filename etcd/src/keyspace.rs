@@ -3,7 +3,8 @@
 //! Every change takes place at one record of the log. All front ends replay the same records, so they agree on
 //! every revision and every outcome.
 //!
-//! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position.
+//! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position. They
+//!   jump only on an operator's request.
 //! - ETCD-2 A transaction takes place as a whole or not at all.
 //! - ETCD-3 At a revision that is not compacted, a range always gives the same keys.
 //! - ETCD-4 A lease ends by a record, never by a clock; all its keys are removed at one revision.
@@ -105,6 +106,8 @@ pub(crate) enum KeyspaceUpdate {
     FirstHalf { id: u64, bytes: Bytes },
     /// The rest of that update, which takes place here.
     SecondHalf { id: u64, bytes: Bytes },
+    /// Jumps to a revision and compacts all below it, unless it has been reached.
+    RaiseRevision { revision: i64 },
 }
 
 impl KeyspaceUpdate {
@@ -332,6 +335,13 @@ impl Keyspace {
             },
             KeyspaceUpdate::Compact { revision } => {
                 self.compact(revision).map(|()| UpdateAnswer::Done)
+            }
+            KeyspaceUpdate::RaiseRevision { revision } => {
+                if revision > self.revision {
+                    self.revision = revision;
+                    self.compact(revision)?;
+                }
+                Ok(UpdateAnswer::Done)
             }
         }
     }

@@ -120,6 +120,24 @@ impl Frontend {
         Ok(self.done(revision))
     }
 
+    /// Raises the revision to `revision`, and compacts all below it. For a log that has lost its last records,
+    /// as after a restore: clients that know their revisions then read all keys again. Returns false,
+    /// and writes nothing, if that revision has been reached.
+    ///
+    /// # Errors
+    /// The reason why the log could not be read or written. Call it again.
+    pub async fn raise_revision(&self, revision: i64) -> Result<bool, String> {
+        let raise = async {
+            let is_lower = self.read(Keyspace::revision).await? < revision;
+            if is_lower {
+                self.update(&KeyspaceUpdate::RaiseRevision { revision })
+                    .await?;
+            }
+            Ok(is_lower)
+        };
+        raise.await.map_err(|error: EtcdError| error.to_string())
+    }
+
     /// One round of automatic compaction: notes the present revision among the `revisions` of earlier
     /// rounds, and compacts up to that of [`COMPACTIONS_PER_AGE`] rounds ago.
     pub(crate) async fn compact_oldest(self, revisions: &mut VecDeque<i64>) {

@@ -85,6 +85,11 @@ pub(crate) struct EtcdOptions {
     /// First imports an `etcdctl` snapshot into a new keyspace.
     #[arg(long, value_name = "FILE")]
     pub(crate) import: Option<PathBuf>,
+    /// First raises a lower revision to this one, and compacts all below it, like etcd's `--bump-revision
+    /// --mark-compacted`. After a restore or another loss, choose one above all that clients have seen: their
+    /// watches then fail, instead of missing changes.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..1 << 53))]
+    pub(crate) min_revision: Option<i64>,
     #[command(flatten)]
     encryption: EncryptionOptions,
 }

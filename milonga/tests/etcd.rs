@@ -244,6 +244,31 @@ fn front_ends_serve_the_same_keys_and_any_may_die() {
     assert_eq!(other.value_of("Zm9v"), Value::Null);
 }
 
+/// After a restore, clients know revisions that the log has lost.
+#[test]
+fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
+    let dev = Dev::start(&SMALL);
+    let (file, raise) = (dev.file("milonga.toml"), ["--min-revision", "1000"]);
+    let put = json!({"key": "YQ==", "value": "MQ=="});
+    let running = Frontend::start(&dev);
+    running.ask("/v3/kv/put", &put);
+
+    let raised = Frontend::start_with(&file, &raise);
+
+    assert_eq!(running.value_of("YQ=="), "MQ==");
+    let resume = json!({"create_request": {"key": "YQ==", "start_revision": 7}});
+    let mut lines = BufReader::new(raised.begin("/v3/watch", &resume)).lines();
+    let ended = lines.find(|line| line.as_ref().unwrap().contains("canceled"));
+    let ended: Value = serde_json::from_str(&ended.unwrap().unwrap()).unwrap();
+    assert_eq!(ended["result"]["compact_revision"], "1000");
+    assert_eq!(raised.ask("/v3/kv/put", &put)["header"]["revision"], "1001");
+    let restarted = Frontend::start_with(&file, &raise);
+    assert_eq!(
+        restarted.ask("/v3/kv/put", &put)["header"]["revision"],
+        "1002"
+    );
+}
+
 #[test]
 fn a_front_end_refuses_what_it_cannot_protect_or_serve() {
     let dev = Dev::start(&SMALL);

@@ -33,7 +33,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
     let snapshot = options.import.as_deref().map(read_snapshot).transpose()?;
     let metrics = MetricsRegistry::install()?;
     let (log, config) = (context.cluster.connect()?, context.cluster.config()?);
-    let keyspace = options.keyspace.clone();
+    let (keyspace, min_revision) = (options.keyspace.clone(), options.min_revision);
     let is_new = Objects::new(&log).look_up(&keyspace).await?.is_none();
     let server = EtcdServer::bind(metrics, &log, &config, options).await?;
     if is_new {
@@ -44,6 +44,12 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         None => None,
     };
     let imported = imported.transpose().map_err(Failure::failed)?;
+    if let Some(revision) = min_revision {
+        let raised = server.frontend.raise_revision(revision).await;
+        if raised.map_err(Failure::unavailable)? {
+            notice(format_args!("raised the revision to {revision}"));
+        }
+    }
     let shutdown = crate::serve::catch_signals()?;
     let url = server.url.clone();
     let printed = PrintedFrontend {
