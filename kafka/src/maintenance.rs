@@ -338,7 +338,10 @@ impl Frontend {
             match found {
                 Some((name, topic, number)) => {
                     let done = self.clean_partition(name, topic.created, *number, round);
-                    if let Err(error) = done.await {
+                    // Its topic may have been deleted meanwhile.
+                    if let Err(error) = done.await
+                        && error != KafkaError::UnknownTopic
+                    {
                         tracing::warn!(?error, object, "partition cleanup failed; retrying later");
                     }
                 }
