@@ -364,6 +364,7 @@ pub fn issue(
     let _lock = lock_directory(dir);
     let authority = CertificatePair::load(&dir.join("ca.pem"), &dir.join("ca.key"), HINT)?;
     let from_ms = clock.wall_ms();
+    let member = &with_earlier_limits(dir, member);
     let pair = match new_leaf(&authority, member, Validity { from_ms, days }) {
         Err(IssueError::AuthorityExpired { not_after }) if rotation::is_begun(dir) => {
             return Err(IssueError::OutOfTurn(format!(
@@ -379,6 +380,25 @@ pub fn issue(
         key,
         authority: dir.join("ca.pem"),
     })
+}
+
+/// `member`, with the streams and hosts of its certificate in `dir` where it has none: a renewal must
+/// not grant more.
+fn with_earlier_limits(dir: &Path, member: &ClusterMember) -> ClusterMember {
+    let mut member = member.clone();
+    let pem = read(&dir.join(format!("{}.pem", member.name)), HINT);
+    if let Ok(earlier) = pem.and_then(|pem| Certificate::from_pem(&pem))
+        && let CertificateSubject::Member(caller) = earlier.subject
+        && caller.role == member.role
+    {
+        if member.streams.is_empty() {
+            member.streams = caller.streams;
+        }
+        if member.hosts.is_empty() {
+            member.hosts = earlier.hosts;
+        }
+    }
+    member
 }
 
 /// Contents of the certificate in `file`.
@@ -768,6 +788,30 @@ mod tests {
             cluster_of(&leaf.certificate),
             Err(CertificateError::NotMilonga { .. })
         ));
+    }
+
+    /// Regression: the advised renewal let a writer write to all streams.
+    #[test]
+    fn a_renewal_keeps_streams_and_hosts_unless_it_names_others() {
+        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::real());
+        create_authority(dir.path(), &clock, &Random::seeded(1), 30, false).unwrap();
+        let renew = |role, streams: &[&str], hosts: &[&str]| {
+            let mut member = ClusterMember::new(role, name("w"));
+            member.streams = streams.iter().map(ToString::to_string).collect();
+            member.hosts = hosts.iter().map(ToString::to_string).collect();
+            let file = issue(dir.path(), &member, &clock, 1, true)
+                .unwrap()
+                .certificate;
+            let hosts = Certificate::from_pem(&read(&file, "").unwrap())
+                .unwrap()
+                .hosts;
+            [show(&file).unwrap().streams, hosts].concat()
+        };
+        renew(Role::Writer, &["orders"], &["db-1"]);
+
+        assert_eq!(renew(Role::Writer, &[], &[]), ["orders", "db-1"]);
+        assert_eq!(renew(Role::Writer, &["sales"], &[]), ["sales", "db-1"]);
+        assert_eq!(renew(Role::Reader, &[], &[]), [""; 0]);
     }
 
     /// Replacing an authority invalidates every certificate it issued, so it takes `--force`; and
