@@ -125,7 +125,8 @@ pub enum OpenError {
     },
     /// A file is damaged or missing.
     #[error(
-        "`{file}` is damaged ({why}); move the directory away and let `cluster set layout-servers=A,B,C` replace this server"
+        "`{file}` is damaged ({why}); move the directory away and let `cluster set layout-servers=A,B,C` replace this server; \
+         if no majority is left, run `cluster backup --dirs` without this directory"
     )]
     Damaged {
         /// The file.
@@ -135,7 +136,8 @@ pub enum OpenError {
     },
     /// The stored decisions contradict each other.
     #[error(
-        "{0}; move the directory away and let `cluster set layout-servers=A,B,C` replace this server"
+        "{0}; move the directory away and let `cluster set layout-servers=A,B,C` replace this server; \
+         if no majority is left, run `cluster backup --dirs` without this directory"
     )]
     History(#[from] InvalidHistory),
     /// An operation of the operating system failed.

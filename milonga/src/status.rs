@@ -433,12 +433,12 @@ fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
         "or replace it: `milonga cluster set layout-servers=A,B,C` with all layout servers";
     let no_standby = probe.lacks_sequencer();
     let issuing = if no_standby {
-        "no standby answers"
+        "no standby answers; add a new sequencer with `milonga cluster add standby ADDRESS`"
     } else {
         "or let a standby take over: `milonga cluster rebuild-sequencer`"
     };
     let with = |probed: &ProbedServer, otherwise: String| {
-        silent_server(probed, &otherwise).or_else(|| replaced_server(probed))
+        silent_server(probed, &otherwise).or_else(|| replaced_server(probed, layout))
     };
     let named = |probed: &ProbedServer, commands: &str| {
         let commands = commands.replace("NAME", probed.listed.name.as_str());
@@ -796,9 +796,12 @@ fn silent_server(probed: &ProbedServer, otherwise: &str) -> Option<ClusterIssue>
     ))
 }
 
-fn replaced_server(probed: &ProbedServer) -> Option<ClusterIssue> {
+fn replaced_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue> {
     let (name, address) = (&probed.listed.name, &probed.listed.address);
     let instead = match probed.kind {
+        ServerKind::LogUnit if layout.unit(probed.listed.identity).is_none() => {
+            format!("`milonga cluster remove spare {name}`, then `add spare {address}`")
+        }
         ServerKind::LogUnit => format!("`milonga cluster replace {name} {address}`"),
         ServerKind::Layout => {
             "`milonga cluster set layout-servers=A,B,C` with all names".to_owned()
@@ -846,7 +849,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             ))
         }
         "full" => {
-            let fix = "run `milonga log trim POSITION --snapshots`, or add space; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
+            let fix = "run `milonga log trim POSITION --snapshots`, add space, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
             Some(issue(
                 "disk-full",
                 name,

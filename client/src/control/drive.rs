@@ -369,7 +369,7 @@ fn seal_and_plan<'a>(
         let asked = all.filter(|unit| !is_down(unit));
         let seals =
             join_all(asked.map(|unit| async move { (unit, seal_unit(log, unit, term).await) }));
-        let sequencers = std::iter::once(&old.sequencer).chain(&old.standbys);
+        let sequencers = change.sequencers_after(old);
         let up = sequencers.clone().filter(|it| !is_down(it));
         let counters =
             join_all(up.map(|it| async move { (it, seal_sequencer(log, it, term).await) }));

@@ -78,6 +78,14 @@ impl<'a> ServerLookup<'a> {
 
     /// Refuses `what` while a server runs a version that cannot read a layout with it.
     pub(super) async fn check_versions(&self, what: &str) -> Result<(), ChangeRequestError> {
+        // They have read such a layout. A dead server must not block its own replacement.
+        if self
+            .layout
+            .all_servers()
+            .any(|it| it.name.place().is_some())
+        {
+            return Ok(());
+        }
         let asked = listed_servers(self.layout).map(|(server, kind)| async move {
             let described = self.log.calls.describe(server, kind).await;
             let version = described.map(|now| now.version);
@@ -240,7 +248,7 @@ impl<'a> ServerLookup<'a> {
         if let Some(known) = same_name.filter(|known| !in_place.contains(&known.name)) {
             return Err(Precondition(format!(
                 "the layout lists another server as {}, at {}; expected a unique name; \
-                 try `milonga cluster replace {} {address}` if its directory was lost, or give the new one another name",
+                 give the new one another name; if it is a log unit whose directory was lost, try `milonga cluster replace {} {address}`",
                 known.name, known.address, known.name
             )));
         }

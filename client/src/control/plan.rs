@@ -109,6 +109,15 @@ pub struct LayoutEdit {
 }
 
 impl LayoutEdit {
+    /// The sequencers that may issue positions in the term after `old`, preferred ones first.
+    pub(super) fn sequencers_after<'a>(
+        &'a self,
+        old: &'a Layout,
+    ) -> impl Iterator<Item = &'a ServerEntry> + Clone {
+        let listed = std::iter::once(&old.sequencer).chain(&old.standbys);
+        listed.chain(&self.standbys)
+    }
+
     /// True if `unit` leaves its chains, with or without a replacement.
     pub fn leaves(&self, unit: &Identity) -> bool {
         self.leave.contains(unit) || self.replace.contains_key(unit)
@@ -685,7 +694,7 @@ fn assign_lost_chains(
         if replacements.is_empty() {
             let span = segment.span();
             let why = format!(
-                "every unit serves positions of {span} already, so none can take over the chain that is given up there; expected a spare that answers and holds nothing; try `milonga cluster add spare ADDRESS`, or, for a whole chain, `--instead` with new units"
+                "every unit serves positions of {span} already, so none can take over the chain that is given up there; expected a spare that answers and holds nothing; for a whole chain, add `--instead U1,U2,U3` with new units; otherwise try `milonga cluster add spare ADDRESS`"
             );
             return Err(PlanError::Refused(why));
         }

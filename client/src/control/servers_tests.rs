@@ -131,6 +131,38 @@ async fn a_dead_layout_server_is_replaced_and_a_wiped_one_comes_back_as_a_new_on
     assert_eq!(three.name.as_str(), "l-2");
 }
 
+/// Regression: only a sequencer with a listed name could take over.
+#[tokio::test(start_paused = true)]
+async fn a_new_standby_takes_over_if_all_sequencers_are_dead() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Control);
+    let last = log.append("a record").await.unwrap();
+    dead(&cluster, &["q-0", "q-1"]);
+    let sequencer = cluster.add_sequencer("q-9").address.to_string();
+
+    let add = ChangeRequest::AddStandby { sequencer };
+    apply_request(&log, &add, "a test").await.unwrap();
+
+    assert_eq!(cluster.layout().sequencer.name.as_str(), "q-9");
+    assert!(log.append("another").await.unwrap() > last);
+}
+
+/// Regression: its version was unknown, so no server with a place could be added.
+#[tokio::test(start_paused = true)]
+async fn a_dead_layout_server_is_replaced_in_a_cluster_with_places() {
+    let cluster = Cluster::with_layout_servers(1, 2, 4, 3);
+    let log = cluster.client(Role::Control);
+    let [one, two, _] = <[ServerEntry; 3]>::try_from(listed(&cluster)).unwrap();
+    let [old, new] = ["l-8@eu", "l-9@eu"].map(|name| cluster.add_layout_server(name));
+    let change = async |third| apply_request(&log, &set(&[&one, &two, third]), "a test").await;
+    change(&old).await.unwrap();
+    dead(&cluster, &["l-8@eu"]);
+
+    change(&new).await.unwrap();
+
+    assert_eq!(listed(&cluster)[2].name, new.name);
+}
+
 /// 6.7: before the decision a majority of the new ones must hold the history, or they could not
 /// continue from it.
 #[tokio::test(start_paused = true)]

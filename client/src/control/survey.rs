@@ -162,7 +162,7 @@ impl HealthSurvey {
                 return Err(PlanError::NoCompleteUnit { chain, missing }.into());
             }
         }
-        let mut sequencers = std::iter::once(&layout.sequencer).chain(&layout.standbys);
+        let mut sequencers = change.sequencers_after(layout);
         if sequencers
             .clone()
             .all(|server| self.down.contains(&server.identity))

@@ -156,8 +156,11 @@ fn replicas(replicas: u16, layout: &Layout) -> Result<u16, ChangeRequestError> {
     }
     let spread = layout.settings.spread;
     if replicas < spread.places() {
+        let regions = spread.regions.min(replicas as u8);
+        let zones = replicas as u8 / regions;
+        let weaker = Spread { regions, zones };
         return Err(Precondition(format!(
-            "chains of {replicas} units cannot cover `{spread}`; run `milonga cluster set spread=region={replicas}` first"
+            "chains of {replicas} units cannot cover `{spread}`; run `milonga cluster set spread={weaker}` first"
         )));
     }
     let needed = usize::from(replicas) * layout.open_segment().chains.len();
@@ -304,7 +307,8 @@ fn remove_chains(
         && without.len() == servers.layout.open_segment().chains.len()
     {
         return Err(Precondition(format!(
-            "chain {last} is the last one; expected another for new positions; try `milonga cluster add chain` first"
+            "chain {last} is the last one; expected another for new positions; try `milonga cluster add chain` first; \
+             if all its units are lost, give it up with `--force-lose-data --instead U1,U2,U3`, which names new ones"
         )));
     }
     Ok(without)
@@ -378,6 +382,9 @@ async fn layout_servers(
             named.len()
         )));
     }
+    let present = servers.layout.layout_servers.iter();
+    let leaving = present.filter(|it| !named.iter().any(|named| is_named(it, named)));
+    let leaving: Vec<ServerName> = leaving.map(|it| it.name.clone()).collect();
     let mut set: Vec<ServerEntry> = vec![];
     for named in named {
         let server = match find_server(&servers.layout.layout_servers, named) {
@@ -393,7 +400,11 @@ async fn layout_servers(
                     Err(_) => present.clone(),
                 }
             }
-            None => servers.find_new(named, ServerKind::Layout, &[]).await?,
+            None => {
+                servers
+                    .find_new(named, ServerKind::Layout, &leaving)
+                    .await?
+            }
         };
         if set.iter().any(|other| other.identity == server.identity) {
             return Err(Invalid(format!(
