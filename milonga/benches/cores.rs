@@ -191,7 +191,7 @@ fn unit_read(bencher: Bencher<'_, '_>, count: u64) {
             spans: vec![Span::new(first, first.plus(count))],
             bytes_max: u32::MAX,
         };
-        unit.answer(&mut store, Term::GENESIS, query, true)
+        unit.answer(&mut store, Term::GENESIS, query, true, &|| false)
     });
 }
 
