@@ -652,6 +652,31 @@ async fn a_removed_unit_is_emptied_if_damaged_units_can_read_its_records() {
     reset_removed_unit(&log, &removed, false).await.unwrap();
 }
 
+/// Regression: a record that was never acknowledged kept it out of the cluster.
+#[tokio::test(start_paused = true)]
+async fn a_loss_before_the_removal_of_a_unit_does_not_keep_it_from_a_reset() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    cluster.next_term().await;
+    cluster.damage("u-00", 3);
+    cluster.damage("u-01", 3);
+    let lost = Span::new(Position(3), Position(4));
+    done(&log, ChangeRequest::DeclareLost(lost)).await;
+    dead(&cluster, "u-01");
+    let writer = cluster.client(Role::Writer);
+    let hurried = writer.with_deadline(Duration::from_millis(100));
+    hurried.append("on the head only").await.unwrap_err();
+    cluster.heal();
+    let head = cluster.layout().units[0].address.clone();
+    dead(&cluster, "u-00");
+    done(&log, evict("u-00", false)).await;
+    cluster.heal();
+    assert!(cluster.slot("u-00", 10).is_some());
+
+    reset_removed_unit(&log, &head, false).await.unwrap();
+}
+
 /// Regression: only those below the end were appended again, and then the unit was emptied.
 #[tokio::test(start_paused = true)]
 async fn records_above_too_low_an_end_are_appended_again() {

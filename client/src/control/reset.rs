@@ -65,7 +65,7 @@ pub enum ResetError {
     /// It could not be compared with the log, for this reason.
     #[error(
         "{0} was not emptied, since it may have the last copy of records, and could not be compared with the log: {1}; \
-         first start the other units or give them up, as `milonga cluster status` says"
+         first start the other units, or give them up: `milonga cluster remove chain CHAIN --force-lose-data --instead ADDRESS`, with a new unit"
     )]
     NotCompared(ServerName, String),
     /// It did not answer, or refused.

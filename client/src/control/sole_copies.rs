@@ -43,7 +43,7 @@ const READ_BYTES: u32 = 1 << 20;
 pub enum ReappendError {
     /// The unit or the log could not be read.
     #[error(
-        "{0}; records that were appended again stay; repeat the command once the log can be read"
+        "{0}; records that were appended again stay; repeat the command once the log can be read: `milonga cluster status` says how to start or give up units"
     )]
     Unread(String),
     /// A record could not be appended.
@@ -151,12 +151,10 @@ impl SoleCopies {
         }
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
-        let mut has_lost = false;
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
-            has_lost |= !lost.is_empty();
             held.compare(log, lost, limit, ComparisonScope::All).await?;
         }
-        if has_lost || continued_on_trust(log, newest, description.identity).await? {
+        if may_have_newer(log, newest, description.identity, stored).await? {
             held.compare(log, stored, limit, ComparisonScope::Newest)
                 .await?;
         }
@@ -302,11 +300,13 @@ async fn has_unsound_chain(log: &Log, layout: &Layout) -> bool {
     chains.any(|(chain, _)| chain.unreachable || !chain.units.iter().any(|it| sound.contains(it)))
 }
 
-/// True if the last chain of `unit` continued by trusting restarted units (P3), or is not known.
-async fn continued_on_trust(
+/// True if the last chain of `unit` continued by trusting restarted units (P3), or is not known; or if
+/// positions in `stored` were given up since the unit left it.
+async fn may_have_newer(
     log: &Log,
     newest: &Layout,
     unit: Identity,
+    stored: Span,
 ) -> Result<bool, Interruption> {
     let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
     let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
@@ -317,7 +317,9 @@ async fn continued_on_trust(
         };
         let mut chains = before.open_segment().chains.iter();
         if chains.any(|chain| chain.units.contains(&unit)) {
-            return Ok(after.origin.change.contains(ON_TRUST));
+            let mut lost = newest.lost.iter().filter(|it| !before.lost.contains(it));
+            let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
+            return Ok(has_lost || after.origin.change.contains(ON_TRUST));
         }
         after = before;
     }
