@@ -48,7 +48,7 @@ impl PendingRestore {
         if saved.summary.cluster == log.caller().cluster {
             return Err(Failure::conflict(
                 "these are the certificates of the cluster that was backed up, whose running clients would mix up both logs; \
-                 expected new ones: run `milonga certs init` in another directory, and start the blank servers with those",
+                 expected new ones: run `milonga certs init` in another directory, and start the servers with those, on empty directories",
             ));
         }
         if self.keeps_all && end > Position::FIRST {

@@ -245,7 +245,8 @@ impl<'a> Inspection<'a> {
         let scanned = self.batches(name, &**file, key, &mut found);
         if scanned.torn {
             let at = scanned.summary.data_end;
-            let what = "remains of a batch that was never acknowledged, if the disk is honest";
+            let what =
+                "an incomplete batch; it was never acknowledged, unless a violation is reported";
             self.report.notes.push(StoreViolation {
                 file: name.to_owned(),
                 offset: at,
