@@ -604,7 +604,8 @@ async fn changes_are_kept_once_their_topic_is_created() {
     assert_eq!(Cursors::of(front.objects()).all().await.unwrap().len(), 1);
 }
 
-/// Regression: the partitions and cursors of a removed namespace blocked all trims.
+/// Regression: the partitions and cursors of a removed namespace blocked all trims, also
+/// if the removal was interrupted.
 #[tokio::test(start_paused = true)]
 async fn the_parts_of_a_namespace_are_removed_and_no_others() {
     let cluster = Cluster::new(1, 2, 8, 1);
@@ -619,6 +620,7 @@ async fn the_parts_of_a_namespace_are_removed_and_no_others() {
             .unwrap();
     }
     let objects = Objects::new(&connect(&cluster));
+    objects.remove("kafka").await.unwrap();
     let mut own = Frontend::parts(&objects).await.unwrap();
     own.retain(|_, namespace| namespace == "kafka");
     let own: Vec<_> = own.into_keys().collect();

@@ -113,7 +113,8 @@ impl Frontend {
         objects.register::<Transactions>();
     }
 
-    /// The names of the objects with partitions or transactions, each with its namespace, if that exists.
+    /// The names of the objects with partitions or transactions, each with its namespace. That is
+    /// absent if its removal was interrupted.
     ///
     /// # Errors
     /// [`PlayError`]: the directory could not be read.
@@ -126,8 +127,8 @@ impl Frontend {
                 Partition::KIND => name.rsplitn(3, '/').nth(2)?,
                 _ => return None,
             };
-            let exists = all.get(namespace)?.kind == Catalog::KIND;
-            exists.then(|| (name.clone(), namespace.to_owned()))
+            let is_own = all.get(namespace).is_none_or(|it| it.kind == Catalog::KIND);
+            is_own.then(|| (name.clone(), namespace.to_owned()))
         });
         Ok(parts.collect())
     }

@@ -261,7 +261,8 @@ impl Objects {
     }
 
     /// Removes a name and returns its object. The object must not be in use: later writes to it are
-    /// invisible to clients that open the name ([`View::is_removed`]).
+    /// invisible to clients that open the name ([`View::is_removed`]). If transactions on other objects
+    /// checked it, call [`RetentionPolicy::decide_checks_of`](crate::RetentionPolicy::decide_checks_of) first.
     ///
     /// # Errors
     /// [`OpenError`].

@@ -30,6 +30,7 @@
 //! now and then. Timestamps of records come from a single clock each, and trimmed records cannot be
 //! restored.
 
+mod decisions;
 mod force;
 mod lease_search;
 mod leases;

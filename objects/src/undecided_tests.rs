@@ -5,7 +5,9 @@ use milonga_wire::{Role, StreamId};
 use super::codec::{AbortReason, ObjectId, TransactionDecision, TransactionOutcome, VersionCheck};
 use super::player::publish_decision;
 use super::transact::tests::{number, process, text, value};
-use super::{ObjectPart, PartVersion, PlayError, Transaction, Writes};
+use super::{
+    Map, ObjectPart, Objects, PartVersion, PlayError, RetentionPolicy, Transaction, Writes,
+};
 use crate::testing::Cluster;
 
 /// O7: a process catches up with one object before it decides anything about another.
@@ -114,4 +116,39 @@ async fn a_decision_counts_only_if_published_in_all_its_streams() {
     for map in [&one, &other] {
         assert_eq!(value(map, "k").await, 2);
     }
+}
+
+/// R4. Regression: the written map could never be read again.
+#[tokio::test(start_paused = true)]
+async fn a_checked_object_is_removed_after_its_transactions_are_decided() {
+    let cluster = Cluster::new(1, 2, 3);
+    let open = async |name| {
+        let objects = Objects::new(&cluster.client(Role::Writer));
+        Map::open(&objects, name).await.unwrap()
+    };
+    let (checked, written) = (open("a").await, open("b").await);
+    let before = checked.put("k", "1").await.unwrap();
+    written.put("k", "1").await.unwrap();
+    written.snapshot().await.unwrap();
+    let mut writes = Writes::new();
+    writes.put(&written, "k", "2");
+    let check = VersionCheck {
+        object: writes.number(checked.named()),
+        part: ObjectPart::Key("absent".into()),
+        seen: PartVersion::one(None),
+    };
+    let encoded = writes.encode(vec![check], None).unwrap();
+    let commit = written.log().append_to(encoded.record, &encoded.streams);
+    let of = commit.await.unwrap();
+    let admin = RetentionPolicy::of(&Objects::new(&cluster.client(Role::Admin)));
+
+    admin.decide_checks_of("a").await.unwrap();
+    admin.decide_checks_of("a").await.unwrap();
+    let end = written.log().end().await.unwrap().counter;
+    admin.objects().remove("a").await.unwrap();
+
+    admin.objects().directory().snapshot().await.unwrap();
+    admin.objects().log().trim(before.next()).await.unwrap();
+    assert_eq!(value(&open("b").await, "k").await, 2);
+    assert_eq!(end, of.plus(2), "one decision is appended");
 }

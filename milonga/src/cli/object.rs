@@ -6,7 +6,7 @@ use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::lock::LockState;
 use milonga_objects::map::MapState;
-use milonga_objects::{Lock, Object, Objects, PlayError, View};
+use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
@@ -81,15 +81,27 @@ impl ObjectCommand {
                 check_unused(&objects, check_user_object(name)?).await?;
                 let mut parts = Frontend::parts(&objects).await?;
                 parts.retain(|_, namespace| namespace == name);
-                let Some(removed) = objects.remove(name).await? else {
+                let parts: Vec<_> = parts.into_keys().collect();
+                let policy = RetentionPolicy::of(&objects);
+                if let Err(error) = policy.decide_checks_of(name).await {
+                    notice(format_args!(
+                        "warning: transactions that checked `{name}` may be undecided ({error})"
+                    ));
+                }
+                let removed = objects.remove(name).await?;
+                Frontend::remove_parts(&objects, &parts).await?;
+                let Some(removed) = removed else {
+                    let rest = if parts.is_empty() {
+                        "see `milonga object list`"
+                    } else {
+                        "the topics and transactions that it had left are removed now"
+                    };
                     return Err(Failure::not_found(format!(
-                        "there is no object `{name}`; see `milonga object list`"
+                        "there is no object `{name}`; {rest}"
                     )));
                 };
                 let mut text = format!("removed {name}, which was a {}", removed.kind);
                 if !parts.is_empty() {
-                    let parts: Vec<_> = parts.into_keys().collect();
-                    Frontend::remove_parts(&objects, &parts).await?;
                     text += ", with its topics and transactions";
                 }
                 context.output.one(&shown(name.clone(), removed), || text)
@@ -163,7 +175,9 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
             "the Kafka topic `{topic}` has the changes of `{name}`, and would not learn that its keys are gone; nothing was changed; delete the topic first, or delete the keys instead"
         )));
     }
-    if let Some(namespace) = Frontend::parts(objects).await?.get(name) {
+    if let Some(namespace) = Frontend::parts(objects).await?.get(name)
+        && objects.look_up(namespace).await?.is_some()
+    {
         return Err(Failure::conflict(format!(
             "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; delete topics with a Kafka client, or remove `{namespace}` with all its topics"
         )));

@@ -26,7 +26,7 @@ pub(super) const RUNTIME: [&str; 3] = [
     RetentionState::KIND,
 ];
 /// Objects examined concurrently.
-const CONCURRENCY: usize = 16;
+pub(super) const CONCURRENCY: usize = 16;
 
 /// A part of the log that something needs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
