@@ -26,7 +26,10 @@ const RUN: u64 = 64;
 const SIZE: usize = 128;
 
 fn main() {
-    divan::main();
+    // `cargo test` would spend half a minute on their inputs.
+    if std::env::args().any(|argument| argument == "--bench") {
+        divan::main();
+    }
 }
 
 fn server(number: u8) -> ServerEntry {
