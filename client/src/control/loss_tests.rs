@@ -699,6 +699,50 @@ async fn records_above_too_low_an_end_are_appended_again() {
     assert_eq!(appended.unwrap(), 10);
 }
 
+/// Regression: no position was declared lost, so its unit was emptied without a comparison.
+#[tokio::test(start_paused = true)]
+async fn a_chain_that_was_given_up_below_its_first_record_keeps_its_records() {
+    let cluster = Cluster::new(2, 1, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 8).await;
+    (0..4).for_each(|position| cluster.put("u-00", position, None));
+    let removed = cluster.layout().units[1].clone();
+    dead(&cluster, "u-10");
+    cluster.restart_sequencer("q-0");
+    let lose = ChangeRequest::LoseChains {
+        chains: vec![1],
+        instead: vec![address(&cluster.add_unit("s-0"))],
+    };
+    let error = refused(&log, beyond(0, lose.clone())).await.to_string();
+    assert!(error.contains("name one above everything"), "{error}");
+    assert_eq!(done(&log, beyond(1, lose)).await.layout.lost, []);
+    cluster.heal();
+
+    let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
+
+    assert_eq!(alone, [(removed, "4..8".to_owned())]);
+}
+
+/// H59. Regression: only chains that stayed open were noted as continuing on trust.
+#[tokio::test(start_paused = true)]
+async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
+    let cluster = Cluster::new(2, 3, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 4).await;
+    let late = cluster.layout().units[2].clone();
+    for unit in ["u-00", "u-01"] {
+        cluster.restart_unit(unit);
+        cluster.put(unit, 3, None);
+    }
+    dead(&cluster, "u-02");
+    done(&log, ChangeRequest::RemoveChains { chains: vec![0] }).await;
+    cluster.heal();
+
+    let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
+
+    assert_eq!(alone, [(late, "3..4".to_owned())]);
+}
+
 /// Found by review: it was appended once more.
 #[tokio::test(start_paused = true)]
 async fn a_record_is_not_appended_again_while_its_copy_is_unreadable() {

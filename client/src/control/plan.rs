@@ -352,8 +352,8 @@ fn open_start(
         (Some(_), Some(_)) => {
             format!("the sequencer knows that the log ends at {known}; leave out `--end`")
         }
-        (Some(end), None) if end < known => format!(
-            "log units hold positions up to {known}; name one above everything that was ever appended, not {end}"
+        (Some(end), None) if end <= known => format!(
+            "the log is known to reach {known}, and may reach further; name one above everything that was ever appended, not {end}"
         ),
         (Some(end), None) if end.0 - known.0 > END_AHEAD_MAX => format!(
             "{end} lies more than {END_AHEAD_MAX} positions beyond {known}, up to where the log is known, and all of them would have to be filled; \
@@ -823,16 +823,16 @@ fn remaining_units(
     })
 }
 
-/// True if an open chain continues without a unit that may have more entries: no unit stays that
+/// True if an open chain continues or is closed without a unit that may have more entries: no unit stays that
 /// did not restart (H59).
 pub(super) fn continues_on_trust(old: &Layout, change: &LayoutEdit, seals: &SealAnswers) -> bool {
     let segment = old.open_segment();
-    let chains = segment.chains.iter().enumerate();
-    let mut chains = chains.filter(|(number, _)| !change.without.contains(number));
-    chains.any(|(_, chain)| {
+    segment.chains.iter().enumerate().any(|(number, chain)| {
         let stays = |unit: &&Identity| seals.units.contains_key(unit) && !change.leaves(unit);
         let staying: Vec<&Identity> = chain.units.iter().filter(stays).collect();
-        staying.len() < chain.units.len()
+        let is_given_up = change.without.contains(&number) && staying.is_empty();
+        !is_given_up
+            && staying.len() < chain.units.len()
             && !staying
                 .iter()
                 .any(|unit| is_complete(old, seals, segment, **unit))

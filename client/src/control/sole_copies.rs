@@ -300,8 +300,8 @@ async fn has_unsound_chain(log: &Log, layout: &Layout) -> bool {
     chains.any(|(chain, _)| chain.unreachable || !chain.units.iter().any(|it| sound.contains(it)))
 }
 
-/// True if the last chain of `unit` continued by trusting restarted units (P3), or is not known; or if
-/// positions in `stored` were given up since the unit left it.
+/// True if the last chain of `unit` continued by trusting restarted units (P3), lost all its units, or
+/// is not known; or if positions in `stored` were given up since the unit left it.
 async fn may_have_newer(
     log: &Log,
     newest: &Layout,
@@ -316,10 +316,11 @@ async fn may_have_newer(
             break;
         };
         let mut chains = before.open_segment().chains.iter();
-        if chains.any(|chain| chain.units.contains(&unit)) {
+        if let Some(chain) = chains.find(|chain| chain.units.contains(&unit)) {
+            let is_gone = chain.units.iter().all(|it| after.unit(*it).is_none());
             let mut lost = newest.lost.iter().filter(|it| !before.lost.contains(it));
             let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
-            return Ok(has_lost || after.origin.change.contains(ON_TRUST));
+            return Ok(is_gone || has_lost || after.origin.change.contains(ON_TRUST));
         }
         after = before;
     }

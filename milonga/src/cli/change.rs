@@ -538,7 +538,9 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
 async fn warn_of_loss(log: &Log, request: &ChangeRequest) -> Outcome {
     let preview = control::plan(log, request).await?;
     let lost = spans(&preview.lost);
-    if lost.is_empty() {
+    if lost.is_empty() && matches!(request, ChangeRequest::Beyond { .. }) {
+        notice("no position below --end is lost; records above it are");
+    } else if lost.is_empty() {
         notice("no data is lost: other units hold copies");
     } else {
         notice(format_args!(
