@@ -720,7 +720,12 @@ async fn a_chain_that_was_given_up_below_its_first_record_keeps_its_records() {
 
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
 
-    assert_eq!(alone, [(removed, "4..8".to_owned())]);
+    assert_eq!(alone, [(removed.clone(), "4..8".to_owned())]);
+    // Their new positions begin below the old ones.
+    for again in [4, 0] {
+        let appended = reappend_records(&log, &removed.address, |_, _| true).await;
+        assert_eq!(appended.unwrap(), again);
+    }
 }
 
 /// H59. Regression: only chains that stayed open were noted as continuing on trust.
@@ -741,6 +746,26 @@ async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
 
     assert_eq!(alone, [(late, "3..4".to_owned())]);
+}
+
+/// Regression: it was emptied, and the damage was found when it was to get its copy.
+#[tokio::test(start_paused = true)]
+async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    let removed = cluster.layout().units[1].address.clone();
+    dead(&cluster, "u-01");
+    log.append("without it").await.unwrap();
+    cluster.damage_unnoticed("u-00", 5);
+    cluster.heal();
+
+    maintain(&log).await;
+    assert!(cluster.slot("u-01", 5).is_some());
+    let refused = reset_removed_unit(&log, &removed, false).await;
+
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("log lacks, at 5..6"), "{error}");
 }
 
 /// Found by review: it was appended once more.

@@ -13,6 +13,7 @@ use milonga_wire::{
 };
 use serde::Serialize;
 
+use crate::chain::spans;
 use crate::control::heal::{MissingCopy, gaps_without};
 use crate::control::health::listed_servers;
 use crate::control::plan::{LayoutEdit, PlanError, SealAnswers, closed_chains, next};
@@ -90,7 +91,11 @@ pub(super) fn preview(
     leaving: &BTreeSet<Identity>,
     descriptions: &ServerDescriptions,
 ) -> Result<ChangePreview, PlanError> {
-    let mut layout = old.clone();
+    // Positions that were declared lost may still have a copy, which this change can give up.
+    let mut layout = Layout {
+        lost: vec![],
+        ..old.clone()
+    };
     let mut given = vec![];
     let mut make = |layout: &mut Layout, change: &LayoutEdit| -> Result<(), PlanError> {
         let seals = expected_seals(layout, descriptions, change);
@@ -123,16 +128,12 @@ pub(super) fn preview(
         make(&mut layout, &removed)?;
         terms += 1;
     }
-    let known = |span: &Span| old.lost.contains(span);
+    let lost = layout.lost;
+    layout.lost = spans::union([&old.lost, &lost]);
     Ok(ChangePreview {
         redundancy: count_copies(old, &layout, &given, descriptions),
         reach: required_servers(old, changes, descriptions),
-        lost: layout
-            .lost
-            .iter()
-            .copied()
-            .filter(|span| !known(span))
-            .collect(),
+        lost,
         terms,
         copies,
         change: summary::summarize(old, &layout),
@@ -205,7 +206,7 @@ fn next_sequencer(
     change: &LayoutEdit,
     descriptions: &ServerDescriptions,
 ) -> ServerEntry {
-    let all = || std::iter::once(&layout.sequencer).chain(&layout.standbys);
+    let all = || change.sequencers_after(layout);
     let wanted = all().find(|one| change.sequencer.as_ref() == Some(&one.name));
     let answering = || all().find(|one| descriptions.contains_key(&one.identity));
     let chosen = wanted.or_else(answering).unwrap_or(&layout.sequencer);

@@ -624,6 +624,8 @@ async fn what_only_an_evicted_unit_held_is_given_up_by_force_and_read_as_junk() 
     let decided = done(&log, evict("u-00", true)).await;
 
     assert_eq!(decided.layout.lost, [lost]);
+    let again = plan(&log, &ChangeRequest::DeclareLost(lost)).await.unwrap();
+    assert_eq!(again.lost, [lost], "a second loss is announced, too");
     assert!(
         decided
             .layout

@@ -18,7 +18,7 @@ use milonga_host::BoxFuture;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::layouts::LayoutsError;
 use crate::control::health::{described_server, is_empty};
-use crate::control::sole_copies::SoleCopies;
+use crate::control::sole_copies::{SearchDepth, SoleCopies};
 use crate::log::Log;
 
 /// Pause between two checks of a unit whose answer to a reset was lost, and their number.
@@ -65,7 +65,7 @@ pub enum ResetError {
     /// It could not be compared with the log, for this reason.
     #[error(
         "{0} was not emptied, since it may have the last copy of records, and could not be compared with the log: {1}; \
-         first start the other units, or give them up: `milonga cluster remove chain CHAIN --force-lose-data --instead ADDRESS`, with a new unit"
+         first start the other units, or give them up: `milonga cluster remove chain CHAIN --force-lose-data --instead U1,U2,U3`, with new units"
     )]
     NotCompared(ServerName, String),
     /// It did not answer, or refused.
@@ -126,7 +126,8 @@ pub(super) fn reset_unit<'a>(
             return Err(ResetError::WrongIdentity(found.name));
         }
         if !give_up {
-            let held = SoleCopies::find(log, address, only.is_none()).await;
+            let depth = only.map_or(SearchDepth::Whole, |_| SearchDepth::Return);
+            let held = SoleCopies::find(log, address, depth).await;
             let held = held.map_err(|trouble| {
                 ResetError::NotCompared(found.name.clone(), trouble.to_string())
             })?;

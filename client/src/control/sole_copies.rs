@@ -1,8 +1,8 @@
 //! Records that only a removed unit holds. Such a unit is not emptied automatically, and its
 //! records can be appended again.
 //!
-//! There are three causes. The units that stayed are dead or damaged. Positions were given up while
-//! the unit was down, maybe with too low an end. Or its chain continued by
+//! There are three causes. The units that stayed are dead or damaged, perhaps unnoticed. Positions
+//! were given up while the unit was down, maybe with too low an end. Or its chain continued by
 //! trusting restarted units (P3): if those had older directories, which may go undetected, the
 //! missing unit has the only copy. An older directory lacks the newest records, so the unit's last
 //! records are looked for in the log. In all other cases the other units prove that what they lack
@@ -21,6 +21,7 @@ use crate::append::outcome::AppendError;
 use crate::chain::{UnitContent, spans};
 use crate::cluster::retry::Interruption;
 use crate::control::health::{described_server, is_empty};
+use crate::control::plan::closed_chains;
 use crate::control::summary::ON_TRUST;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
@@ -71,7 +72,7 @@ pub fn reappend_records<'a>(
     mut wanted: impl FnMut(&[StreamId], &[u8]) -> bool + Send + 'a,
 ) -> BoxFuture<'a, Result<u64, ReappendError>> {
     Box::pin(async move {
-        let held = SoleCopies::find(log, address, true).await?;
+        let held = SoleCopies::find(log, address, SearchDepth::Whole).await?;
         if let Some(position) = held.unreadable.filter(|_| !held.missing.is_empty()) {
             return Err(ReappendError::Unread(format!(
                 "position {position} may hold one of the records, and no log unit can read it; try `milonga cluster repair`, or `milonga cluster declare-lost`"
@@ -96,6 +97,17 @@ pub fn reappend_records<'a>(
     })
 }
 
+/// The effort of a search for sole copies.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum SearchDepth {
+    /// Until a missing record is certain; damage is not looked for.
+    Status,
+    /// Until a missing record is certain, for a unit that is to return by itself.
+    Return,
+    /// Finds all missing records.
+    Whole,
+}
+
 /// The records that a comparison looks for.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ComparisonScope {
@@ -114,6 +126,8 @@ pub(super) struct SoleCopies {
     layout: Layout,
     /// The end of the log.
     end: Position,
+    /// The log may have continued without the unit from here on, even below the missing records.
+    diverged: Position,
     /// The missing records, by stamp.
     pub(super) missing: BTreeMap<Stamp, Position>,
     /// A position at which the log may have one of them, but cannot be read.
@@ -121,13 +135,13 @@ pub(super) struct SoleCopies {
 }
 
 impl SoleCopies {
-    /// Compares the unit at `address` with the log: all of it, or until a missing record is
-    /// certain.
+    /// Compares the unit at `address` with the log.
     pub(super) async fn find(
         log: &Log,
         address: &Address,
-        all: bool,
+        depth: SearchDepth,
     ) -> Result<Self, Interruption> {
+        let all = depth == SearchDepth::Whole;
         let decided = log.newest_layout().await?;
         let newest = &decided.layout;
         let description = log
@@ -143,6 +157,7 @@ impl SoleCopies {
             },
             unit,
             end: log.end().await?.counter,
+            diverged: description.end,
             missing: BTreeMap::new(),
             unreadable: None,
         };
@@ -158,8 +173,19 @@ impl SoleCopies {
             held.compare(log, stored, limit, ComparisonScope::Newest)
                 .await?;
         }
-        // This reads all of the unit. Caretakers empty no unit in that state.
-        if all && has_unsound_chain(log, newest).await {
+        // This reads all of the unit.
+        let may_be_unreadable = match depth {
+            SearchDepth::Status => false,
+            // Caretakers empty no unit while they know of damage. Appends do not wait for a search.
+            SearchDepth::Return => {
+                takes_appends(newest) && finds_damaged_last_copy(log, newest, stored).await?
+            }
+            SearchDepth::Whole => {
+                has_unsound_chain(log, newest).await
+                    || finds_damaged_last_copy(log, newest, stored).await?
+            }
+        };
+        if may_be_unreadable {
             held.compare(log, stored, limit, ComparisonScope::Unreadable)
                 .await?;
         }
@@ -209,8 +235,11 @@ impl SoleCopies {
                         }
                     }
                 }
-                if scope == ComparisonScope::Newest && has_records && records.is_empty() {
-                    break;
+                if scope == ComparisonScope::Newest {
+                    self.diverged = start;
+                    if has_records && records.is_empty() {
+                        break;
+                    }
                 }
                 let missing = records.into_iter();
                 self.missing
@@ -226,7 +255,7 @@ impl SoleCopies {
         let Some(first) = self.missing.values().min().copied() else {
             return Ok(());
         };
-        let mut rest = Span::new(first, first.plus(within).min(self.end));
+        let mut rest = Span::new(first.min(self.diverged), first.plus(within).min(self.end));
         while !self.missing.is_empty() {
             let entries = log.read_some(rest).await?;
             let Some(last) = entries.last() else { break };
@@ -259,14 +288,8 @@ impl SoleCopies {
         Ok(records)
     }
 
-    /// Reads as much of the front of `rest` as one answer brings, and removes it from `rest`.
     async fn read(&self, log: &Log, rest: &mut Span) -> Result<Vec<UnitContent>, Interruption> {
-        let chain = Chain::new(vec![self.unit.identity]);
-        let chain = log.chain(&self.layout, &chain);
-        let found = chain.read(&self.unit, vec![*rest], READ_BYTES).await?;
-        let last = found.last().map(|found| found.span().end);
-        rest.start = last.unwrap_or(rest.end);
-        Ok(found)
+        read_front(log, &self.layout, &self.unit, rest).await
     }
 
     /// Lists the positions of the missing records for a message.
@@ -284,6 +307,51 @@ impl SoleCopies {
         positions.sort_unstable();
         spans::of_positions(&positions)
     }
+}
+
+/// Reads as much of the front of `rest` from `unit` as one answer brings, and removes it from `rest`.
+async fn read_front(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerEntry,
+    rest: &mut Span,
+) -> Result<Vec<UnitContent>, Interruption> {
+    let chain = Chain::new(vec![unit.identity]);
+    let chain = log.chain(layout, &chain);
+    let found = chain.read(unit, vec![*rest], READ_BYTES).await?;
+    let last = found.last().map(|found| found.span().end);
+    rest.start = last.unwrap_or(rest.end);
+    Ok(found)
+}
+
+/// True if all open chains have enough units for positions to be issued.
+fn takes_appends(layout: &Layout) -> bool {
+    let mut chains = layout.open_segment().chains.iter();
+    chains.all(|chain| chain.units.len() >= layout.settings.needed().into())
+}
+
+/// Reads the positions in `stored` that are down to one listed copy. True if one is damaged: a scrub may
+/// take days to notice.
+async fn finds_damaged_last_copy(
+    log: &Log,
+    layout: &Layout,
+    stored: Span,
+) -> Result<bool, Interruption> {
+    for (_, chain, stripes) in closed_chains(layout) {
+        if chain.units.len() > 1 || layout.settings.replicas == 1 {
+            continue;
+        }
+        for unit in layout.units_of(chain) {
+            let mut rest = stripes.span.intersect(stored);
+            while !rest.is_empty() {
+                let found = read_front(log, layout, unit, &mut rest).await?;
+                if found.iter().any(|it| matches!(it, UnitContent::Damaged(_))) {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// The description of a listed unit, if it answers and knows of no damage.
@@ -337,7 +405,7 @@ pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(Serve
             return vec![];
         };
         let all = newest.layout.removed.iter().map(|unit| async move {
-            let held = SoleCopies::find(log, &unit.address, false);
+            let held = SoleCopies::find(log, &unit.address, SearchDepth::Status);
             let held = log.host().clock.within(within, held).await.ok()?.ok()?;
             (!held.missing.is_empty()).then(|| (unit.clone(), held.describe_positions()))
         });

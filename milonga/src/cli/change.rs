@@ -541,10 +541,10 @@ async fn warn_of_loss(log: &Log, request: &ChangeRequest) -> Outcome {
     if lost.is_empty() && matches!(request, ChangeRequest::Beyond { .. }) {
         notice("no position below --end is lost; records above it are");
     } else if lost.is_empty() {
-        notice("no data is lost: other units hold copies");
+        notice("this gives up no position of the log");
     } else {
         notice(format_args!(
-            "permanently lost, unless a unit that answers still holds it: {}",
+            "permanently lost, unless a unit that stays holds it: {}",
             lost.join(", ")
         ));
     }

@@ -13,7 +13,7 @@ use super::genesis::{InitialServers, print_layout};
 use super::{backup, latency, mirror, status, verify};
 use crate::failure::{Failure, Outcome};
 use crate::history;
-use crate::output::printed;
+use crate::output::{notice, printed};
 
 /// Timeout of the request for an existing layout, and the pause before the next attempt.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -202,7 +202,11 @@ async fn reset_unit(
              and retention, which would do harm at new positions; objects that were created there stay lost, with their updates; `--force-lose-data` gives those up"
         )));
     }
-    let reset = control::reset_removed_unit(&log, address, give_up).await?;
+    let reset = control::reset_removed_unit(&log, address, give_up).await;
+    if reset.is_err() && appended > 0 {
+        notice(format_args!("{appended} records were appended again"));
+    }
+    let reset = reset?;
     let emptied = printed! {
         name: reset.unit.name,
         identity: reset.unit.identity,

@@ -331,6 +331,12 @@ impl Cluster {
         self.unit(unit, |unit| unit.damage(Position(position)));
     }
 
+    /// [`Self::damage`] that the unit's description does not show.
+    pub fn damage_unnoticed(&self, unit: &str, position: u64) {
+        self.damage(unit, position);
+        self.unit(unit, |unit| unit.unnoticed.insert(Position(position)));
+    }
+
     /// The disk of `unit` failed: it says so, reads, and does nothing else.
     pub fn fail_disk(&self, unit: &str) {
         self.unit(unit, |unit| unit.failed = true);

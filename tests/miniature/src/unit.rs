@@ -40,6 +40,8 @@ pub(crate) struct Unit {
     /// Everything of these stripes was there below this position.
     whole: Option<(Stripes, Position)>,
     damaged: BTreeSet<Position>,
+    /// The damage that only reads show.
+    pub(crate) unnoticed: BTreeSet<Position>,
     /// It has no room for records.
     pub(crate) room: Room,
     pub(crate) failed: bool,
@@ -67,6 +69,7 @@ impl Unit {
             entries: BTreeMap::new(),
             whole: None,
             damaged: BTreeSet::new(),
+            unnoticed: BTreeSet::new(),
             room: Room::Plenty,
             failed: false,
             streams: BTreeMap::new(),
@@ -252,7 +255,7 @@ impl Unit {
     }
 
     pub(crate) fn damaged(&self) -> u64 {
-        self.damaged.len() as u64
+        self.damaged.difference(&self.unnoticed).count() as u64
     }
 
     pub(crate) fn end(&self) -> Position {
