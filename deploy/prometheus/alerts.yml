@@ -10,8 +10,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           fix: "`milonga cluster status` says what to do without it (silent)"
+      - alert: MilongaMachinesSilent
+        expr: count(count by (host) (label_replace(up{job="milonga"} == 0, "host", "$1", "instance", "(.*):.*"))) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "servers on {{ $value }} machines do not answer: the log may have stopped"
+          fix: "`milonga cluster status` (no-majority, chain-down, waits, short-chain)"
+      - alert: MilongaClientSilent
+        expr: up{job="milonga-clients"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "the front end or mirror at {{ $labels.instance }} does not answer"
+          fix: "start it, or read its log"
       - alert: MilongaNoSequencer
-        expr: sum(milonga_sequencer_serving) < 1
+        # A sum over no series is empty, not 0.
+        expr: (sum(milonga_sequencer_serving) or vector(0)) < 1
         for: 30s
         labels: {severity: critical}
         annotations:
