@@ -22,6 +22,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Busy time of disks, per mille, from which chains limit throughput: the rest is needed for
 /// receiving.
 const CHAIN_BUSY_MIN: u32 = 700;
+/// Codes of the issues that stop the log until a server is back, or is given up.
+const OUTAGES: [&str; 3] = ["no-end", "chain-down", "waits"];
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ClusterStatus {
@@ -167,11 +169,14 @@ impl ClusterStatus {
             &probe,
         ));
         issues.extend(alone.iter().map(|(unit, at)| unemptied_unit(unit, at)));
+        let is_outage = |issue: &ClusterIssue| OUTAGES.contains(&issue.code);
         Ok(Self {
-            health: match (&end, issues.is_empty()) {
-                (Ok(_), true) => "ok",
-                (Ok(_), false) => "degraded",
-                (Err(_), _) => "unavailable",
+            health: if issues.is_empty() {
+                "ok"
+            } else if issues.iter().any(is_outage) {
+                "unavailable"
+            } else {
+                "degraded"
             },
             term: Some(layout.term.0),
             end: end.ok().map(|end| end.position.0),
@@ -462,10 +467,19 @@ fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
         };
         found.extend(with(probed, without));
     }
+    let chains = layout.open_segment().chains.iter().enumerate();
+    let down: Vec<(usize, &Chain)> = chains
+        .filter(|(_, chain)| !layout.units_of(chain).any(|unit| answers(probe, unit)))
+        .collect();
     for probed in &probe.units {
         let commands =
             "`milonga cluster remove unit NAME --now` or `milonga cluster replace NAME ADDRESS`";
-        let without = named(probed, commands);
+        let identity = &probed.listed.identity;
+        let without = if down.iter().any(|(_, chain)| chain.units.contains(identity)) {
+            "its whole chain is down".to_owned()
+        } else {
+            named(probed, commands)
+        };
         found.extend(with(probed, without));
     }
     for probed in &probe.spares {
@@ -482,22 +496,45 @@ fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
     );
     found.extend(probe.units.iter().filter_map(damaged_unit));
     found.extend(idle_server(&probe.sequencer, probe));
+    found.extend(down_chains(layout, &down));
     found.extend(waiting_chains(layout, probe));
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
     found
 }
 
+/// True if `unit` answers with the directory that the layout lists.
+fn answers(probe: &ClusterProbe, unit: &ServerEntry) -> bool {
+    let probed = probe.unit(unit);
+    probed.is_some_and(|probed| probed.description.is_ok() && !probed.is_replaced())
+}
+
+/// Open chains without an answering unit. They are one issue, since one command must name them all.
+fn down_chains(layout: &Layout, down: &[(usize, &Chain)]) -> Option<ClusterIssue> {
+    let numbers: Vec<String> = down.iter().map(|(number, _)| number.to_string()).collect();
+    let numbers = numbers.join(",");
+    let instead = if down.len() == layout.open_segment().chains.len() {
+        let units = vec!["ADDRESS"; layout.settings.replicas.into()];
+        format!(" --instead {}", units.join(","))
+    } else {
+        String::new()
+    };
+    (!down.is_empty()).then(|| {
+        issue(
+            "chain-down",
+            format!("chain {numbers}"),
+            "has no unit that answers with its directory: appends and reads fail at its positions",
+            format!("start its units; if all are permanently lost, `milonga cluster remove chain {numbers} --force-lose-data{instead} --plan` shows what it costs to continue without them"),
+        )
+    })
+}
+
 /// Chains whose only answering unit has restarted, and must wait for another one.
 fn waiting_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
-    let answers = |unit| {
-        let probed = probe.unit(unit);
-        probed.is_some_and(|probed| probed.description.is_ok() && !probed.is_replaced())
-    };
     let chains = layout.open_segment().chains.iter();
     let waiting = chains.filter_map(|chain| {
         let (up, down): (Vec<&ServerEntry>, Vec<&ServerEntry>) =
-            layout.units_of(chain).partition(|unit| answers(unit));
+            layout.units_of(chain).partition(|unit| answers(probe, unit));
         let [alone] = up.as_slice() else {
             return None;
         };

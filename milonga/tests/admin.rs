@@ -435,6 +435,15 @@ fn an_admin_gives_up_what_only_a_dead_unit_held() {
     bench.dev.run(&declared).done();
     bench.check();
     bench.dev.tell("stop", "unit-1", &["--kill"]).done();
+    // Regression: this was `degraded`, with the advice to remove the unit, which is refused.
+    let status = bench.status();
+    assert_eq!(status["health"], "unavailable", "{status}");
+    let advice = status["issues"].to_string();
+    assert!(!advice.contains("remove unit"), "{advice}");
+    let plan = "cluster remove chain 0 --force-lose-data --instead ADDRESS --plan";
+    assert!(advice.contains(plan), "{advice}");
+    let plan = plan.replace("ADDRESS", status["spares"][0]["address"].as_str().unwrap());
+    bench.dev.run(&plan.split(' ').collect::<Vec<_>>()).done();
     let remove = [
         "cluster",
         "remove",
