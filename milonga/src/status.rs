@@ -163,11 +163,7 @@ impl ClusterStatus {
             ));
         }
         issues.extend(wrong_clocks(layout, &metrics));
-        issues.extend(lost_positions(
-            &control::found_lost(log).await,
-            layout,
-            &probe,
-        ));
+        issues.extend(lost_positions(&control::found_lost(log).await, &probe));
         issues.extend(alone.iter().map(|(unit, at)| unemptied_unit(unit, at)));
         let is_outage = |issue: &ClusterIssue| OUTAGES.contains(&issue.code);
         Ok(Self {
@@ -611,22 +607,17 @@ fn unemptied_unit(unit: &ServerEntry, at: &str) -> ClusterIssue {
 }
 
 /// Lost acknowledged records that were neither declared lost nor trimmed.
-fn lost_positions(found: &[Span], layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIssue> {
+fn lost_positions(found: &[Span], probe: &ClusterProbe) -> Option<ClusterIssue> {
     let trimmed = probe.trimmed();
     let kept = found.iter().filter(|lost| Some(lost.end) > trimmed);
     let spans: Vec<String> = kept.map(ToString::to_string).collect();
     let end = found.last()?.end;
-    let first = if layout.removed.is_empty() {
-        "no listed unit has them;"
-    } else {
-        "a removed unit may have them: start it, and run `milonga cluster reset-unit ADDRESS --append` before any trim; then"
-    };
     (!spans.is_empty()).then(|| {
         issue(
             "lost",
             "the log",
             format!("lost records in {}", spans.join(", ")),
-            format!("{first} `milonga log trim {end} --snapshots` clears this issue, once the records below are not needed"),
+            format!("no listed unit has them; if a removed one may, start it and run `milonga cluster reset-unit ADDRESS --append` first; `milonga log trim {end} --snapshots` clears this issue, once the records below are not needed"),
         )
     })
 }

@@ -748,24 +748,52 @@ async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
     assert_eq!(alone, [(late, "3..4".to_owned())]);
 }
 
-/// Regression: it was emptied, and the damage was found when it was to get its copy.
+/// Regression: it was emptied, and the damage was found when it was to get its copy. That also holds
+/// while appends wait for a second unit, and once one copy is all that the settings ask for.
 #[tokio::test(start_paused = true)]
 async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
-    let cluster = Cluster::new(1, 2, 4);
+    for (replicas, needed) in [(2, 1), (2, 2), (1, 1)] {
+        let cluster = Cluster::new(1, 2, 4);
+        let log = cluster.client(Role::Admin);
+        fill_up(&log, 10).await;
+        let removed = cluster.layout().units[1].address.clone();
+        dead(&cluster, "u-01");
+        log.append("without it").await.unwrap();
+        done(&log, ChangeRequest::Replicas(replicas)).await;
+        done(&log, ChangeRequest::MinReplicas(needed)).await;
+        cluster.damage_unnoticed("u-00", 5);
+        cluster.heal();
+
+        maintain(&log).await;
+        assert!(cluster.slot("u-01", 5).is_some(), "{needed} of {replicas}");
+        let refused = reset_removed_unit(&log, &removed, false).await;
+
+        let error = refused.unwrap_err().to_string();
+        assert!(error.contains("log lacks, at 5..6"), "{error}");
+    }
+}
+
+/// Regression: their new positions were looked for only above the unit's trim point.
+#[tokio::test(start_paused = true)]
+async fn records_are_appended_again_once_if_the_end_was_set_below_the_trim_point() {
+    let cluster = Cluster::new(1, 1, 4);
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
-    let removed = cluster.layout().units[1].address.clone();
-    dead(&cluster, "u-01");
-    log.append("without it").await.unwrap();
-    cluster.damage_unnoticed("u-00", 5);
+    cluster.trim("u-00", 8);
+    let removed = cluster.layout().units[0].address.clone();
+    dead(&cluster, "u-00");
+    cluster.restart_sequencer("q-0");
+    let lose = ChangeRequest::LoseChains {
+        chains: vec![0],
+        instead: vec![address(&cluster.add_unit("s-0"))],
+    };
+    done(&log, beyond(1, lose)).await;
     cluster.heal();
 
-    maintain(&log).await;
-    assert!(cluster.slot("u-01", 5).is_some());
-    let refused = reset_removed_unit(&log, &removed, false).await;
-
-    let error = refused.unwrap_err().to_string();
-    assert!(error.contains("log lacks, at 5..6"), "{error}");
+    for again in [2, 0] {
+        let appended = reappend_records(&log, &removed, |_, _| true).await;
+        assert_eq!(appended.unwrap(), again);
+    }
 }
 
 /// Found by review: it was appended once more.

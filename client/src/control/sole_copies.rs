@@ -156,7 +156,7 @@ impl SoleCopies {
                 ..newest.clone()
             },
             unit,
-            end: log.end().await?.counter,
+            end: Position::FIRST,
             diverged: description.end,
             missing: BTreeMap::new(),
             unreadable: None,
@@ -164,6 +164,7 @@ impl SoleCopies {
         if is_empty(&description) {
             return Ok(held);
         }
+        held.end = log.end().await?.counter;
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
@@ -172,14 +173,16 @@ impl SoleCopies {
         if may_have_newer(log, newest, description.identity, stored).await? {
             held.compare(log, stored, limit, ComparisonScope::Newest)
                 .await?;
+            // The log may even have continued below the unit's trim point.
+            if all && held.diverged == stored.start {
+                held.diverged = log.trimmed().await?;
+            }
         }
         // This reads all of the unit.
         let may_be_unreadable = match depth {
             SearchDepth::Status => false,
-            // Caretakers empty no unit while they know of damage. Appends do not wait for a search.
-            SearchDepth::Return => {
-                takes_appends(newest) && finds_damaged_last_copy(log, newest, stored).await?
-            }
+            // Caretakers empty no unit while they know of damage.
+            SearchDepth::Return => finds_damaged_last_copy(log, newest, stored).await?,
             SearchDepth::Whole => {
                 has_unsound_chain(log, newest).await
                     || finds_damaged_last_copy(log, newest, stored).await?
@@ -324,25 +327,20 @@ async fn read_front(
     Ok(found)
 }
 
-/// True if all open chains have enough units for positions to be issued.
-fn takes_appends(layout: &Layout) -> bool {
-    let mut chains = layout.open_segment().chains.iter();
-    chains.all(|chain| chain.units.len() >= layout.settings.needed().into())
-}
-
 /// Reads the positions in `stored` that are down to one listed copy. True if one is damaged: a scrub may
-/// take days to notice.
+/// take days to notice. Appends that need the returning unit wait for this.
 async fn finds_damaged_last_copy(
     log: &Log,
     layout: &Layout,
     stored: Span,
 ) -> Result<bool, Interruption> {
     for (_, chain, stripes) in closed_chains(layout) {
-        if chain.units.len() > 1 || layout.settings.replicas == 1 {
+        if chain.units.len() > 1 {
             continue;
         }
         for unit in layout.units_of(chain) {
             let mut rest = stripes.span.intersect(stored);
+            tracing::info!(unit = %unit.name, span = %rest, "reading the last listed copy before a removed unit is emptied");
             while !rest.is_empty() {
                 let found = read_front(log, layout, unit, &mut rest).await?;
                 if found.iter().any(|it| matches!(it, UnitContent::Damaged(_))) {

@@ -668,10 +668,7 @@ fn format_plan(plan: &ChangePreview) -> String {
         all.collect::<Vec<_>>().join(", ")
     ));
     if !silent.is_empty() {
-        parts.push(format!(
-            "unreachable, but not required: {}",
-            silent.join(", ")
-        ));
+        parts.push(format!("no answer from: {}", silent.join(", ")));
     }
     if !plan.lost.is_empty() {
         parts.push(format!(
