@@ -3,6 +3,28 @@
 groups:
   - name: milonga
     rules:
+      # The first three need a caretaker: each exports what `milonga cluster status` prints.
+      - alert: MilongaUnavailable
+        expr: (max(milonga_cluster_available) or vector(0)) < 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the log takes no appends, or no caretaker can tell"
+          fix: "`milonga cluster status`"
+      - alert: MilongaDataIssue
+        expr: max by (code) (milonga_cluster_issues{code=~"disk-full|lost|set-aside|unreachable"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "records are refused or missing: {{ $labels.code }}"
+          fix: "`milonga cluster status`"
+      - alert: MilongaIssue
+        expr: max by (code) (milonga_cluster_issues{code!~"disk-full|lost|set-aside|unreachable|silent"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "a caretaker has not repaired this for 15 minutes: {{ $labels.code }}"
+          fix: "`milonga cluster status`; if that shows no issue, check `layout` and `caretaker-cert` of the layout servers"
       - alert: MilongaSilent
         expr: up{job="milonga"} == 0
         for: 2m
@@ -10,13 +32,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           fix: "`milonga cluster status` says what to do without it (silent)"
-      - alert: MilongaMachinesSilent
-        expr: count(count by (host) (label_replace(up{job="milonga"} == 0, "host", "$1", "instance", "(.*):.*"))) > 1
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "servers on {{ $value }} machines do not answer: the log may have stopped"
-          fix: "`milonga cluster status` (no-majority, chain-down, waits, short-chain)"
       - alert: MilongaClientSilent
         expr: up{job="milonga-clients"} == 0
         for: 2m
@@ -33,20 +48,15 @@ groups:
           summary: "no sequencer issues positions: appends are blocked"
           fix: "`milonga cluster status`, then `milonga cluster rebuild-sequencer` (no-end)"
       - alert: MilongaTermsKeepChanging
-        expr: max(milonga_term) - min(min_over_time(milonga_term{job="milonga"}[15m]) > 0) > 10
+        expr: max(milonga_term{job="milonga"}) - max(milonga_term{job="milonga"} offset 15m) > 10
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "more than 10 terms began in 15 minutes"
           fix: "`milonga cluster layouts` shows their authors and reasons"
-      - alert: MilongaDiskFull
-        expr: increase(milonga_logunit_writes_total{result="full"}[5m]) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.server }} refuses new records: its disk is full"
-          fix: "`milonga log trim`, or more space (disk-full)"
       - alert: MilongaDiskFailed
-        expr: increase(milonga_logunit_writes_total{result="failed"}[5m]) > 0
+        # The unit stays failed until a restart, which resets the counter.
+        expr: milonga_logunit_writes_total{result="failed"} > 0
         labels: {severity: critical}
         annotations:
           summary: "a write or sync of {{ $labels.server }} failed"
@@ -58,13 +68,6 @@ groups:
         annotations:
           summary: "1 % of the commits of {{ $labels.server }} take more than 100 ms, and delay every write to its chain"
           fix: "check for other load on the disk, or `milonga cluster replace`"
-      - alert: MilongaDamaged
-        expr: milonga_logunit_damaged_positions > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.server }} has {{ $value }} damaged records that were not repaired"
-          fix: "`milonga cluster repair`; check its disk (damaged)"
       - alert: MilongaWritersDie
         expr: sum(rate(milonga_client_holes_filled_total[10m])) > 1
         for: 10m
@@ -101,6 +104,7 @@ groups:
           summary: "the etcd keys of {{ $labels.instance }} use {{ $value | humanizePercentage }} of their quota"
           fix: "`etcdctl compact`, or start the front ends with `--keep-history` or a higher `--quota`"
       - alert: MilongaCertificateEnds
+        # Lower the 14 days for certificates with a shorter lifetime.
         expr: milonga_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:

@@ -336,12 +336,17 @@ impl Credentials {
     /// Updates the metric of the expiry, and logs a warning once a day when a renewal is due.
     #[allow(clippy::cast_precision_loss)]
     fn report_expiry(&self) {
-        let (name, ends) = (self.identity().name, self.not_after_ms());
+        let (Caller { name, cluster, .. }, ends) = (self.identity(), self.not_after_ms());
         metrics::describe_gauge!(
             "milonga_certificate_expiry_timestamp_seconds",
             "Expiry of the certificate."
         );
-        let gauge = metrics::gauge!("milonga_certificate_expiry_timestamp_seconds", "name" => name.to_string());
+        // A mirror has certificates of two clusters, perhaps with one name.
+        let labels = [
+            ("name", name.to_string()),
+            ("cluster_id", cluster.to_string()),
+        ];
+        let gauge = metrics::gauge!("milonga_certificate_expiry_timestamp_seconds", &labels);
         gauge.set((ends / 1_000) as f64);
         let Some(left) = self.expires_soon() else {
             return;

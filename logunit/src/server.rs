@@ -701,7 +701,7 @@ impl UnitService {
         self.with_busy_core(core, |core| {
             let UnitCore { unit, storage } = core;
             let more = unit.housekeep(&mut **storage);
-            self.metrics.set_disk_bytes(storage.bytes());
+            self.metrics.set_storage(storage.bytes(), storage.damaged());
             more
         })
     }

@@ -4,7 +4,7 @@
 //! It checks the cluster twice a second, and at once when a client suspects a server. It starts a
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
-//! the sequencer to the region of most clients. Several caretakers may act at once: each step is
+//! the sequencer to the region of most clients. It exports the cluster's status as metrics. Several caretakers may act at once: each step is
 //! idempotent, and random pauses usually let one be first.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use metrics::{describe_gauge, gauge};
 use milonga_client::{Log, Options, control};
 use milonga_host::{Clock, CredentialFiles, Host, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
@@ -27,6 +28,7 @@ use crate::placement::SequencerPlacement;
 use crate::probe::{
     CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, ClusterFingerprint, ClusterProbe, MetricValues,
 };
+use crate::status::ClusterStatus;
 
 /// Interval between two checks, before jitter.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -37,6 +39,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 /// Time without a read of the layout after which `cluster status` names the caretaker.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
+/// Interval between two updates of the metrics of the cluster's status.
+const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Most positions resolved per report; readers report the rest again.
 const RESOLVED_MAX: u64 = 65_536;
 
@@ -118,7 +122,8 @@ impl Caretaker {
         tokio::join!(
             biased;
             restart_after_panic(&clock, async || self.supervise().await),
-            restart_after_panic(&clock, retention)
+            restart_after_panic(&clock, retention),
+            restart_after_panic(&clock, async || export_status(&log).await)
         );
     }
 
@@ -278,6 +283,30 @@ fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerN
         }
     }
     (suspects, holes)
+}
+
+/// Exports what `cluster status` prints, so that alerts and the command agree.
+async fn export_status(log: &Log) {
+    const AVAILABLE: &str = "milonga_cluster_available";
+    const ISSUES: &str = "milonga_cluster_issues";
+    describe_gauge!(AVAILABLE, "0 if `cluster status` says `unavailable`.");
+    describe_gauge!(ISSUES, "Issues in `cluster status`, by code.");
+    // A code stays, with 0, once its issues have ended.
+    let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+    let quick = log.with_deadline(REPORTED_AFTER);
+    loop {
+        let status = ClusterStatus::of(&quick).await;
+        let status = status.unwrap_or_else(|error| ClusterStatus::unreadable(error.to_string()));
+        counts.values_mut().for_each(|count| *count = 0);
+        for issue in &status.issues {
+            *counts.entry(issue.code).or_default() += 1;
+        }
+        for (code, count) in &counts {
+            gauge!(ISSUES, "code" => *code).set(*count);
+        }
+        gauge!(AVAILABLE).set(u8::from(status.health != "unavailable"));
+        log.host().clock.sleep(STATUS_INTERVAL).await;
+    }
 }
 
 /// Runs `work` again after each panic. Ending the process instead would cost the quorum of the layout

@@ -166,10 +166,12 @@ impl ClusterStatus {
         issues.extend(lost_positions(&control::found_lost(log).await, &probe));
         issues.extend(alone.iter().map(|(unit, at)| unemptied_unit(unit, at)));
         let is_outage = |issue: &ClusterIssue| OUTAGES.contains(&issue.code);
+        let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
+        let lacks_units = layout.open_segment().chains.iter().any(is_too_short);
         Ok(Self {
             health: if issues.is_empty() {
                 "ok"
-            } else if issues.iter().any(is_outage) {
+            } else if lacks_units || issues.iter().any(is_outage) {
                 "unavailable"
             } else {
                 "degraded"

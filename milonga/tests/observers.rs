@@ -11,7 +11,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::support::browser::Browser;
+use crate::support::load::Wait;
 use crate::support::{Dev, SMALL, milonga, run};
+use crate::verify::flip;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -121,17 +123,65 @@ fn prometheus_takes_what_it_is_given() {
     let dev = Dev::start(&SMALL);
     dev.run(&["log", "append", "x", "--stream", "s"]).done();
     for server in ["layout-1", "sequencer-1", "unit-1"] {
-        let mut admin = TcpStream::connect(dev.address(server)).unwrap();
-        write!(admin, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        admin.read_to_string(&mut answer).unwrap();
-        let (head, metrics) = answer.split_once("\r\n\r\n").unwrap();
-        assert!(
-            head.contains("200 OK") && metrics.contains("milonga_"),
-            "{answer}"
-        );
-        promtool(&["check", "metrics"], metrics.as_bytes());
+        promtool(&["check", "metrics"], scrape(&dev, server).as_bytes());
     }
+}
+
+fn scrape(dev: &Dev, server: &str) -> String {
+    let mut admin = TcpStream::connect(dev.address(server)).unwrap();
+    write!(admin, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    admin.read_to_string(&mut answer).unwrap();
+    let (head, metrics) = answer.split_once("\r\n\r\n").unwrap();
+    assert!(
+        head.contains("200 OK") && metrics.contains("milonga_"),
+        "{answer}"
+    );
+    metrics.to_owned()
+}
+
+/// Regression: no metric showed that appends waited for a unit, and only a scrub updated that of
+/// damage.
+#[tokio::test]
+async fn metrics_follow_the_status_of_the_cluster() {
+    let dev = Dev::start(&SMALL);
+    let shows = async |server: &str, lines: &[&str]| {
+        Wait::until(&lines.join(", "), || {
+            let metrics = scrape(&dev, server);
+            lines
+                .iter()
+                .all(|line| metrics.lines().any(|it| it == *line))
+        })
+        .await;
+    };
+    dev.run(&["log", "append", "a record"]).done();
+    // A unit keeps the last bytes that it read; after a scrub, they are of this record.
+    dev.run(&["log", "append", &"x".repeat(100_000)]).done();
+    dev.run(&["cluster", "set", "min-replicas=2"]).done();
+    dev.run(&["cluster", "remove", "unit", "unit-2", "--now"])
+        .done();
+    let short = r#"milonga_cluster_issues{code="short-chain"}"#;
+
+    shows(
+        "layout-1",
+        &["milonga_cluster_available 0", &format!("{short} 1")],
+    )
+    .await;
+    dev.run(&["cluster", "set", "min-replicas=1"]).done();
+    dev.run(&["cluster", "set", "replicas=1"]).done();
+    shows(
+        "layout-1",
+        &["milonga_cluster_available 1", &format!("{short} 0")],
+    )
+    .await;
+
+    flip(&dev, "unit-1", "a record");
+    assert_eq!(dev.run(&["cluster", "verify"]).code, 10);
+    shows(
+        "unit-1",
+        &[r#"milonga_logunit_damaged_positions{server="unit-1"} 1"#],
+    )
+    .await;
 }
 
 /// The test plays a service manager with `Type=notify` and `WatchdogSec`. A full disk for logs ends

@@ -225,12 +225,10 @@ impl UnitMetrics {
         self.crc_errors.increment(count);
     }
 
-    /// Counts a scrub step. `damaged` positions remain.
-    #[allow(clippy::cast_precision_loss)]
-    pub(super) fn count_scrubbed(&self, scrubbed: &ScrubResult, damaged: u64) {
+    /// Counts a scrub step.
+    pub(super) fn count_scrubbed(&self, scrubbed: &ScrubResult) {
         self.scrubbed_bytes.increment(scrubbed.bytes);
         self.crc_errors.increment(scrubbed.damaged);
-        self.damaged.set(damaged as f64);
     }
 
     #[allow(clippy::cast_precision_loss)]
@@ -241,8 +239,9 @@ impl UnitMetrics {
     }
 
     #[allow(clippy::cast_precision_loss)]
-    pub(super) fn set_disk_bytes(&self, bytes: u64) {
+    pub(super) fn set_storage(&self, bytes: u64, damaged: u64) {
         self.disk_bytes.set(bytes as f64);
+        self.damaged.set(damaged as f64);
     }
 }
 

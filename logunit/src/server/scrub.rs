@@ -50,13 +50,13 @@ impl UnitService {
 
     /// Performs one step. Returns the bytes read, and true at the end of a round.
     fn scrub(&self, core: CoreGuard<'_>, bytes_max: u64) -> (u64, bool) {
-        let (scrubbed, damaged) = self.with_busy_core(core, |core| {
+        let scrubbed = self.with_busy_core(core, |core| {
             let UnitCore { unit, storage } = core;
             let scrubbed = storage.scrub(bytes_max);
             unit.note_scrubbed(scrubbed.damaged);
-            (scrubbed, storage.damaged())
+            scrubbed
         });
-        self.metrics.count_scrubbed(&scrubbed, damaged);
+        self.metrics.count_scrubbed(&scrubbed);
         (scrubbed.bytes, scrubbed.done)
     }
 }
