@@ -120,6 +120,10 @@ pub trait File: Send + Sync + 'static {
     /// guarantees nothing.
     fn write_back(&self, _offset: u64, _len: u64) {}
 
+    /// Drops these bytes from the page cache, so that the next read comes from the disk. Bytes that
+    /// are not written yet stay, and so do cached blocks that reach beyond the range.
+    fn evict(&self, _offset: u64, _len: u64) {}
+
     /// Makes all writes durable.
     ///
     /// # Errors

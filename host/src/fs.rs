@@ -189,6 +189,10 @@ impl File for FsFile {
 
     fn write_back(&self, offset: u64, len: u64) {
         // On Linux, declaring the pages unneeded starts their write-back.
+        self.evict(offset, len);
+    }
+
+    fn evict(&self, offset: u64, len: u64) {
         let len = std::num::NonZeroU64::new(len);
         let _ = rustix::fs::fadvise(&self.fd, offset, len, rustix::fs::Advice::DontNeed);
     }

@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::observers::scrape;
+use crate::support::SMALL;
 use crate::support::field::Field;
 use crate::support::load::{Wait, connect, is_full, layout, lists};
 use crate::support::volume::Volume;
@@ -251,6 +253,26 @@ async fn a_unit_whose_disk_fails_is_replaced_and_comes_back_with_another_disk() 
     field.is_well();
     outcomes.all_acknowledged();
     outcomes.is_all_of(&field.log).await;
+}
+
+/// 3.6a: regression. The scrub verified the page cache, and missed damage on the disk below it.
+#[tokio::test]
+async fn a_scrub_finds_damage_below_the_page_cache() {
+    let Some(volume) = Volume::new(DISK) else {
+        return;
+    };
+    let field = Field::new_on(&SMALL, &[("unit-2", volume.dir())]);
+    let file = field.dev.dir().join("config/unit-2.toml");
+    let config = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, config + "scrub-every = 1\n").unwrap();
+    field.dev.tell("restart", "unit-2", &[]).done();
+    field.answers("unit-2");
+    field.dev.run(&["log", "append", "a cached record"]).done();
+
+    volume.damage("a cached record");
+
+    let found = r#"milonga_logunit_crc_errors_total{server="unit-2"} 1"#;
+    Wait::until(found, || scrape(&field.dev, "unit-2").contains(found)).await;
 }
 
 /// H29: a disk whose syncs take seconds is as bad as a failed one, though its unit answers

@@ -127,7 +127,7 @@ fn prometheus_takes_what_it_is_given() {
     }
 }
 
-fn scrape(dev: &Dev, server: &str) -> String {
+pub(crate) fn scrape(dev: &Dev, server: &str) -> String {
     let mut admin = TcpStream::connect(dev.address(server)).unwrap();
     write!(admin, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = String::new();

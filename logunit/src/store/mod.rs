@@ -115,6 +115,8 @@ pub struct UnitStore {
 struct ScrubProgress {
     at: Position,
     window: ReadWindow,
+    /// The offset, by file, below which this round has dropped the cached pages.
+    evicted: BTreeMap<u64, u64>,
 }
 
 impl UnitStore {
@@ -421,6 +423,22 @@ impl UnitStore {
         read
     }
 
+    /// Drops the cached pages of the record at `position`, once per round of the scrub. A log that
+    /// fits into memory would otherwise show its damage only after a reboot, on all units at once.
+    fn evict_ahead(&mut self, position: Position) {
+        // The largest block of the page cache with pages of 4 KiB, and more than any record.
+        const BLOCK: u64 = 2 << 20;
+        let Some(place) = self.index.find(position) else {
+            return;
+        };
+        let start = self.scrub.evicted.entry(place.file).or_default();
+        let end = (u64::from(place.slot) * ALIGN + BLOCK).next_multiple_of(BLOCK);
+        if let Some(file) = self.files.get(&place.file).filter(|_| end > *start) {
+            file.file.evict(*start, end - *start);
+            *start = end;
+        }
+    }
+
     /// Empties the directory and opens it with the new `identity`.
     fn replace(&mut self, identity: Identity) -> Result<(), OpenError> {
         let names = self.disk.list();
@@ -622,10 +640,11 @@ impl Storage for UnitStore {
         let mut scrubbed = ScrubResult::default();
         while scrubbed.bytes < bytes_max {
             let Some(position) = self.index.next_data(self.scrub.at) else {
-                self.scrub.at = Position::FIRST;
+                self.scrub = ScrubProgress::default();
                 scrubbed.done = true;
                 break;
             };
+            self.evict_ahead(position);
             if let Ok((_, bytes)) = self.fetch_data(position, true, true) {
                 scrubbed.bytes += bytes.len() as u64;
             } else {

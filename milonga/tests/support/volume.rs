@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -89,6 +90,15 @@ impl Volume {
     /// Makes every write and sync fail from now on, as on a failed disk.
     pub(crate) fn shut_down(&self) {
         tell::<SHUT_DOWN>(&self.path(), WRITE_NOTHING).unwrap();
+    }
+
+    /// Changes a bit of `text` on the disk, below the page cache of its file system.
+    pub(crate) fn damage(&self, text: &str) {
+        let bytes = std::fs::read(self.image()).unwrap();
+        let mut windows = bytes.windows(text.len());
+        let at = windows.position(|it| it == text.as_bytes()).unwrap();
+        let image = File::options().write(true).open(self.image()).unwrap();
+        image.write_at(&[bytes[at] ^ 4], at as u64).unwrap();
     }
 
     /// Replaces the disk with an empty one. The server must have ended.
