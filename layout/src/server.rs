@@ -198,7 +198,14 @@ impl LayoutService {
         if let Some(state) = self.state.try_lock() {
             *last = state.ready();
         }
+        if last.is_ok() && self.is_full() {
+            return Err("its disk is full; free space there".to_owned());
+        }
         last.clone()
+    }
+
+    fn is_full(&self) -> bool {
+        self.disk.free_bytes().is_ok_and(|free| free < FREE_MIN)
     }
 
     fn answer(
@@ -379,11 +386,10 @@ impl LayoutService {
     fn describe(&self) -> ServerDescription {
         let state = self.state.lock();
         let newest = state.acceptor.newest();
-        let is_full = || self.disk.free_bytes().is_ok_and(|free| free < FREE_MIN);
         let in_one_word = match (state.store.failed(), newest) {
             (Some(_), _) => "failed",
             (None, None) => "blank",
-            (None, Some(_)) if is_full() => "full",
+            (None, Some(_)) if self.is_full() => "full",
             (None, Some(_)) => "serving",
         };
         ServerDescription {

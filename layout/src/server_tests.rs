@@ -279,6 +279,7 @@ async fn a_full_disk_refuses_votes_until_there_is_room() {
     assert_eq!(propose(&server, 5).await, Err(Refusal::DiskFull));
     assert!(ask(&server, 0, LayoutRequest::Confirm).await.is_ok());
     assert_eq!(server.describe().state, "full");
+    assert!(server.ready().unwrap_err().contains("full"));
     disk.0.set_full(false);
     assert_eq!(server.describe().state, "serving");
     assert!(propose(&server, 6).await.is_ok());
