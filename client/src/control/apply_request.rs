@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Chain, DecidedLayout, Identity, Layout, ServerEntry, Term};
+use milonga_wire::{Chain, DecidedLayout, Identity, Layout, ServerEntry, ServerKind, Term};
 
 use crate::control::drive::{make_layout, reconfigure};
 use crate::control::effect::{is_already_set, took_effect};
@@ -49,7 +49,15 @@ pub fn plan<'a>(
         let newest = log.newest_layout().await?;
         let layout = &newest.layout;
         let change = translate(log, layout, request).await?;
-        preview_change(log, layout, request, &change).await
+        let shown = preview_change(log, layout, request, &change).await?;
+        // The change itself learns this from its seals.
+        let servers = shown.reach.iter();
+        let sequencers = servers.filter(|it| it.kind == ServerKind::Sequencer);
+        if !sequencers.clone().any(|it| it.answers) {
+            let down = sequencers.map(|it| format!("{} is down", it.server.name));
+            return Err(super::ChangeError::NoSequencer(down.collect()).into());
+        }
+        Ok(shown)
     })
 }
 

@@ -116,6 +116,22 @@ async fn a_unit_that_is_kept_for_closed_positions_does_not_come_back_as_it_is() 
     assert_eq!(cluster.layout().term, term);
 }
 
+/// Regression: the plan succeeded, and then the change failed.
+#[tokio::test(start_paused = true)]
+async fn a_plan_needs_a_sequencer_as_its_change_does() {
+    let cluster = Cluster::new(2, 1, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 10).await;
+    let layout = cluster.layout();
+    for sequencer in layout.standbys.iter().chain([&layout.sequencer]) {
+        dead(&cluster, sequencer.name.as_str());
+    }
+
+    let error = refused(&log, ChangeRequest::RemoveChains { chains: vec![1] }).await;
+
+    assert!(error.to_string().contains("no sequencer"), "{error}");
+}
+
 /// A silent unit with the only copy of closed positions is not removed by a term that would change
 /// nothing. An admin gives them up, and a spare takes them over if every other unit serves other
 /// chains of the segment.
