@@ -66,15 +66,25 @@ pub(crate) enum KafkaError {
     /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
     PolicyViolation = 44,
     InvalidTransactionTimeout = 50,
+    /// Nothing was written, since the disk of a log unit is full. Clients repeat the request.
+    DiskFull = 56,
 }
 
 impl KafkaError {
     /// The error code in responses.
     pub(crate) fn code(self) -> i16 {
         match self {
-            // In both cases, clients look for another front end, and repeat the request there.
-            Self::NotReadable => Self::NotWritten as i16,
+            // Clients look for another front end, and repeat the request there.
+            Self::NotReadable | Self::DiskFull => Self::NotWritten as i16,
             other => other as i16,
+        }
+    }
+
+    /// The code of a result for a producer, which knows storage errors from `version` 4.
+    pub(crate) fn produce_code_of<T>(result: &Result<T, Self>, version: i16) -> i16 {
+        match result {
+            Err(Self::DiskFull) if version >= 4 => Self::DiskFull as i16,
+            other => Self::code_of(other),
         }
     }
 
@@ -82,7 +92,7 @@ impl KafkaError {
     /// coordinator errors.
     pub(crate) fn group_code_of<T>(result: &Result<T, Self>) -> i16 {
         match result {
-            Err(Self::NotReadable | Self::NotWritten | Self::TimedOut) => 15,
+            Err(Self::NotReadable | Self::NotWritten | Self::DiskFull | Self::TimedOut) => 15,
             other => Self::code_of(other),
         }
     }
@@ -118,6 +128,10 @@ impl From<DecideError> for KafkaError {
                 _,
                 Refusal::WrongRole { .. },
             ))) => Self::ClusterForbidden,
+            DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
+                _,
+                Refusal::DiskFull,
+            ))) => Self::DiskFull,
             DecideError::Update(UpdateError::NotAppended(why)) => {
                 tracing::debug!(%why, "a write was refused");
                 Self::NotWritten

@@ -151,6 +151,25 @@ async fn front_ends_agree_on_offsets_and_topics() {
     assert_eq!(sent(&other).await, Ok(0));
 }
 
+/// Regression: producers were told that the partition had another leader.
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_is_a_storage_error_for_producers_that_know_it() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let sent = || write(&front, "t", batch(PLAIN, 0, &["a"]));
+    assert_eq!(sent().await, Ok(0));
+
+    cluster.full("u-00", true);
+    let refused = sent().await;
+    cluster.full("u-00", false);
+
+    let codes = [3, 4].map(|version| KafkaError::produce_code_of(&refused, version));
+    assert_eq!(codes, [6, 56]);
+    assert_eq!(KafkaError::group_code_of(&refused), 15);
+    assert_eq!(sent().await, Ok(1));
+}
+
 /// Regression: it acknowledged batches that no other front end had.
 #[tokio::test(start_paused = true)]
 async fn a_removed_partition_begins_anew_at_all_front_ends() {

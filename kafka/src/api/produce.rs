@@ -100,7 +100,7 @@ impl Frontend {
 fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Duration) -> Bytes {
     let mut response = Writer::default();
     response.topics(offsets, |response, offset| {
-        response.i16(KafkaError::code_of(offset));
+        response.i16(KafkaError::produce_code_of(offset, version));
         response.i64(offset.map_or(-1, u64::cast_signed));
         // Records keep the times of their producers.
         response.i64(-1);
