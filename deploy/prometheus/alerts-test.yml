@@ -9,6 +9,10 @@ tests:
       - {series: 'milonga_cluster_issues{instance="a",code="disk-full"}', values: "0x30 1x30"}
       - {series: 'milonga_certificate_expiry_timestamp_seconds{name="unit-1"}', values: "864000x60"}
       - {series: 'milonga_certificate_expiry_timestamp_seconds{name="unit-2"}', values: "8640000x60"}
+      - {series: 'milonga_certificate_notice_seconds{name="unit-1"}', values: "1209600x60"}
+      - {series: 'milonga_certificate_notice_seconds{name="unit-2"}', values: "1209600x60"}
+      - {series: 'milonga_certificate_expiry_timestamp_seconds{name="short-lived"}', values: "86400x60"}
+      - {series: 'milonga_certificate_notice_seconds{name="short-lived"}', values: "28800x60"}
     alert_rule_test:
       - {eval_time: 4m, alertname: MilongaNoSequencer, exp_alerts: []}
       - &no_sequencer
@@ -34,6 +38,22 @@ tests:
             exp_annotations:
               summary: "the certificate of unit-1 expires in 9d 23h 56m 0s"
               fix: "`milonga certs issue --force`, then replace the files: they are reloaded without a restart"
+  # Errors that last are reported, those of a failover are not.
+  - interval: 10s
+    input_series:
+      - {series: 'milonga_client_failed_appends_total{instance="kafka"}', values: "0+1x60"}
+      - {series: 'milonga_etcd_request_duration_seconds_count{instance="etcd",code="Unavailable"}', values: "0+1x60"}
+      - {series: 'milonga_client_failed_appends_total{instance="failover"}', values: "0x5 50x55"}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: MilongaClientFails
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: etcd}
+            exp_annotations:
+              summary: "requests of etcd keep failing"
+              fix: &fails "`milonga cluster status`; if that shows no issue, check this process's log, network and certificate"
+          - exp_labels: {severity: warning, instance: kafka}
+            exp_annotations: {summary: "requests of kafka keep failing", fix: *fails}
   # A process that is down exports nothing.
   - interval: 10s
     input_series:

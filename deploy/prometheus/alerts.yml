@@ -39,6 +39,16 @@ groups:
         annotations:
           summary: "the front end or mirror at {{ $labels.instance }} does not answer"
           fix: "start it, or read its log"
+      - alert: MilongaClientFails
+        # A failover causes errors for less than the range of the rate.
+        expr: |
+          sum by (instance) (rate(milonga_client_failed_appends_total[2m])) > 0
+          or sum by (instance) (rate(milonga_etcd_request_duration_seconds_count{code="Unavailable"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "requests of {{ $labels.instance }} keep failing"
+          fix: "`milonga cluster status`; if that shows no issue, check this process's log, network and certificate"
       - alert: MilongaNoSequencer
         # A sum over no series is empty, not 0.
         expr: (sum(milonga_sequencer_serving) or vector(0)) < 1
@@ -104,8 +114,7 @@ groups:
           summary: "the etcd keys of {{ $labels.instance }} use {{ $value | humanizePercentage }} of their quota"
           fix: "`etcdctl compact`, or start the front ends with `--keep-history` or a higher `--quota`"
       - alert: MilongaCertificateEnds
-        # Lower the 14 days for certificates with a shorter lifetime.
-        expr: milonga_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: milonga_certificate_expiry_timestamp_seconds - time() < milonga_certificate_notice_seconds
         labels: {severity: warning}
         annotations:
           summary: "the certificate of {{ $labels.name }} expires in {{ $value | humanizeDuration }}"

@@ -323,14 +323,16 @@ impl Credentials {
     /// Remaining validity, once a renewal is due: in the last fourteen days, or in the last third
     /// of a shorter validity.
     pub fn expires_soon(&self) -> Option<Duration> {
-        let (not_before, not_after) = {
-            let current = self.0.current.load();
-            (current.not_before, current.not_after)
-        };
-        let seconds = |from: i64| u64::try_from(not_after.saturating_sub(from)).unwrap_or(0);
-        let now = i64::try_from(self.0.clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
-        let left = Duration::from_secs(seconds(now));
-        (left < WARN_BEFORE.min(Duration::from_secs(seconds(not_before)) / 3)).then_some(left)
+        let now = self.0.clock.wall_ms() / 1_000;
+        let left = Duration::from_secs((self.not_after_ms() / 1_000).saturating_sub(now));
+        (left < self.notice()).then_some(left)
+    }
+
+    /// Time before the expiry at which a renewal is due.
+    fn notice(&self) -> Duration {
+        let current = self.0.current.load();
+        let lifetime = current.not_after.saturating_sub(current.not_before);
+        WARN_BEFORE.min(Duration::from_secs(u64::try_from(lifetime).unwrap_or(0)) / 3)
     }
 
     /// Updates the metric of the expiry, and logs a warning once a day when a renewal is due.
@@ -348,6 +350,11 @@ impl Credentials {
         ];
         let gauge = metrics::gauge!("milonga_certificate_expiry_timestamp_seconds", &labels);
         gauge.set((ends / 1_000) as f64);
+        metrics::describe_gauge!(
+            "milonga_certificate_notice_seconds",
+            "Time before its expiry at which the certificate should be renewed."
+        );
+        metrics::gauge!("milonga_certificate_notice_seconds", &labels).set(self.notice());
         let Some(left) = self.expires_soon() else {
             return;
         };

@@ -244,6 +244,24 @@ fn front_ends_serve_the_same_keys_and_any_may_die() {
     assert_eq!(other.value_of("Zm9v"), Value::Null);
 }
 
+/// `MilongaClientFails` relies on both metrics.
+#[test]
+fn a_front_end_counts_the_writes_that_the_log_does_not_take() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start_with(&dev.file("milonga.toml"), &["--deadline", "2s"]);
+    dev.tell("stop", "sequencer-1", &["--kill"]).done();
+
+    front.ask("/v3/kv/put", &json!({"key": "Zm9v"}));
+
+    let mut metrics = String::new();
+    let mut stream = front.send("GET /metrics HTTP/1.0", "");
+    stream.read_to_string(&mut metrics).unwrap();
+    assert!(metrics.contains(r#"code="Unavailable""#), "{metrics}");
+    let mut lines = metrics.lines();
+    let failed = lines.find_map(|it| it.strip_prefix("milonga_client_failed_appends_total "));
+    assert_ne!(failed.unwrap(), "0");
+}
+
 /// After a restore, clients know revisions that the log has lost.
 #[test]
 fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {

@@ -525,6 +525,9 @@ impl<'a> BatchAppend<'a> {
     }
 
     fn finish(self, mut unknown: Vec<RecordRange>, why: Option<Unavailable>) -> BatchOutcome {
+        if why.is_some() {
+            self.log.shared.metrics.failed_appends.increment(1);
+        }
         unknown.extend(self.unlocated.map(|(term, first)| RecordRange {
             term,
             first,

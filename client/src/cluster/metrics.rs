@@ -14,6 +14,7 @@ pub(crate) struct ClientMetrics {
     /// Total time of an append, retries included.
     pub(crate) append: Histogram,
     pub(crate) records: Counter,
+    pub(crate) failed_appends: Counter,
     pub(crate) read: Histogram,
 }
 
@@ -23,6 +24,10 @@ fn describe() {
         "Time to append a batch, by phase: getting positions (token), writing it down its chains (chain), and in all (total)."
     );
     describe_counter!("milonga_client_appended_records_total", "Records appended.");
+    describe_counter!(
+        "milonga_client_failed_appends_total",
+        "Batches that were refused, or whose outcome is unknown."
+    );
     describe_histogram!(
         "milonga_client_read_duration_seconds",
         "Time of a round of reads."
@@ -62,6 +67,7 @@ impl ClientMetrics {
             chain: append("chain"),
             append: append("total"),
             records: counter!("milonga_client_appended_records_total"),
+            failed_appends: counter!("milonga_client_failed_appends_total"),
             read: histogram!("milonga_client_read_duration_seconds"),
         }
     }
