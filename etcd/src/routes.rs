@@ -38,6 +38,7 @@ use crate::unary;
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 /// Header of clients that require a leader: a stream ends when its server is cut off.
 const REQUIRE_LEADER: &str = "hasleader";
+const REQUIRE_LEADER_JSON: &str = "grpc-metadata-hasleader";
 /// Prefixes of the JSON paths.
 const VERSIONS: [&str; 2] = ["/v3", "/v3beta"];
 
@@ -156,17 +157,22 @@ impl Methods {
             })
         });
         let front = self.front.clone();
-        // Clients go to another front end only if a renewal fails with an HTTP status. The first
-        // answer of other streams may never come.
-        let awaits_first = paths.contains(&"lease/keepalive");
         let json = post(move |request: Request| async move {
             let front = front.called_by(request.extensions().get());
+            let needs_log = request.headers().get(REQUIRE_LEADER_JSON);
+            let needs_log = needs_log.is_some_and(|value| value == "true");
             let requests = match read_json::<Q>(request.into_body()).await {
                 Ok(requests) => requests,
                 Err(why) => return failure(&why),
             };
-            let mut answers = call(front, iter(requests.into_iter().map(Ok)).boxed()).peekable();
-            if awaits_first && let Some(Err(why)) = Pin::new(&mut answers).peek().await {
+            let mut answers = call(front.clone(), iter(requests.into_iter().map(Ok)).boxed());
+            if needs_log {
+                answers = front.while_synced(answers);
+            }
+            // The status waits for the first answer, as in etcd. Clients take a success for a watch
+            // that exists, and only a failure sends them to another front end.
+            let mut answers = answers.peekable();
+            if let Some(Err(why)) = Pin::new(&mut answers).peek().await {
                 return failure(why);
             }
             let lines = answers.map(|answer| Ok::<_, Infallible>(line(answer)));
@@ -240,6 +246,8 @@ impl Frontend {
             unary "etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] do_nothing;
             streaming "etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] snapshot;
             unary "etcdserverpb.Auth/AuthStatus" ["auth/status"] do_nothing;
+            unary "etcdserverpb.Auth/UserList" ["auth/user/list"] do_nothing;
+            unary "etcdserverpb.Auth/RoleList" ["auth/role/list"] do_nothing;
             unary "grpc.health.v1.Health/Check" [] check_health;
             unary "v3lockpb.Lock/Lock" ["lock/lock"] lock;
             unary "v3lockpb.Lock/Unlock" ["lock/unlock"] unlock;
@@ -404,5 +412,70 @@ fn http_status(code: Code) -> StatusCode {
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use axum::body::BodyDataStream;
+    use miniature::{Cluster, Fault};
+
+    use super::*;
+    use crate::leases::tests::frontend;
+
+    /// Returns once the status of the response is known.
+    async fn post(front: &Frontend, path: &str, body: &Value) -> BodyDataStream {
+        let request = Request::post(path).header(REQUIRE_LEADER_JSON, "true");
+        let request = request.body(Body::from(body.to_string())).unwrap();
+        let response = front.routes(Router::new()).call(request).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
+        response.into_body().into_data_stream()
+    }
+
+    async fn watch(front: &Frontend) -> BodyDataStream {
+        post(
+            front,
+            "/v3/watch",
+            &json!({"create_request": {"key": "YQ=="}}),
+        )
+        .await
+    }
+
+    /// The first line after that of the creation, within a minute.
+    async fn second_line(front: &Frontend, lines: BodyDataStream) -> Value {
+        let (mut lines, minute) = (lines.skip(1), Duration::from_secs(60));
+        let line = front.host().clock.within(minute, lines.next()).await;
+        serde_json::from_slice(&line.unwrap().unwrap().unwrap()).unwrap()
+    }
+
+    /// Regression: the status came first, and the watch began after the client's next put.
+    #[tokio::test(start_paused = true)]
+    async fn a_json_watch_has_every_change_after_its_status() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        // The watch needs a second attempt to learn its revision.
+        let mut lost = Some(Fault::LoseRequest);
+        cluster.rule(move |_, _| lost.take());
+
+        let lines = watch(&front).await;
+        front.host().clock.sleep(Duration::from_millis(1)).await;
+        drop(post(&other, "/v3/kv/put", &json!({"key": "YQ=="})).await);
+
+        let line = second_line(&front, lines).await;
+        assert_eq!(line["result"]["events"][0]["kv"]["mod_revision"], "2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_json_watch_that_requires_a_leader_ends_without_the_log() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        let lines = watch(&front).await;
+
+        cluster.rule(|_, _| Some(Fault::LoseRequest));
+
+        let line = second_line(&front, lines).await;
+        assert_eq!(line["error"]["grpc_code"], Code::Unavailable as i32);
     }
 }

@@ -146,8 +146,9 @@ impl EtcdServer {
         };
         let url = options.advertise;
         let url = url.unwrap_or_else(|| format!("{scheme}://{address}"));
+        let (_, place) = url.split_once("://").unwrap_or_default();
         let info = FrontendInfo {
-            name: format!("milonga-{}", address.port()),
+            name: format!("milonga-{}", place.trim_end_matches('/')),
             client_urls: vec![url.clone()],
             stale_max: options.stale,
             history_max: options.keep_history,
