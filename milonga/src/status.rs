@@ -148,18 +148,13 @@ impl ClusterStatus {
         }
         issues.extend(wrong_clocks(layout, &metrics));
         issues.extend(lost_positions(&control::found_lost(log).await, &probe));
-        issues.extend(alone.iter().map(|(unit, at)| unemptied_unit(unit, at)));
-        let is_outage = |issue: &ClusterIssue| OUTAGES.contains(&issue.code);
-        let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
-        let lacks_units = layout.open_segment().chains.iter().any(is_too_short);
+        issues.extend(
+            alone
+                .iter()
+                .map(|(unit, holds)| unemptied_unit(unit, holds)),
+        );
         Ok(Self {
-            health: if issues.is_empty() {
-                "ok"
-            } else if lacks_units || issues.iter().any(is_outage) {
-                "unavailable"
-            } else {
-                "degraded"
-            },
+            health: health(layout, &probe, &issues),
             term: Some(layout.term.0),
             end: end.ok().map(|end| end.position.0),
             watermark: watermark.ok().map(|watermark| watermark.0),
@@ -277,7 +272,7 @@ impl RemovedUnit {
             ),
             Ok(_) if is_set_aside => (
                 "answers again".to_owned(),
-                "it is not emptied, since it holds records that the log lacks",
+                "it is not emptied while it may hold records that the log lacks",
             ),
             Ok(_) => (
                 "answers again".to_owned(),
@@ -292,6 +287,22 @@ impl RemovedUnit {
             text,
             fix: fix.replace("ADDRESS", address.as_str()),
         }
+    }
+}
+
+fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> &'static str {
+    let open = &layout.open_segment().chains;
+    let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
+    let is_full = |unit| probe.unit(unit).is_some_and(|it| state(it) == "full");
+    if issues.is_empty() {
+        "ok"
+    } else if issues.iter().any(|issue| OUTAGES.contains(&issue.code))
+        || open.iter().any(is_too_short)
+        || open.iter().all(|chain| layout.units_of(chain).any(is_full))
+    {
+        "unavailable"
+    } else {
+        "degraded"
     }
 }
 

@@ -7,6 +7,7 @@
 )]
 
 mod admin;
+mod advice;
 mod backup;
 mod certificates;
 mod commands;

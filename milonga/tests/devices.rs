@@ -216,6 +216,22 @@ async fn a_tail_whose_disk_is_full_refuses_records_and_does_everything_else() {
     fills_up("unit-3").await;
 }
 
+/// Regression: it was `degraded`, and no alert said that the log takes no appends.
+#[tokio::test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+async fn a_cluster_whose_only_chain_is_full_is_unavailable() {
+    let Some(volume) = Volume::new(DISK) else {
+        return;
+    };
+    volume.take(OTHERS);
+    let field = Field::new_on(&SMALL, &[("unit-1", volume.dir())]);
+
+    Filler::new(&field).fill().await;
+
+    field.names("disk-full", "unit-1", "milonga log trim").await;
+    assert_eq!(field.status()["health"], "unavailable");
+}
+
 /// 3.8, H30, 6.2: every write and sync of a disk fails. Its unit reports that and is removed, a
 /// spare replaces it and gets its data, and `cluster status` says what to do. With another disk the
 /// unit returns.

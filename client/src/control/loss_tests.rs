@@ -12,7 +12,7 @@ use super::request_tests::{address, dead, done, evict, fill_up, open, refused};
 use super::*;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
-use crate::testing::{Cluster, Fault, rebuild};
+use crate::testing::{Cluster, Fault, Gate, rebuild};
 
 /// P7; H32: its units cannot be given up one by one, since each may hold what the others do not. An
 /// admin can give up all at once.
@@ -560,6 +560,10 @@ async fn late_unit(showing: &[&str]) -> (Cluster, Log, ServerEntry) {
     (cluster, log, late)
 }
 
+fn lacks(at: &str) -> String {
+    format!("holds records that the log lacks, at {at}")
+}
+
 /// 6.3, H59: the late unit is not emptied, and its records are appended again, once.
 #[tokio::test(start_paused = true)]
 async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
@@ -567,7 +571,7 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
     assert!(cluster.slot("u-02", 9).is_some());
     assert_eq!(cluster.layout().removed[0].name, late.name);
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
-    assert_eq!(alone, [(late.clone(), "6..10".to_owned())]);
+    assert_eq!(alone, [(late.clone(), lacks("6..10"))]);
     let error = reset_removed_unit(&log, &late.address, false).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("--append"), "{error}");
@@ -597,7 +601,7 @@ async fn a_late_unit_is_compared_even_if_the_others_show_no_loss() {
 
     assert!(cluster.slot("u-02", 9).is_some());
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
-    assert_eq!(alone, [(late, "6..10".to_owned())]);
+    assert_eq!(alone, [(late, lacks("6..10"))]);
 }
 
 /// Regression: after a second `cluster init` on unmounted volumes, it was emptied without a comparison.
@@ -720,7 +724,7 @@ async fn a_chain_that_was_given_up_below_its_first_record_keeps_its_records() {
 
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
 
-    assert_eq!(alone, [(removed.clone(), "4..8".to_owned())]);
+    assert_eq!(alone, [(removed.clone(), lacks("4..8"))]);
     // Their new positions begin below the old ones.
     for again in [4, 0] {
         let appended = reappend_records(&log, &removed.address, |_, _| true).await;
@@ -745,7 +749,7 @@ async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
 
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
 
-    assert_eq!(alone, [(late, "3..4".to_owned())]);
+    assert_eq!(alone, [(late, lacks("3..4"))]);
 }
 
 /// Regression: it was emptied, and the damage was found when it was to get its copy. That also holds
@@ -771,6 +775,85 @@ async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
         let error = refused.unwrap_err().to_string();
         assert!(error.contains("log lacks, at 5..6"), "{error}");
     }
+}
+
+/// A chain of two whose second unit was removed at position 10, and answers again.
+async fn with_last_copy() -> (Cluster, Log) {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    dead(&cluster, "u-01");
+    log.append("without it").await.unwrap();
+    cluster.heal();
+    (cluster, log)
+}
+
+/// Regression: the unit was emptied, although the copy that had been read was dead by then.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_is_kept_if_the_last_copy_fails_after_its_read() {
+    let (cluster, log) = with_last_copy().await;
+    let removed = cluster.layout().removed[0].address.clone();
+    let mut was_read = false;
+    cluster.rule(move |server, request| {
+        let is_down = server == "u-00" && was_read;
+        was_read |= server == "u-00" && request.verb() == "read";
+        is_down.then_some(Fault::Down)
+    });
+
+    let refused = reset_removed_unit(&log, &removed, false).await;
+
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("u-00 failed meanwhile"), "{error}");
+    assert!(cluster.slot("u-01", 5).is_some());
+}
+
+/// Regression: two copies became one, although an empty unit was ready.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_is_kept_until_a_new_one_has_the_second_copy() {
+    let (cluster, log) = with_last_copy().await;
+    cluster.rule(|server, request| {
+        (server == "s-0" && request.verb() == "copy").then_some(Fault::Down)
+    });
+    let unit = address(&cluster.add_unit("s-0"));
+    done(&log, ChangeRequest::AddUnit { chain: 0, unit }).await;
+
+    maintain(&log).await;
+    assert!(cluster.slot("u-01", 5).is_some());
+
+    cluster.heal();
+    maintain(&log).await;
+    assert!(cluster.slot("s-0", 5).is_some());
+    assert!(cluster.layout().removed.is_empty());
+}
+
+/// Regression: such a unit was left out, and the status said `ok`.
+#[tokio::test(start_paused = true)]
+async fn a_unit_with_too_much_to_compare_is_reported() {
+    let cluster = Cluster::new(1, 1, 4);
+    let log = cluster.client(Role::Admin);
+    let record = bytes::Bytes::from(vec![0; 1 << 20]);
+    for _ in 0..60 {
+        log.append(record.clone()).await.unwrap();
+    }
+    dead(&cluster, "u-00");
+    let (chains, instead) = (vec![0], vec![address(&cluster.add_unit("s-0"))]);
+    done(&log, ChangeRequest::LoseChains { chains, instead }).await;
+    cluster.heal();
+    let second = Duration::from_secs(1);
+
+    let (large, reads) = (
+        find_sole_copies(&log, second).await,
+        cluster.seen("u-00", "read"),
+    );
+    let mut is_first = true;
+    cluster.rule(move |server, request| {
+        let is_read = server == "u-00" && request.verb() == "read";
+        (is_read && !std::mem::take(&mut is_first)).then(|| Fault::Hold(Gate::new()))
+    });
+    let slow = find_sole_copies(&log, second).await;
+
+    assert!(large[0].1.starts_with("may hold") && reads < 40, "{reads}");
+    assert_eq!(slow, large);
 }
 
 /// Regression: their new positions were looked for only above the unit's trim point.

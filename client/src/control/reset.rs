@@ -18,7 +18,7 @@ use milonga_host::BoxFuture;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::layouts::LayoutsError;
 use crate::control::health::{described_server, is_empty};
-use crate::control::sole_copies::{SearchDepth, SoleCopies};
+use crate::control::sole_copies::{SearchDepth, SoleCopies, sound_units};
 use crate::log::Log;
 
 /// Pause between two checks of a unit whose answer to a reset was lost, and their number.
@@ -65,7 +65,7 @@ pub enum ResetError {
     /// It could not be compared with the log, for this reason.
     #[error(
         "{0} was not emptied, since it may have the last copy of records, and could not be compared with the log: {1}; \
-         first start the other units, or give them up: `milonga cluster remove chain CHAIN --force-lose-data --instead U1,U2,U3`, with new units"
+         repeat this once the log can be read: `milonga cluster status` says how to start or give up units"
     )]
     NotCompared(ServerName, String),
     /// It did not answer, or refused.
@@ -125,16 +125,9 @@ pub(super) fn reset_unit<'a>(
         if only.is_some_and(|only| only != of) && !is_empty(&found) {
             return Err(ResetError::WrongIdentity(found.name));
         }
-        if !give_up {
+        if !give_up && !is_empty(&found) {
             let depth = only.map_or(SearchDepth::Whole, |_| SearchDepth::Return);
-            let held = SoleCopies::find(log, address, depth).await;
-            let held = held.map_err(|trouble| {
-                ResetError::NotCompared(found.name.clone(), trouble.to_string())
-            })?;
-            if !held.missing.is_empty() {
-                let at = held.describe_positions();
-                return Err(ResetError::HasSoleCopies(found.name, at));
-            }
+            check_copies(log, layout, &unit, depth).await?;
         }
         // An empty unit may have been sealed for a term that never came. If that comes after all, it
         // does not find the unit that it lists.
@@ -167,6 +160,29 @@ pub(super) fn reset_unit<'a>(
             Err(failure) => Err(failure.into()),
         }
     })
+}
+
+/// Checks that the listed units have all records of `unit`.
+async fn check_copies(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerEntry,
+    depth: SearchDepth,
+) -> Result<(), ResetError> {
+    let not_compared = |why: String| ResetError::NotCompared(unit.name.clone(), why);
+    let before = sound_units(log, layout).await;
+    let held = SoleCopies::find(log, &unit.address, depth).await;
+    let held = held.map_err(|trouble| not_compared(trouble.to_string()))?;
+    if !held.missing.is_empty() {
+        let at = held.describe_positions();
+        return Err(ResetError::HasSoleCopies(unit.name.clone(), at));
+    }
+    // The comparison may have taken hours.
+    let after = sound_units(log, layout).await;
+    match before.iter().find(|it| !after.contains(it)) {
+        Some(it) => Err(not_compared(format!("{} failed meanwhile", it.name))),
+        None => Ok(()),
+    }
 }
 
 /// Waits until the unit reports a new identity, and is blank.

@@ -9,17 +9,19 @@
 //! was never acknowledged.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Address, Chain, Identity, Layout, Position, ServerDescription, ServerEntry, ServerKind, Span,
-    Stamp, StreamId, Term,
+    Address, Chain, DecidedLayout, Identity, Layout, Position, ServerDescription, ServerEntry,
+    ServerKind, Span, Stamp, StreamId, Term,
 };
 
 use crate::append::outcome::AppendError;
 use crate::chain::{UnitContent, spans};
-use crate::cluster::retry::Interruption;
+use crate::cluster::retry::{Interruption, Unavailable};
+use crate::control::heal::{MissingCopy, gaps};
 use crate::control::health::{described_server, is_empty};
 use crate::control::plan::closed_chains;
 use crate::control::summary::ON_TRUST;
@@ -34,8 +36,11 @@ const TERMS: u64 = 32;
 const REAPPENDED_WITHIN: u64 = 1 << 16;
 /// Missing records after which a quick comparison stops.
 const MISSING_MAX: usize = 1 << 14;
+/// Payload bytes after which a comparison for the status stops: caretakers repeat it all the time.
+const STATUS_BYTES_MAX: usize = 32 << 20;
 /// Spans that a message lists.
 const PLACES_MAX: usize = 8;
+const MAY_HOLD: &str = "may hold records that the log lacks (a quick comparison did not finish)";
 /// Payload bytes per call.
 const READ_BYTES: u32 = 1 << 20;
 
@@ -100,7 +105,7 @@ pub fn reappend_records<'a>(
 /// The effort of a search for sole copies.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(super) enum SearchDepth {
-    /// Until a missing record is certain; damage is not looked for.
+    /// Until a missing record is certain, or much was read; damage is not looked for.
     Status,
     /// Until a missing record is certain, for a unit that is to return by itself.
     Return,
@@ -132,6 +137,9 @@ pub(super) struct SoleCopies {
     pub(super) missing: BTreeMap<Stamp, Position>,
     /// A position at which the log may have one of them, but cannot be read.
     unreadable: Option<Position>,
+    depth: SearchDepth,
+    /// Payload bytes that were read from the unit, and in the search for its records.
+    read_bytes: usize,
 }
 
 impl SoleCopies {
@@ -141,60 +149,84 @@ impl SoleCopies {
         address: &Address,
         depth: SearchDepth,
     ) -> Result<Self, Interruption> {
-        let all = depth == SearchDepth::Whole;
-        let decided = log.newest_layout().await?;
-        let newest = &decided.layout;
+        let (mut held, newest, description) = Self::begin(log, address, depth).await?;
+        held.search(log, &newest.layout, &description).await?;
+        Ok(held)
+    }
+
+    /// An empty result, the newest layout and the unit's description.
+    async fn begin(
+        log: &Log,
+        address: &Address,
+        depth: SearchDepth,
+    ) -> Result<(Self, Arc<DecidedLayout>, ServerDescription), Interruption> {
+        let newest = log.newest_layout().await?;
         let description = log
             .calls
             .describe_at(address, Some(ServerKind::LogUnit))
             .await?;
         let unit = described_server(&description, address);
-        let mut held = Self {
+        let held = Self {
             layout: Layout {
                 term: description.term,
                 units: vec![unit.clone()],
-                ..newest.clone()
+                ..newest.layout.clone()
             },
             unit,
             end: Position::FIRST,
             diverged: description.end,
             missing: BTreeMap::new(),
             unreadable: None,
+            depth,
+            read_bytes: 0,
         };
-        if is_empty(&description) {
-            return Ok(held);
+        Ok((held, newest, description))
+    }
+
+    async fn search(
+        &mut self,
+        log: &Log,
+        newest: &Layout,
+        description: &ServerDescription,
+    ) -> Result<(), Interruption> {
+        let all = self.depth == SearchDepth::Whole;
+        if is_empty(description) {
+            return Ok(());
         }
-        held.end = log.end().await?.counter;
+        self.end = log.end().await?.counter;
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
-            held.compare(log, lost, limit, ComparisonScope::All).await?;
+            self.compare(log, lost, limit, ComparisonScope::All).await?;
         }
         if may_have_newer(log, newest, description.identity, stored).await? {
-            held.compare(log, stored, limit, ComparisonScope::Newest)
+            self.compare(log, stored, limit, ComparisonScope::Newest)
                 .await?;
             // The log may even have continued below the unit's trim point.
-            if all && held.diverged == stored.start {
-                held.diverged = log.trimmed().await?;
+            if all && self.diverged == stored.start {
+                self.diverged = log.trimmed().await?;
             }
         }
         // This reads all of the unit.
-        let may_be_unreadable = match depth {
+        let may_be_unreadable = match self.depth {
             SearchDepth::Status => false,
             // Caretakers empty no unit while they know of damage.
-            SearchDepth::Return => finds_damaged_last_copy(log, newest, stored).await?,
+            SearchDepth::Return => finds_damaged_last_copy(log, newest, stored, !all).await?,
             SearchDepth::Whole => {
                 has_unsound_chain(log, newest).await
-                    || finds_damaged_last_copy(log, newest, stored).await?
+                    || finds_damaged_last_copy(log, newest, stored, !all).await?
             }
         };
         if may_be_unreadable {
-            held.compare(log, stored, limit, ComparisonScope::Unreadable)
+            self.compare(log, stored, limit, ComparisonScope::Unreadable)
                 .await?;
         }
-        held.drop_reappended(log, if all { u64::MAX } else { REAPPENDED_WITHIN })
-            .await?;
-        Ok(held)
+        self.drop_reappended(log, if all { u64::MAX } else { REAPPENDED_WITHIN })
+            .await
+    }
+
+    fn has_read_enough(&self) -> bool {
+        self.depth == SearchDepth::Status && self.read_bytes > STATUS_BYTES_MAX
     }
 
     /// Compares `span` backwards until `limit` records are missing.
@@ -207,7 +239,7 @@ impl SoleCopies {
     ) -> BoxFuture<'a, Result<(), Interruption>> {
         Box::pin(async move {
             let mut above = span.end;
-            while above > span.start && self.missing.len() < limit {
+            while above > span.start && self.missing.len() < limit && !self.has_read_enough() {
                 let start = Position(above.0.saturating_sub(WINDOW)).max(span.start);
                 let mut records = self.records(log, Span::new(start, above)).await?;
                 let has_records = !records.is_empty();
@@ -259,11 +291,12 @@ impl SoleCopies {
             return Ok(());
         };
         let mut rest = Span::new(first.min(self.diverged), first.plus(within).min(self.end));
-        while !self.missing.is_empty() {
+        while !self.missing.is_empty() && !self.has_read_enough() {
             let entries = log.read_some(rest).await?;
             let Some(last) = entries.last() else { break };
             rest.start = last.position.next();
             for entry in &entries {
+                self.read_bytes += entry.payload().map_or(0, bytes::Bytes::len);
                 if let EntryKind::Data { stamp, .. } = &entry.kind {
                     self.missing.remove(stamp);
                 } else if entry.kind == EntryKind::Unknown {
@@ -276,14 +309,15 @@ impl SoleCopies {
 
     /// The records that the unit holds in `span`.
     async fn records(
-        &self,
+        &mut self,
         log: &Log,
         span: Span,
     ) -> Result<BTreeMap<Position, Stamp>, Interruption> {
         let (mut records, mut rest) = (BTreeMap::new(), span);
-        while !rest.is_empty() {
+        while !rest.is_empty() && !self.has_read_enough() {
             for found in self.read(log, &mut rest).await? {
-                if let UnitContent::Data(head, _) = found {
+                if let UnitContent::Data(head, payload) = found {
+                    self.read_bytes += payload.len();
                     records.insert(head.position, head.stamp);
                 }
             }
@@ -329,11 +363,22 @@ async fn read_front(
 
 /// Reads the positions in `stored` that are down to one listed copy. True if one is damaged: a scrub may
 /// take days to notice. Appends that need the returning unit wait for this.
+///
+/// With `yields`, fails while these positions can get a second copy without the returning unit.
 async fn finds_damaged_last_copy(
     log: &Log,
     layout: &Layout,
     stored: Span,
+    yields: bool,
 ) -> Result<bool, Interruption> {
+    let check_turn = || match log.shared.layouts.known() {
+        Some(known) if yields && awaits_second_copy(&known.layout, stored) => {
+            let why = "positions with one listed copy get their second one first".to_owned();
+            Err(Unavailable::Protocol(why))
+        }
+        Some(_) | None => Ok(()),
+    };
+    check_turn()?;
     for (_, chain, stripes) in closed_chains(layout) {
         if chain.units.len() > 1 {
             continue;
@@ -346,10 +391,22 @@ async fn finds_damaged_last_copy(
                 if found.iter().any(|it| matches!(it, UnitContent::Damaged(_))) {
                     return Ok(true);
                 }
+                check_turn()?;
             }
         }
     }
     Ok(false)
+}
+
+/// True if appends need no further unit, and one is ready to copy a last copy in `stored`.
+fn awaits_second_copy(layout: &Layout, stored: Span) -> bool {
+    let mut open = layout.open_segment().chains.iter();
+    let is_last = |gap: &MissingCopy| {
+        let units = &layout.segment_of(gap.segment).chains[gap.chain].units;
+        units.len() == 1 && !gap.stripes.span.intersect(stored).is_empty()
+    };
+    open.all(|chain| chain.units.len() >= layout.settings.needed().into())
+        && gaps(layout).iter().any(is_last)
 }
 
 /// The description of a listed unit, if it answers and knows of no damage.
@@ -358,10 +415,19 @@ pub(super) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<Serv
     description.filter(|now| now.damaged == 0 && now.state != "failed")
 }
 
+/// The listed units that answer and know of no damage, in their present incarnations.
+pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<ServerEntry> {
+    let all = layout.units.iter().map(|unit| async move {
+        let description = describe_sound(log, unit).await?;
+        Some(described_server(&description, &unit.address))
+    });
+    join_all(all).await.into_iter().flatten().collect()
+}
+
 /// True if all units of some chain are silent or damaged.
 async fn has_unsound_chain(log: &Log, layout: &Layout) -> bool {
-    let sound = join_all(layout.units.iter().map(|unit| describe_sound(log, unit))).await;
-    let sound: Vec<_> = sound.iter().flatten().map(|it| it.identity).collect();
+    let sound = sound_units(log, layout).await;
+    let sound: Vec<_> = sound.iter().map(|it| it.identity).collect();
     let mut chains = layout.chains();
     chains.any(|(chain, _)| chain.unreachable || !chain.units.iter().any(|it| sound.contains(it)))
 }
@@ -395,17 +461,26 @@ async fn may_have_newer(
     Ok(true)
 }
 
-/// The removed units that hold records which the log lacks, with the positions of these
-/// records. A unit that cannot be compared `within` this time is omitted.
+/// The removed units that hold records which the log lacks, each with a phrase that says where.
+/// So are those whose comparison was necessary and began, but did not end `within` this time.
 pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(ServerEntry, String)>> {
     Box::pin(async move {
         let Some(newest) = log.shared.layouts.known() else {
             return vec![];
         };
+        let clock = &log.host().clock;
         let all = newest.layout.removed.iter().map(|unit| async move {
-            let held = SoleCopies::find(log, &unit.address, SearchDepth::Status);
-            let held = log.host().clock.within(within, held).await.ok()?.ok()?;
-            (!held.missing.is_empty()).then(|| (unit.clone(), held.describe_positions()))
+            let begun = SoleCopies::begin(log, &unit.address, SearchDepth::Status);
+            let (mut held, newest, description) = clock.within(within, begun).await.ok()?.ok()?;
+            let searched = held.search(log, &newest.layout, &description);
+            let has_ended = matches!(clock.within(within, searched).await, Ok(Ok(())));
+            let phrase = if has_ended && !held.has_read_enough() {
+                let at = held.describe_positions();
+                (!at.is_empty()).then(|| format!("holds records that the log lacks, at {at}"))
+            } else {
+                (held.read_bytes > 0).then(|| MAY_HOLD.to_owned())
+            };
+            Some((unit.clone(), phrase?))
         });
         join_all(all).await.into_iter().flatten().collect()
     })

@@ -133,8 +133,8 @@ async fn check_sole_copies(
     let mut found = find_sole_copies(log, COMPARE_WITHIN).await.into_iter();
     match found.find(|(unit, _)| is_forgotten(unit)) {
         None => Ok(()),
-        Some((ServerEntry { name, address, .. }, at)) => Err(Precondition(format!(
-            "{name} holds records that the log lacks, at {at}; run `milonga cluster reset-unit {address} --append` first"
+        Some((ServerEntry { name, address, .. }, holds)) => Err(Precondition(format!(
+            "{name} {holds}; run `milonga cluster reset-unit {address} --append` first"
         ))),
     }
 }

@@ -135,8 +135,9 @@ impl RepairArguments {
         if all.lost.is_empty() {
             return Ok(());
         }
-        let text = "some positions are lost on every unit that held them; \
-                    look for a copy of a unit's directory, or declare them lost";
+        let text = "some positions are lost on every listed unit that held them; \
+                    look for a copy of a unit's directory, or declare them lost; \
+                    after that, `milonga cluster reset-unit ADDRESS --append` appends those that a removed unit holds";
         Err(Failure::damage(text))
     }
 }

@@ -163,11 +163,16 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     let down: Vec<(usize, &Chain)> = chains
         .filter(|(_, chain)| !layout.units_of(chain).any(|unit| answers(probe, unit)))
         .collect();
+    let closed = closed_chains_down(layout, probe, &down);
     for probed in &probe.units {
         let commands =
             "`milonga cluster remove unit NAME --now` or `milonga cluster replace NAME ADDRESS`";
         let identity = &probed.listed.identity;
-        let without = if down.iter().any(|(_, chain)| chain.units.contains(identity)) {
+        let mut chains = down
+            .iter()
+            .map(|it| it.1)
+            .chain(closed.iter().map(|it| it.1));
+        let without = if chains.any(|chain| chain.units.contains(identity)) {
             "its whole chain is down".to_owned()
         } else {
             named(probed, commands)
@@ -188,8 +193,29 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     );
     found.extend(probe.units.iter().filter_map(damaged_unit));
     found.extend(idle_server(&probe.sequencer, probe));
-    found.extend(down_chains(layout, &down));
-    found.extend(waiting_chains(layout, probe));
+    // No term begins while another chain waits or is down, so one command names all of their units.
+    let waiting = waiting_chains(layout, probe);
+    let blocked = waiting
+        .iter()
+        .map(|it| it.1)
+        .chain(down.iter().map(|it| it.1));
+    let give_up = give_up_units(layout, probe, blocked);
+    let with_others = (!waiting.is_empty()).then_some(give_up.as_str());
+    found.extend(down_chains(layout, &down, with_others));
+    found.extend(waiting.iter().map(|(alone, chain)| {
+        let text = format!(
+            "was restarted, and cannot prove alone that it has every acknowledged record: its chain waits for {}",
+            silent_units(layout, probe, chain).join(" or ")
+        );
+        let fix = format!("start one of them; if all are permanently lost, `{give_up}` discards the records that only they held");
+        issue("waits", alone.name.as_str(), text, fix)
+    }));
+    found.extend(closed.iter().map(|(span, chain)| {
+        let give_up = give_up_units(layout, probe, [*chain].into_iter());
+        let text = "cannot be read: none of its units answers with its directory";
+        let fix = format!("start its units; if all are permanently lost, `{give_up} --plan` shows what it costs to continue without them");
+        issue("unreachable", format!("a chain of {span}"), text, fix)
+    }));
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
     found
@@ -201,51 +227,81 @@ fn answers(probe: &ClusterProbe, unit: &ServerEntry) -> bool {
     probed.is_some_and(|probed| probed.description.is_ok() && !probed.is_replaced())
 }
 
-/// Open chains without an answering unit. They are one issue, since one command must name them all.
-fn down_chains(layout: &Layout, down: &[(usize, &Chain)]) -> Option<ClusterIssue> {
+/// Names of the units of `chain` that do not answer.
+fn silent_units<'a>(layout: &'a Layout, probe: &ClusterProbe, chain: &'a Chain) -> Vec<&'a str> {
+    let silent = layout.units_of(chain).filter(|unit| !answers(probe, unit));
+    silent.map(|unit| unit.name.as_str()).collect()
+}
+
+/// The command that gives up the silent units of `chains`.
+fn give_up_units<'a>(
+    layout: &'a Layout,
+    probe: &ClusterProbe,
+    chains: impl Iterator<Item = &'a Chain>,
+) -> String {
+    let names = chains.flat_map(|chain| silent_units(layout, probe, chain));
+    let names = names.collect::<Vec<_>>().join(",");
+    format!("milonga cluster remove unit {names} --now --force-lose-data")
+}
+
+/// Open chains without an answering unit. They are one issue, since one command must name them all:
+/// `with_others`, if it must name other units, too.
+fn down_chains(
+    layout: &Layout,
+    down: &[(usize, &Chain)],
+    with_others: Option<&str>,
+) -> Option<ClusterIssue> {
     let numbers: Vec<String> = down.iter().map(|(number, _)| number.to_string()).collect();
     let numbers = numbers.join(",");
-    let instead = if down.len() == layout.open_segment().chains.len() {
+    let mut command = format!("milonga cluster remove chain {numbers} --force-lose-data");
+    if down.len() == layout.open_segment().chains.len() || layout.spares.len() < down.len() {
         let units = vec!["ADDRESS"; layout.settings.replicas.into()];
-        format!(" --instead {}", units.join(","))
-    } else {
-        String::new()
-    };
+        command += &format!(" --instead {}", units.join(","));
+    }
+    let command = with_others.unwrap_or(&command);
     (!down.is_empty()).then(|| {
         issue(
             "chain-down",
             format!("chain {numbers}"),
             "has no unit that answers with its directory: appends and reads fail at its positions",
-            format!("start its units; if all are permanently lost, `milonga cluster remove chain {numbers} --force-lose-data{instead} --plan` shows what it costs to continue without them"),
+            format!("start its units; if all are permanently lost, `{command} --plan` shows what it costs to continue without them"),
         )
     })
 }
 
-/// Chains whose only answering unit has restarted, and must wait for another one.
-fn waiting_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
+/// Untrimmed closed chains without an answering unit, each with its first span. No term marks them
+/// as unreachable while appends need none of their units.
+fn closed_chains_down<'a>(
+    layout: &'a Layout,
+    probe: &ClusterProbe,
+    open: &[(usize, &Chain)],
+) -> Vec<(Span, &'a Chain)> {
+    let mut found: Vec<(Span, &Chain)> = vec![];
+    for (chain, stripes) in layout.chains() {
+        let is_named = |other: &Chain| chain.units.iter().all(|it| other.units.contains(it));
+        if !chain.unreachable
+            && Some(stripes.span.end) > probe.trimmed()
+            && !layout.units_of(chain).any(|unit| answers(probe, unit))
+            && !open.iter().any(|it| is_named(it.1))
+            && !found.iter().any(|it| is_named(it.1))
+        {
+            found.push((stripes.span, chain));
+        }
+    }
+    found
+}
+
+/// Open chains whose only answering unit has restarted, and must wait for another one; with that unit.
+fn waiting_chains<'a>(
+    layout: &'a Layout,
+    probe: &ClusterProbe,
+) -> Vec<(&'a ServerEntry, &'a Chain)> {
     let chains = layout.open_segment().chains.iter();
     let waiting = chains.filter_map(|chain| {
-        let (up, down): (Vec<&ServerEntry>, Vec<&ServerEntry>) =
-            layout.units_of(chain).partition(|unit| answers(probe, unit));
-        let [alone] = up.as_slice() else {
-            return None;
-        };
-        if down.is_empty() || probe.unit(alone).is_none_or(ProbedServer::runs_as_listed) {
-            return None;
-        }
-        let names: Vec<&str> = down.iter().map(|unit| unit.name.as_str()).collect();
-        Some(issue(
-            "waits",
-            alone.name.as_str(),
-            format!(
-                "was restarted, and cannot prove alone that it has every acknowledged record: its chain waits for {}",
-                names.join(" or ")
-            ),
-            format!(
-                "start one of them; if all are permanently lost, `milonga cluster remove unit {} --now --force-lose-data` discards the records that only they held",
-                names.join(",")
-            ),
-        ))
+        let mut up = layout.units_of(chain).filter(|unit| answers(probe, unit));
+        let alone = up.next().filter(|_| up.next().is_none())?;
+        let has_restarted = !probe.unit(alone)?.runs_as_listed();
+        (chain.units.len() > 1 && has_restarted).then_some((alone, chain))
     });
     waiting.collect()
 }
@@ -290,12 +346,12 @@ pub(super) fn wrong_clocks(layout: &Layout, metrics: &ServerMetrics) -> Vec<Clus
 }
 
 /// A removed unit that holds records which the log lacks, and is therefore not emptied.
-pub(super) fn unemptied_unit(unit: &ServerEntry, at: &str) -> ClusterIssue {
+pub(super) fn unemptied_unit(unit: &ServerEntry, holds: &str) -> ClusterIssue {
     let address = &unit.address;
     issue(
         "set-aside",
         unit.name.as_str(),
-        format!("was removed, and holds records that the log lacks, at {at}"),
+        format!("was removed, and {holds}"),
         format!(
             "`milonga cluster reset-unit {address} --append` appends them again, `--force-lose-data` instead discards them; then the unit can come back"
         ),

@@ -1,0 +1,73 @@
+//! The commands that `cluster status` advises after a permanent loss of units work as printed.
+
+use crate::support::Dev;
+
+/// Stops the servers that make terms, then `dead` and `restarted`, and starts all but `dead` again.
+/// Before that, both chains get records, and `command` runs.
+fn after_a_full_stop(shape: &[&str], command: &str, dead: &[&str], restarted: &[&str]) -> Dev {
+    let small = [
+        "--layout-servers",
+        "1",
+        "--standbys",
+        "0",
+        "--replicas",
+        "2",
+    ];
+    let dev = Dev::start(&[&small, shape].concat());
+    let lines = "a line\n".repeat(600);
+    dev.feed(&["log", "append", "--lines", "-"], lines.as_bytes())
+        .done();
+    dev.run(&command.split(' ').collect::<Vec<_>>()).done();
+    for server in ["layout-1"].iter().chain(dead).chain(restarted) {
+        dev.tell("stop", server, &["--kill"]).done();
+    }
+    for server in restarted.iter().chain(&["layout-1"]) {
+        dev.tell("restart", server, &[]).done();
+    }
+    dev
+}
+
+/// The arguments of the command in the fix of the first issue with `code`, without `--plan`.
+fn advised(dev: &Dev, code: &str) -> Vec<String> {
+    let status = dev.run(&["cluster", "status", "-o", "json"]).json();
+    let mut issues = status["issues"].as_array().unwrap().iter();
+    let issue = issues.find(|issue| issue["code"] == code);
+    let fix = issue.unwrap_or_else(|| panic!("{status}"))["fix"].as_str();
+    let words = fix.unwrap().split('`').nth(1).unwrap().split(' ').skip(1);
+    let words = words.filter(|word| *word != "--plan");
+    words.map(str::to_owned).collect()
+}
+
+fn follow_advice(dev: &Dev, code: &str) {
+    let command = advised(dev, code);
+    dev.run(&command.iter().map(String::as_str).collect::<Vec<_>>())
+        .done();
+    dev.run(&["log", "append", "it goes on"]).done();
+    dev.run(&["log", "read", "0.."]).done();
+}
+
+/// Regression: each issue named the units of its own chain, and each command blamed the other one.
+#[test]
+fn one_command_ends_the_wait_of_two_chains() {
+    let (dead, restarted) = (["unit-2", "unit-4"], ["unit-1", "unit-3"]);
+    let dev = after_a_full_stop(&["--spares", "0"], "log end", &dead, &restarted);
+
+    follow_advice(&dev, "waits");
+}
+
+#[test]
+fn one_command_gives_up_a_chain_while_another_waits() {
+    let dead = ["unit-2", "unit-3", "unit-4"];
+    let dev = after_a_full_stop(&["--spares", "2"], "log end", &dead, &["unit-1"]);
+
+    follow_advice(&dev, "chain-down");
+}
+
+/// Regression: its units were only `silent`, with advice that was refused.
+#[test]
+fn a_closed_chain_that_is_down_is_unreachable() {
+    let (remove, dead) = ("cluster remove chain 1", ["unit-3", "unit-4"]);
+    let dev = after_a_full_stop(&["--spares", "2"], remove, &dead, &[]);
+
+    follow_advice(&dev, "unreachable");
+}
