@@ -97,8 +97,8 @@ impl Log {
     }
 
     /// Reads each of `positions`, which ascend and lie below a confirmed end. Uses as few calls as
-    /// possible, to all chains at once. Entries that are not on their whole chain are resolved one
-    /// by one.
+    /// possible, to all chains at once. Entries that are not on their whole chain are resolved
+    /// afterwards.
     ///
     /// # Errors
     /// [`Unavailable`].
@@ -139,7 +139,8 @@ impl Log {
                 let before = rest.len();
                 remove_found(&mut rest, &some);
                 if rest.len() == before {
-                    some = vec![self.read(rest.remove(0)).await?];
+                    some = self.resolve_front(&rest).await?;
+                    remove_found(&mut rest, &some);
                 }
                 let payloads = some.iter().filter_map(Entry::payload);
                 bytes += payloads.map(bytes::Bytes::len).sum::<usize>();
@@ -151,6 +152,17 @@ impl Log {
             entries.sort_by_key(|entry| entry.position);
             Ok(front_of(positions, entries))
         })
+    }
+
+    /// Resolves the first of `positions`, and those adjacent ones that the same round returns. An
+    /// unreadable range thus takes one deadline, not one per position.
+    async fn resolve_front(&self, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
+        let front = &positions[..positions.len().min(SPANS_MAX)];
+        let entries = self.read_some(spans::of_positions(front)[0]).await?;
+        if entries.is_empty() {
+            return Ok(vec![self.read(positions[0]).await?]);
+        }
+        Ok(entries)
     }
 
     /// Reads the front of `span`, and retries until there is a result.

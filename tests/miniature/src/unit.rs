@@ -565,7 +565,11 @@ impl Unit {
                 span: Span::one(position),
                 term: *term,
             },
-            None if self.damaged.contains(&position) => ReadAnswer::Damaged(Span::one(position)),
+            None if self.damaged.contains(&position) => {
+                let mut rest = Span::new(position, limit).positions();
+                let end = rest.find(|it| !self.damaged.contains(it));
+                ReadAnswer::Damaged(Span::new(position, end.unwrap_or(limit)))
+            }
             None if self.is_unknown(position) => ReadAnswer::Unknown(Span::one(position)),
             None => {
                 let next = self.entries.range(position..).next();
