@@ -477,12 +477,14 @@ impl Object for Catalog {
                 received,
                 group,
                 generation,
-                offsets,
+                mut offsets,
             } => {
                 let mut all = (0..).zip(&self.brokers);
                 if all.any(|(id, it)| id == broker && it.ended >= received) {
                     return Err(KafkaError::NotCoordinator);
                 }
+                // The group would skip the first records of the next topic with that name.
+                offsets.retain(|((topic, _), _)| self.topics.contains_key(topic));
                 self.commit(at, group, generation, offsets)?;
             }
             CatalogUpdate::DeleteGroup {

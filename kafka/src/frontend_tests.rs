@@ -394,7 +394,7 @@ async fn a_transaction_counts_as_a_whole_and_a_new_producer_ends_it() {
     front.begin_producer("p", 60_000, None).await.unwrap();
     assert_eq!(committed("t").await, 4);
     let late = write(&front, "t", sent(2)).await;
-    assert_eq!(late, Err(KafkaError::InvalidTransactionState));
+    assert_eq!(late, Err(KafkaError::InvalidProducerEpoch));
     let ended = front.end_transaction("p", producer, true).await;
     assert_eq!(ended, Err(KafkaError::InvalidProducerEpoch));
 }

@@ -156,6 +156,7 @@ async fn a_front_end_without_the_log_serves_no_new_client() {
 async fn a_commit_that_was_held_up_until_its_front_end_timed_out_is_refused() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    create(&slow, "t").await;
     let commit = async |front: &Frontend, offset| {
         let mut committed = offset_of(0);
         committed.1.offset = offset;
@@ -286,6 +287,7 @@ async fn a_static_member_keeps_its_place_if_its_new_id_is_saved_at_the_second_at
 async fn all_offsets_of_a_group_are_listed_by_topic() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
     let committed = front.commit_offsets(member("", -1), vec![offset_of(0), offset_of(1)]);
     committed.await.unwrap();
     let mut request = Writer::new(true);
@@ -390,9 +392,9 @@ async fn a_group_of_an_old_copy_is_kept_for_another_week() {
     const WEEK_MS: u64 = 7 * 24 * 3_600_000;
     let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
     let theirs = front_end(&original, 1).await;
+    create(&theirs, "t").await;
     let committed = theirs.commit_offsets(member("", -1), vec![offset_of(0)]);
     committed.await.unwrap();
-    create(&theirs, "t").await;
     promote_copy(&original, &copy).await;
     let own = front_end(&copy, 2).await;
     // In this cluster the time of a record is its position.

@@ -243,3 +243,83 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
         Err(KafkaError::ForgottenProducer)
     );
 }
+
+/// The sizes of the records that a fetch from offset 0 of each of `topics` returns.
+async fn fetch_sizes(front: &Frontend, topics: &[&str], bytes_max: i32) -> Vec<usize> {
+    let mut body = Writer::default();
+    for replica_wait_min_max in [-1, 0, 0, bytes_max] {
+        body.i32(replica_wait_min_max);
+    }
+    body.i8(0);
+    let topics = topics.iter().map(|it| ((*it).to_owned(), vec![(0, ())]));
+    body.topics(&topics.collect(), |body, ()| {
+        body.i64(0);
+        body.i32(i32::MAX);
+    });
+    let mut response = call(front, ApiKey::Fetch, 4, body).await;
+    let found = response.topics(|body| {
+        let (error, _high, _stable, _aborted) =
+            (body.i16()?, body.i64()?, body.i64()?, body.i32()?);
+        assert_eq!(error, 0);
+        body.bytes()
+    });
+    found.unwrap().iter().map(|it| it.1[0].1.len()).collect()
+}
+
+/// Regression: a later partition's batch exceeded the limit, and librdkafka refused the response.
+#[tokio::test(start_paused = true)]
+async fn only_the_first_batch_of_a_fetch_exceeds_its_limit() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+    let sent = batch(PLAIN, 0, &["a"]);
+    let size = sent.len();
+    for topic in ["t", "u"] {
+        create(&front, topic).await;
+        write(&front, topic, sent.clone()).await.unwrap();
+    }
+
+    for (limit, second) in [(1, 0), (2 * size - 1, 0), (2 * size, size)] {
+        let sizes = fetch_sizes(&front, &["t", "u"], limit.try_into().unwrap());
+        assert_eq!(sizes.await, [size, second]);
+    }
+}
+
+/// Regression: until its next sync, a front end served the records of the deleted topic, began
+/// transactions there, and kept its offsets for the new one.
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_another_front_end_deleted_leaves_nothing_behind() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let (front, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let delete_used = async || {
+        write(&front, "t", batch(PLAIN, 0, &["old"])).await.unwrap();
+        other.delete_topic("t".to_owned()).await.unwrap();
+    };
+    create(&front, "t").await;
+
+    delete_used().await;
+    let mut commit = Writer::default();
+    commit.string("g");
+    commit.i32(-1);
+    commit.string("");
+    commit.i64(-1);
+    commit.topics(&vec![("t".to_owned(), vec![(0, ())])], |commit, ()| {
+        commit.i64(1);
+        commit.string("");
+    });
+    call(&front, ApiKey::OffsetCommit, 3, commit).await;
+    create(&other, "t").await;
+    let kept = front.read(|catalog| catalog.groups["g"].offsets.len());
+    assert_eq!(kept.await, Ok(0));
+
+    delete_used().await;
+    create(&other, "t").await;
+    front.log().host().clock.sleep(SECOND / 50).await;
+    assert_eq!(fetch_sizes(&front, &["t"], 1 << 20).await, [0]);
+
+    delete_used().await;
+    create(&other, "t").await;
+    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    added.await.unwrap();
+    let first = transactional((producer.id, producer.epoch, 0), &["new"]);
+    assert_eq!(write(&other, "t", first).await, Ok(0));
+}

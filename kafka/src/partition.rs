@@ -423,7 +423,8 @@ impl Partition {
     fn append(&mut self, (at, part): (Position, u16), batch: Bytes) -> Result<u64, KafkaError> {
         let header = BatchHeader::parse(&batch).ok_or(KafkaError::CorruptBatch)?;
         // A batch after the end of its transaction would wait forever for another marker.
-        if header.is_transactional() && !self.open.contains_key(&header.producer) {
+        let is_open = self.open.contains_key(&header.producer);
+        if header.is_transactional() && !is_open && !self.producers.is_fenced(&header) {
             return Err(KafkaError::InvalidTransactionState);
         }
         if header.producer >= 0
@@ -749,7 +750,9 @@ mod tests {
         assert_eq!(partition.last_stable_offset(), 3);
         assert_eq!(partition.aborted(1, 3), [(7, 0)]);
         assert_eq!(partition.aborted(3, 9), []);
-        assert_eq!(append(&mut partition, 3, sent(0, 1)), late);
+        let fenced = Err(KafkaError::InvalidProducerEpoch);
+        assert_eq!(append(&mut partition, 3, sent(0, 1)), fenced);
+        assert_eq!(append(&mut partition, 3, sent(1, 0)), late);
         // An end without records leaves no mark.
         partition.apply(Position(4), begin(1)).unwrap();
         assert_eq!(

@@ -50,6 +50,12 @@ impl ProducerTable {
         self.states = states;
     }
 
+    /// True if the producer of a batch is known with a later epoch.
+    pub(crate) fn is_fenced(&self, header: &BatchHeader) -> bool {
+        let known = self.states.get(&header.producer);
+        known.is_some_and(|known| header.epoch < known.epoch)
+    }
+
     /// Checks the sequence numbers of a batch. Returns the original's offset if it is a duplicate,
     /// and otherwise notes that it gets `offset`.
     pub(crate) fn check_batch(
@@ -61,9 +67,7 @@ impl ProducerTable {
         let (first, last) = (header.sequence, header.last_sequence());
         let known = self.states.get(&header.producer);
         match known {
-            Some(known) if header.epoch < known.epoch => {
-                return Err(KafkaError::InvalidProducerEpoch);
-            }
+            _ if self.is_fenced(header) => return Err(KafkaError::InvalidProducerEpoch),
             Some(known) if header.epoch == known.epoch && !known.batches.is_empty() => {
                 let mut sent = known.batches.iter();
                 if let Some((.., offset)) = sent.find(|sent| (sent.0, sent.1) == (first, last)) {

@@ -101,6 +101,8 @@ impl Frontend {
         }
         let arrival = self.arrival();
         self.check_cluster(id).await?;
+        // Another front end may have created a topic again.
+        self.shared.catalog.sync().await?;
         let named = added
             .iter()
             .map(|(topic, number)| (topic.as_str(), *number));

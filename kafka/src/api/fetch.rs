@@ -25,6 +25,8 @@ const RESPONSE_BYTES_MIN: usize = 256 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting fetch checks that its partitions are still served here.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Age of the catalogue above which a fetch syncs first: a topic may have been created again.
+const STALE_MAX: Duration = Duration::from_millis(10);
 /// Special timestamps of `ListOffsets`.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -152,16 +154,20 @@ impl Frontend {
         }
         let topics = body.topics(wanted(version))?;
 
+        let (clock, catalog) = (&self.log().host().clock, &self.shared.catalog);
+        if !self.is_offline() && catalog.objects().age().is_none_or(|age| age > STALE_MAX) {
+            let _ = clock.within(CHECK_INTERVAL, catalog.sync()).await;
+        }
         self.open_partitions(names_in(&topics)).await;
-        let clock = &self.log().host().clock;
         let until = clock.now().plus(wait.min(WAIT_MAX));
         let memory = &self.shared.response_budget;
         let _following = self.follow_closely();
         let found = loop {
             let share =
                 (memory.available_permits() / RESPONSE_SHARE_DIVISOR).max(RESPONSE_BYTES_MIN);
-            let bytes_max = bytes_max.min(share);
-            let found = self.find_batches(&topics, bytes_max, read_committed).await;
+            let found = self
+                .find_batches(&topics, (bytes_max, share), read_committed)
+                .await;
             let partitions = || found.iter().flat_map(|(_, partitions)| partitions);
             let bytes: usize = partitions().map(|(_, found)| found.bytes()).sum();
             let is_failed = self.is_offline() || partitions().any(|(_, it)| it.batches.is_err());
@@ -236,23 +242,29 @@ impl Frontend {
         response.parts(&placed.collect::<Vec<_>>());
     }
 
+    /// Only the first batch may exceed `client_max`: clients refuse larger responses. The last one may
+    /// exceed `share`, or partitions with large batches would starve.
     async fn find_batches(
         &self,
         topics: &ByTopic<FetchPartition>,
-        mut bytes_max: usize,
+        (client_max, share): (usize, usize),
         read_committed: bool,
     ) -> ByTopic<FoundPartition> {
-        let mut all = vec![];
+        let (mut all, mut taken) = (vec![], 0);
         for (topic, partitions) in topics {
             let mut found = vec![];
             for (number, wanted) in partitions {
+                let bytes_max = client_max.min(share).saturating_sub(taken);
                 let some = self.find_in((topic, *number), *wanted, bytes_max, read_committed);
-                let some = some.await.unwrap_or_else(|error| match error {
+                let mut some = some.await.unwrap_or_else(|error| match error {
                     KafkaError::UnknownTopic => FoundPartition::failed(error),
                     // The client gets a code that makes it look for another front end.
                     _ => FoundPartition::failed(KafkaError::NotReadable),
                 });
-                bytes_max = bytes_max.saturating_sub(some.bytes());
+                if taken > 0 && some.bytes() > client_max.saturating_sub(taken) {
+                    (some.batches, some.aborted, some.has_more) = (Ok(vec![]), vec![], true);
+                }
+                taken += some.bytes();
                 tokio::task::coop::consume_budget().await;
                 found.push((*number, some));
             }
