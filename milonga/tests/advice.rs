@@ -3,8 +3,8 @@
 use crate::support::Dev;
 
 /// Stops the servers that make terms, then `dead` and `restarted`, and starts all but `dead` again.
-/// Before that, both chains get records, and `command` runs.
-fn after_a_full_stop(shape: &[&str], command: &str, dead: &[&str], restarted: &[&str]) -> Dev {
+/// Before that, both chains get records, and `commands` run.
+fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> Dev {
     let small = [
         "--layout-servers",
         "1",
@@ -13,11 +13,13 @@ fn after_a_full_stop(shape: &[&str], command: &str, dead: &[&str], restarted: &[
         "--replicas",
         "2",
     ];
-    let dev = Dev::start(&[&small, shape].concat());
+    let dev = Dev::start(&[&small[..], &["--spares", "2"]].concat());
     let lines = "a line\n".repeat(600);
     dev.feed(&["log", "append", "--lines", "-"], lines.as_bytes())
         .done();
-    dev.run(&command.split(' ').collect::<Vec<_>>()).done();
+    for command in commands {
+        dev.run(&command.split(' ').collect::<Vec<_>>()).done();
+    }
     for server in ["layout-1"].iter().chain(dead).chain(restarted) {
         dev.tell("stop", server, &["--kill"]).done();
     }
@@ -35,7 +37,10 @@ fn advised(dev: &Dev, code: &str) -> Vec<String> {
     let fix = issue.unwrap_or_else(|| panic!("{status}"))["fix"].as_str();
     let words = fix.unwrap().split('`').nth(1).unwrap().split(' ').skip(1);
     let words = words.filter(|word| *word != "--plan");
-    words.map(str::to_owned).collect()
+    let new = [dev.address("unit-5"), dev.address("unit-6")].join(",");
+    words
+        .map(|it| it.replace("ADDRESS,ADDRESS", &new))
+        .collect()
 }
 
 fn follow_advice(dev: &Dev, code: &str) {
@@ -50,7 +55,7 @@ fn follow_advice(dev: &Dev, code: &str) {
 #[test]
 fn one_command_ends_the_wait_of_two_chains() {
     let (dead, restarted) = (["unit-2", "unit-4"], ["unit-1", "unit-3"]);
-    let dev = after_a_full_stop(&["--spares", "0"], "log end", &dead, &restarted);
+    let dev = after_a_full_stop(&[], &dead, &restarted);
 
     follow_advice(&dev, "waits");
 }
@@ -58,16 +63,25 @@ fn one_command_ends_the_wait_of_two_chains() {
 #[test]
 fn one_command_gives_up_a_chain_while_another_waits() {
     let dead = ["unit-2", "unit-3", "unit-4"];
-    let dev = after_a_full_stop(&["--spares", "2"], "log end", &dead, &["unit-1"]);
+    let dev = after_a_full_stop(&[], &dead, &["unit-1"]);
 
     follow_advice(&dev, "chain-down");
+}
+
+/// The spares are taken out of the layout, to serve as new units.
+#[test]
+fn without_spares_new_units_replace_a_chain_that_waits_and_one_that_is_down() {
+    let remove = ["cluster remove spare unit-5", "cluster remove spare unit-6"];
+    let dev = after_a_full_stop(&remove, &["unit-2", "unit-3", "unit-4"], &["unit-1"]);
+
+    follow_advice(&dev, "waits");
 }
 
 /// Regression: its units were only `silent`, with advice that was refused.
 #[test]
 fn a_closed_chain_that_is_down_is_unreachable() {
     let (remove, dead) = ("cluster remove chain 1", ["unit-3", "unit-4"]);
-    let dev = after_a_full_stop(&["--spares", "2"], remove, &dead, &[]);
+    let dev = after_a_full_stop(&[remove], &dead, &[]);
 
     follow_advice(&dev, "unreachable");
 }

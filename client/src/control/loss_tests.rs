@@ -642,6 +642,27 @@ async fn a_removed_unit_is_kept_while_the_other_copies_cannot_be_read() {
     }
 }
 
+/// Regression: each unreadable position took a deadline of its own.
+#[tokio::test(start_paused = true)]
+async fn a_range_of_damage_is_compared_at_once() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 100).await;
+    let removed = cluster.layout().units[1].address.clone();
+    done(&log, evict("u-01", false)).await;
+    (10..100).for_each(|position| cluster.damage("u-00", position));
+
+    let reset = reset_removed_unit(&log, &removed, false);
+    let reset = log
+        .host()
+        .clock
+        .within(log.options.deadline * 5, reset)
+        .await;
+
+    let error = reset.unwrap().unwrap_err().to_string();
+    assert!(error.contains("log lacks, at 10..100"), "{error}");
+}
+
 /// The units that stayed have all records between them, so the removed one may replace one of them.
 #[tokio::test(start_paused = true)]
 async fn a_removed_unit_is_emptied_if_damaged_units_can_read_its_records() {
@@ -824,6 +845,74 @@ async fn a_removed_unit_is_kept_until_a_new_one_has_the_second_copy() {
     maintain(&log).await;
     assert!(cluster.slot("s-0", 5).is_some());
     assert!(cluster.layout().removed.is_empty());
+}
+
+/// Found by review: it waited for a copy that could not be made.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_returns_if_the_spare_for_the_second_copy_is_dead() {
+    let cluster = Cluster::new(2, 2, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    done(&log, ChangeRequest::RemoveChains { chains: vec![1] }).await;
+    let unit = address(&cluster.add_unit("s-0"));
+    done(&log, ChangeRequest::AddSpare { unit }).await;
+    dead(&cluster, "u-11");
+    dead(&cluster, "s-0");
+    maintain(&log).await;
+    cluster.heal();
+    dead(&cluster, "s-0");
+    assert_eq!(gaps(&cluster.layout())[0].unit.name.as_str(), "s-0");
+
+    maintain(&log).await;
+
+    assert_eq!(cluster.layout().segments[0].chains[1].units.len(), 2);
+}
+
+/// Regression: the junk counted as a readable copy, and the unit was emptied.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_is_kept_if_a_loss_is_declared_during_its_comparison() {
+    let (cluster, log) = with_last_copy().await;
+    let removed = cluster.layout().removed[0].address.clone();
+    cluster.damage("u-00", 5);
+    let gate = Gate::new();
+    let mut hold = Some(Fault::Hold(gate.clone()));
+    cluster.rule(move |server, request| {
+        hold.take_if(|_| server == "u-01" && request.verb() == "read")
+    });
+
+    let (refused, ()) = tokio::join!(biased; reset_removed_unit(&log, &removed, false), async {
+        gate.arrived().await;
+        done(&log, ChangeRequest::DeclareLost(Span::one(Position(5)))).await;
+        gate.open();
+    });
+
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("5..6 was declared lost"), "{error}");
+    assert!(cluster.slot("u-01", 5).is_some());
+}
+
+/// Found by review: after a power cut, a late unit with large records raised a critical alert.
+#[tokio::test(start_paused = true)]
+async fn a_late_unit_with_large_records_is_reported_only_if_the_log_lacks_one() {
+    for lacks_last in [false, true] {
+        let cluster = Cluster::new(1, 3, 4);
+        let log = cluster.client(Role::Admin);
+        let record = bytes::Bytes::from(vec![0; 1 << 20]);
+        for _ in 0..60 {
+            log.append(record.clone()).await.unwrap();
+        }
+        for unit in ["u-00", "u-01"] {
+            cluster.restart_unit(unit);
+            lacks_last.then(|| cluster.put(unit, 59, None));
+        }
+        dead(&cluster, "u-02");
+        log.append("new").await.unwrap();
+        cluster.heal();
+
+        let found = find_sole_copies(&log, Duration::from_secs(1)).await;
+
+        assert_eq!(found.len(), usize::from(lacks_last), "{found:?}");
+    }
 }
 
 /// Regression: such a unit was left out, and the status said `ok`.

@@ -62,10 +62,10 @@ pub enum ResetError {
     /// Only admins may give up records.
     #[error("a {0} certificate may not give up records; use one of role admin")]
     WrongRole(Role),
-    /// It could not be compared with the log, for this reason.
+    /// Its comparison with the log did not end, or is outdated, for this reason.
     #[error(
-        "{0} was not emptied, since it may have the last copy of records, and could not be compared with the log: {1}; \
-         repeat this once the log can be read: `milonga cluster status` says how to start or give up units"
+        "{0} was not emptied, since it may have the last copy of records: {1}; \
+         repeat this later; `milonga cluster status` says what to do about failed units"
     )]
     NotCompared(ServerName, String),
     /// It did not answer, or refused.
@@ -179,6 +179,11 @@ async fn check_copies(
     }
     // The comparison may have taken hours.
     let after = sound_units(log, layout).await;
+    let now = log.shared.layouts.read().await?;
+    let mut lost = now.decided.layout.lost.iter();
+    if let Some(span) = lost.find(|span| !layout.lost.contains(span)) {
+        return Err(not_compared(format!("{span} was declared lost meanwhile")));
+    }
     match before.iter().find(|it| !after.contains(it)) {
         Some(it) => Err(not_compared(format!("{} failed meanwhile", it.name))),
         None => Ok(()),

@@ -8,7 +8,7 @@
 //! records are looked for in the log. In all other cases the other units prove that what they lack
 //! was never acknowledged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use milonga_wire::{
 use crate::append::outcome::AppendError;
 use crate::chain::{UnitContent, spans};
 use crate::cluster::retry::{Interruption, Unavailable};
-use crate::control::heal::{MissingCopy, gaps};
+use crate::control::heal::gaps;
 use crate::control::health::{described_server, is_empty};
 use crate::control::plan::closed_chains;
 use crate::control::summary::ON_TRUST;
@@ -30,6 +30,8 @@ use crate::read::entry::EntryKind;
 
 /// Positions that are compared at a time.
 const WINDOW: u64 = 1_024;
+/// The first window of a comparison for the status, which must reach the newest records soon.
+const STATUS_WINDOW: u64 = 8;
 /// Terms that are searched for the one in which a unit was removed.
 const TERMS: u64 = 32;
 /// A client whose append failed with its chain has repeated it within so many positions.
@@ -239,8 +241,12 @@ impl SoleCopies {
     ) -> BoxFuture<'a, Result<(), Interruption>> {
         Box::pin(async move {
             let mut above = span.end;
+            let mut window = match self.depth {
+                SearchDepth::Status => STATUS_WINDOW,
+                SearchDepth::Return | SearchDepth::Whole => WINDOW,
+            };
             while above > span.start && self.missing.len() < limit && !self.has_read_enough() {
-                let start = Position(above.0.saturating_sub(WINDOW)).max(span.start);
+                let start = Position(above.0.saturating_sub(window)).max(span.start);
                 let mut records = self.records(log, Span::new(start, above)).await?;
                 let has_records = !records.is_empty();
                 let mut below_end: Vec<Position> = records.keys().copied().collect();
@@ -272,14 +278,14 @@ impl SoleCopies {
                 }
                 if scope == ComparisonScope::Newest {
                     self.diverged = start;
-                    if has_records && records.is_empty() {
+                    if has_records && records.is_empty() && window == WINDOW {
                         break;
                     }
                 }
                 let missing = records.into_iter();
                 self.missing
                     .extend(missing.map(|(position, stamp)| (stamp, position)));
-                above = start;
+                (above, window) = (start, WINDOW.min(window * 2));
             }
             Ok(())
         })
@@ -371,14 +377,10 @@ async fn finds_damaged_last_copy(
     stored: Span,
     yields: bool,
 ) -> Result<bool, Interruption> {
-    let check_turn = || match log.shared.layouts.known() {
-        Some(known) if yields && awaits_second_copy(&known.layout, stored) => {
-            let why = "positions with one listed copy get their second one first".to_owned();
-            Err(Unavailable::Protocol(why))
-        }
-        Some(_) | None => Ok(()),
-    };
-    check_turn()?;
+    let mut unfit = BTreeSet::new();
+    if yields {
+        check_no_copy_waits(log, stored, &mut unfit).await?;
+    }
     for (_, chain, stripes) in closed_chains(layout) {
         if chain.units.len() > 1 {
             continue;
@@ -391,22 +393,42 @@ async fn finds_damaged_last_copy(
                 if found.iter().any(|it| matches!(it, UnitContent::Damaged(_))) {
                     return Ok(true);
                 }
-                check_turn()?;
+                if yields {
+                    check_no_copy_waits(log, stored, &mut unfit).await?;
+                }
             }
         }
     }
     Ok(false)
 }
 
-/// True if appends need no further unit, and one is ready to copy a last copy in `stored`.
-fn awaits_second_copy(layout: &Layout, stored: Span) -> bool {
-    let mut open = layout.open_segment().chains.iter();
-    let is_last = |gap: &MissingCopy| {
-        let units = &layout.segment_of(gap.segment).chains[gap.chain].units;
-        units.len() == 1 && !gap.stripes.span.intersect(stored).is_empty()
+/// Fails if appends need no further unit, and one is ready to copy a last copy in `stored`. Those that
+/// are `unfit` for it are asked once.
+async fn check_no_copy_waits(
+    log: &Log,
+    stored: Span,
+    unfit: &mut BTreeSet<Identity>,
+) -> Result<(), Unavailable> {
+    let Some(known) = log.shared.layouts.known() else {
+        return Ok(());
     };
-    open.all(|chain| chain.units.len() >= layout.settings.needed().into())
-        && gaps(layout).iter().any(is_last)
+    let layout = &known.layout;
+    let mut open = layout.open_segment().chains.iter();
+    if open.any(|chain| chain.units.len() < layout.settings.needed().into()) {
+        return Ok(());
+    }
+    for gap in gaps(layout) {
+        let is_last = layout.segment_of(gap.segment).chains[gap.chain].units.len() == 1;
+        let is_stored = !gap.stripes.span.intersect(stored).is_empty();
+        if is_last && is_stored && unfit.insert(gap.unit.identity) {
+            let description = describe_sound(log, &gap.unit).await;
+            if description.is_some_and(|now| now.state != "full") {
+                let why = format!("{} gets a second copy first", gap.unit.name);
+                return Err(Unavailable::Protocol(why));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The description of a listed unit, if it answers and knows of no damage.
@@ -462,7 +484,8 @@ async fn may_have_newer(
 }
 
 /// The removed units that hold records which the log lacks, each with a phrase that says where.
-/// So are those whose comparison was necessary and began, but did not end `within` this time.
+/// A unit whose comparison does not end `within` this time is listed if that has found missing records
+/// so far, or if it may hold lost positions.
 pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(ServerEntry, String)>> {
     Box::pin(async move {
         let Some(newest) = log.shared.layouts.known() else {
@@ -478,7 +501,10 @@ pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(Serve
                 let at = held.describe_positions();
                 (!at.is_empty()).then(|| format!("holds records that the log lacks, at {at}"))
             } else {
-                (held.read_bytes > 0).then(|| MAY_HOLD.to_owned())
+                let stored = Span::new(description.trimmed, description.end);
+                let mut lost = newest.layout.lost.iter();
+                let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
+                (has_lost || !held.missing.is_empty()).then(|| MAY_HOLD.to_owned())
             };
             Some((unit.clone(), phrase?))
         });

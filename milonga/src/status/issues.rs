@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
 use milonga_wire::{
-    CLOCK_MS, Chain, Layout, ServerEntry, ServerKind, Span, Spread, Term, UNISSUED_WRITES,
+    CLOCK_MS, Chain, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term, UNISSUED_WRITES,
 };
 use serde::Serialize;
 
@@ -193,29 +193,8 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     );
     found.extend(probe.units.iter().filter_map(damaged_unit));
     found.extend(idle_server(&probe.sequencer, probe));
-    // No term begins while another chain waits or is down, so one command names all of their units.
-    let waiting = waiting_chains(layout, probe);
-    let blocked = waiting
-        .iter()
-        .map(|it| it.1)
-        .chain(down.iter().map(|it| it.1));
-    let give_up = give_up_units(layout, probe, blocked);
-    let with_others = (!waiting.is_empty()).then_some(give_up.as_str());
-    found.extend(down_chains(layout, &down, with_others));
-    found.extend(waiting.iter().map(|(alone, chain)| {
-        let text = format!(
-            "was restarted, and cannot prove alone that it has every acknowledged record: its chain waits for {}",
-            silent_units(layout, probe, chain).join(" or ")
-        );
-        let fix = format!("start one of them; if all are permanently lost, `{give_up}` discards the records that only they held");
-        issue("waits", alone.name.as_str(), text, fix)
-    }));
-    found.extend(closed.iter().map(|(span, chain)| {
-        let give_up = give_up_units(layout, probe, [*chain].into_iter());
-        let text = "cannot be read: none of its units answers with its directory";
-        let fix = format!("start its units; if all are permanently lost, `{give_up} --plan` shows what it costs to continue without them");
-        issue("unreachable", format!("a chain of {span}"), text, fix)
-    }));
+    found.extend(blocked_chains(layout, probe, &down));
+    found.extend(unreachable_chains(layout, probe, &closed));
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
     found
@@ -240,43 +219,80 @@ fn give_up_units<'a>(
     chains: impl Iterator<Item = &'a Chain>,
 ) -> String {
     let names = chains.flat_map(|chain| silent_units(layout, probe, chain));
-    let names = names.collect::<Vec<_>>().join(",");
+    let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(",");
     format!("milonga cluster remove unit {names} --now --force-lose-data")
 }
 
-/// Open chains without an answering unit. They are one issue, since one command must name them all:
-/// `with_others`, if it must name other units, too.
-fn down_chains(
+/// Open chains that are `down`, or wait for another unit. No term begins while one of them is left, so
+/// one command gives up the silent units of all.
+fn blocked_chains(
     layout: &Layout,
+    probe: &ClusterProbe,
     down: &[(usize, &Chain)],
-    with_others: Option<&str>,
-) -> Option<ClusterIssue> {
-    let numbers: Vec<String> = down.iter().map(|(number, _)| number.to_string()).collect();
-    let numbers = numbers.join(",");
-    let mut command = format!("milonga cluster remove chain {numbers} --force-lose-data");
-    if down.len() == layout.open_segment().chains.len() || layout.spares.len() < down.len() {
-        let units = vec!["ADDRESS"; layout.settings.replicas.into()];
-        command += &format!(" --instead {}", units.join(","));
-    }
-    let command = with_others.unwrap_or(&command);
-    (!down.is_empty()).then(|| {
-        issue(
-            "chain-down",
-            format!("chain {numbers}"),
-            "has no unit that answers with its directory: appends and reads fail at its positions",
-            format!("start its units; if all are permanently lost, `{command} --plan` shows what it costs to continue without them"),
-        )
-    })
+) -> Vec<ClusterIssue> {
+    let open = &layout.open_segment().chains;
+    let waits = |(_, chain): &(usize, &Chain)| waiting_unit(layout, probe, chain).is_some();
+    let waiting: Vec<(usize, &Chain)> = open.iter().enumerate().filter(waits).collect();
+    let all = [&waiting, down].concat();
+    let numbers = |chains: &[(usize, &Chain)]| {
+        let numbers: Vec<String> = chains.iter().map(|it| it.0.to_string()).collect();
+        numbers.join(",")
+    };
+    // Another unit must take over the lost positions of each chain that is down.
+    let has_spares = layout.spares.len() >= down.len();
+    let command = if has_spares && !waiting.is_empty() {
+        give_up_units(layout, probe, all.iter().map(|it| it.1))
+    } else {
+        let units = vec!["ADDRESS"; layout.settings.replicas.into()].join(",");
+        let instead =
+            (!has_spares || all.len() == open.len()).then(|| format!(" --instead {units}"));
+        let (chains, instead) = (numbers(&all), instead.unwrap_or_default());
+        format!("milonga cluster remove chain {chains} --force-lose-data{instead}")
+    };
+    let otherwise = give_up_advice(&command);
+    let down = (!down.is_empty()).then(|| {
+        let text =
+            "has no unit that answers with its directory: appends and reads fail at its positions";
+        let fix = format!("start its units; {otherwise}");
+        issue("chain-down", format!("chain {}", numbers(down)), text, fix)
+    });
+    let waiting = waiting.iter().filter_map(|(_, chain)| {
+        let text = format!(
+            "was restarted, and cannot prove alone that it has every acknowledged record: its chain waits for {}",
+            silent_units(layout, probe, chain).join(" or ")
+        );
+        let name = waiting_unit(layout, probe, chain)?.name.as_str();
+        Some(issue("waits", name, text, format!("start one of them; {otherwise}")))
+    });
+    down.into_iter().chain(waiting).collect()
 }
 
-/// Untrimmed closed chains without an answering unit, each with its first span. No term marks them
-/// as unreachable while appends need none of their units.
+fn give_up_advice(command: &str) -> String {
+    format!(
+        "if all are permanently lost, `{command} --plan` shows what it costs to continue without them"
+    )
+}
+
+/// The only answering unit of `chain`, if it has restarted and must wait for another one.
+fn waiting_unit<'a>(
+    layout: &'a Layout,
+    probe: &ClusterProbe,
+    chain: &'a Chain,
+) -> Option<&'a ServerEntry> {
+    let mut up = layout.units_of(chain).filter(|unit| answers(probe, unit));
+    let alone = up.next().filter(|_| up.next().is_none())?;
+    let has_restarted = !probe.unit(alone)?.runs_as_listed();
+    (chain.units.len() > 1 && has_restarted).then_some(alone)
+}
+
+/// Untrimmed closed chains without an answering unit, each with its first part of the log. No term
+/// marks them as unreachable while appends need none of their units.
 fn closed_chains_down<'a>(
     layout: &'a Layout,
     probe: &ClusterProbe,
     open: &[(usize, &Chain)],
-) -> Vec<(Span, &'a Chain)> {
-    let mut found: Vec<(Span, &Chain)> = vec![];
+) -> Vec<(Stripes, &'a Chain)> {
+    let mut found: Vec<(Stripes, &Chain)> = vec![];
     for (chain, stripes) in layout.chains() {
         let is_named = |other: &Chain| chain.units.iter().all(|it| other.units.contains(it));
         if !chain.unreachable
@@ -285,25 +301,29 @@ fn closed_chains_down<'a>(
             && !open.iter().any(|it| is_named(it.1))
             && !found.iter().any(|it| is_named(it.1))
         {
-            found.push((stripes.span, chain));
+            found.push((stripes, chain));
         }
     }
     found
 }
 
-/// Open chains whose only answering unit has restarted, and must wait for another one; with that unit.
-fn waiting_chains<'a>(
-    layout: &'a Layout,
+/// One command gives up all of `closed`: healing would take the spares between two.
+fn unreachable_chains(
+    layout: &Layout,
     probe: &ClusterProbe,
-) -> Vec<(&'a ServerEntry, &'a Chain)> {
-    let chains = layout.open_segment().chains.iter();
-    let waiting = chains.filter_map(|chain| {
-        let mut up = layout.units_of(chain).filter(|unit| answers(probe, unit));
-        let alone = up.next().filter(|_| up.next().is_none())?;
-        let has_restarted = !probe.unit(alone)?.runs_as_listed();
-        (chain.units.len() > 1 && has_restarted).then_some((alone, chain))
+    closed: &[(Stripes, &Chain)],
+) -> Vec<ClusterIssue> {
+    let command = give_up_units(layout, probe, closed.iter().map(|it| it.1));
+    let mut fix = format!("start its units; {}", give_up_advice(&command));
+    if layout.spares.len() < closed.len() {
+        fix += "; that may need a spare for each such chain: `milonga cluster add spare ADDRESS`";
+    }
+    let issues = closed.iter().map(|(stripes, _)| {
+        let subject = format!("chain {} of {}", stripes.index, stripes.span);
+        let text = "cannot be read: none of its units answers with its directory";
+        issue("unreachable", subject, text, &fix)
     });
-    waiting.collect()
+    issues.collect()
 }
 
 /// Servers whose clock differs from most others.
