@@ -88,6 +88,9 @@ struct VotingState {
     acceptor: Acceptor,
     store: LayoutStore,
     leases: EndLeases,
+    /// As of the last description, which caretakers ask for twice a second. Readiness must not wait
+    /// for the disk.
+    is_full: bool,
 }
 
 /// Result of a request.
@@ -125,6 +128,7 @@ impl LayoutService {
             acceptor,
             store,
             leases,
+            is_full: false,
         };
         let (queue, requests) = mpsc::unbounded_channel();
         let server = Arc::new_cyclic(|server| Self {
@@ -198,14 +202,7 @@ impl LayoutService {
         if let Some(state) = self.state.try_lock() {
             *last = state.ready();
         }
-        if last.is_ok() && self.is_full() {
-            return Err("its disk is full; free space there".to_owned());
-        }
         last.clone()
-    }
-
-    fn is_full(&self) -> bool {
-        self.disk.free_bytes().is_ok_and(|free| free < FREE_MIN)
     }
 
     fn answer(
@@ -384,12 +381,13 @@ impl LayoutService {
     }
 
     fn describe(&self) -> ServerDescription {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.is_full = self.disk.free_bytes().is_ok_and(|free| free < FREE_MIN);
         let newest = state.acceptor.newest();
         let in_one_word = match (state.store.failed(), newest) {
             (Some(_), _) => "failed",
             (None, None) => "blank",
-            (None, Some(_)) if self.is_full() => "full",
+            (None, Some(_)) if state.is_full => "full",
             (None, Some(_)) => "serving",
         };
         ServerDescription {
@@ -424,6 +422,9 @@ impl VotingState {
                 "the newest layout does not list it; `cluster set layout-servers=A,B,C` adds it"
                     .to_owned(),
             );
+        }
+        if self.is_full {
+            return Err("its disk is full; free space there".to_owned());
         }
         Ok(())
     }
