@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span, UnitRequest};
+use milonga_wire::{
+    Address, Position, Request, Role, SequencerRequest, ServerEntry, Span, UnitRequest,
+};
 
 use super::apply_request::renumber_chains;
-use super::maintenance::maintain;
+use super::maintenance::{maintain, return_removed_now};
 use super::request_tests::{address, dead, done, evict, fill_up, open, refused};
 use super::*;
 use crate::log::Log;
@@ -826,6 +828,48 @@ async fn a_removed_unit_is_kept_if_the_last_copy_fails_after_its_read() {
     let error = refused.unwrap_err().to_string();
     assert!(error.contains("u-00 failed meanwhile"), "{error}");
     assert!(cluster.slot("u-01", 5).is_some());
+}
+
+/// A chain of three whose last unit was removed at position 10, and answers again.
+async fn with_two_copies() -> (Cluster, Log, Address) {
+    let cluster = Cluster::new(1, 3, 4);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 10).await;
+    dead(&cluster, "u-02");
+    rebuild(&log, "a test").await.unwrap();
+    cluster.heal();
+    let removed = cluster.layout().removed[0].address.clone();
+    (cluster, log, removed)
+}
+
+/// H59. Regression: it was emptied before a term had examined the restarted units, and also after one
+/// that found no loss.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_is_kept_if_the_others_restart_on_older_directories() {
+    let (cluster, log, removed) = with_two_copies().await;
+    for unit in ["u-00", "u-01"] {
+        cluster.restart_unit(unit);
+        cluster.put(unit, 9, None);
+    }
+
+    assert!(!return_removed_now(&log).await);
+    assert!(reset_removed_unit(&log, &removed, false).await.is_err());
+    rebuild(&log, "a test").await.unwrap();
+    maintain(&log).await;
+
+    assert!(cluster.slot("u-02", 9).is_some());
+}
+
+/// Regression: a dead unit that was still listed counted as a second copy.
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_is_read_beside_a_dead_listed_unit() {
+    let (cluster, log, removed) = with_two_copies().await;
+    cluster.damage_unnoticed("u-00", 5);
+    dead(&cluster, "u-01");
+
+    assert!(reset_removed_unit(&log, &removed, false).await.is_err());
+
+    assert!(cluster.slot("u-02", 5).is_some());
 }
 
 /// Regression: two copies became one, although an empty unit was ready.

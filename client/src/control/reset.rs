@@ -171,6 +171,12 @@ async fn check_copies(
 ) -> Result<(), ResetError> {
     let not_compared = |why: String| ResetError::NotCompared(unit.name.clone(), why);
     let before = sound_units(log, layout).await;
+    let are_sound = before.len() == layout.units.len();
+    if depth == SearchDepth::Return && !are_sound {
+        return Err(not_compared(
+            "a listed unit has failed or restarted".to_owned(),
+        ));
+    }
     let held = SoleCopies::find(log, &unit.address, depth).await;
     let held = held.map_err(|trouble| not_compared(trouble.to_string()))?;
     if !held.missing.is_empty() {
@@ -184,7 +190,11 @@ async fn check_copies(
     if let Some(span) = lost.find(|span| !layout.lost.contains(span)) {
         return Err(not_compared(format!("{span} was declared lost meanwhile")));
     }
-    match before.iter().find(|it| !after.contains(it)) {
+    if !are_sound && now.decided.layout.term > layout.term {
+        return Err(not_compared("the layout changed meanwhile".to_owned()));
+    }
+    let mut units = layout.units.iter();
+    match units.find(|it| before.contains(&it.identity) && !after.contains(&it.identity)) {
         Some(it) => Err(not_compared(format!("{} failed meanwhile", it.name))),
         None => Ok(()),
     }

@@ -142,6 +142,8 @@ pub(super) struct SoleCopies {
     depth: SearchDepth,
     /// Payload bytes that were read from the unit, and in the search for its records.
     read_bytes: usize,
+    /// True if the comparison stopped at its limit of bytes.
+    is_cut: bool,
 }
 
 impl SoleCopies {
@@ -181,6 +183,7 @@ impl SoleCopies {
             unreadable: None,
             depth,
             read_bytes: 0,
+            is_cut: false,
         };
         Ok((held, newest, description))
     }
@@ -209,22 +212,22 @@ impl SoleCopies {
                 self.diverged = log.trimmed().await?;
             }
         }
-        // This reads all of the unit.
-        let may_be_unreadable = match self.depth {
-            SearchDepth::Status => false,
-            // Caretakers empty no unit while they know of damage.
-            SearchDepth::Return => finds_damaged_last_copy(log, newest, stored, !all).await?,
-            SearchDepth::Whole => {
-                has_unsound_chain(log, newest).await
-                    || finds_damaged_last_copy(log, newest, stored, !all).await?
-            }
-        };
-        if may_be_unreadable {
+        if self.depth != SearchDepth::Status && may_be_unreadable(log, newest, stored, !all).await?
+        {
+            // This may read all of the unit.
             self.compare(log, stored, limit, ComparisonScope::Unreadable)
                 .await?;
         }
-        self.drop_reappended(log, if all { u64::MAX } else { REAPPENDED_WITHIN })
-            .await
+        if self.has_read_enough() {
+            // A writer's retry lies close to its first attempt.
+            (self.is_cut, self.read_bytes, self.diverged) = (true, 0, description.end);
+        }
+        if self.unreadable.is_none() {
+            let within = if all { u64::MAX } else { REAPPENDED_WITHIN };
+            self.drop_reappended(log, within).await?;
+        }
+        self.is_cut |= self.has_read_enough();
+        Ok(())
     }
 
     fn has_read_enough(&self) -> bool {
@@ -282,9 +285,16 @@ impl SoleCopies {
                         break;
                     }
                 }
+                if scope == ComparisonScope::Unreadable {
+                    self.unreadable = records.keys().next().copied();
+                }
                 let missing = records.into_iter();
                 self.missing
                     .extend(missing.map(|(position, stamp)| (stamp, position)));
+                // Each unreadable stripe takes a deadline, and one is enough to keep the unit.
+                if self.unreadable.is_some() {
+                    break;
+                }
                 (above, window) = (start, WINDOW.min(window * 2));
             }
             Ok(())
@@ -367,25 +377,34 @@ async fn read_front(
     Ok(found)
 }
 
-/// Reads the positions in `stored` that are down to one listed copy. True if one is damaged: a scrub may
-/// take days to notice. Appends that need the returning unit wait for this.
+/// True if a chain has no sound unit, or its only one has damage in `stored`. That unit is read, since a
+/// scrub may take days to notice. Appends that need the returning unit wait for this.
 ///
 /// With `yields`, fails while these positions can get a second copy without the returning unit.
-async fn finds_damaged_last_copy(
+async fn may_be_unreadable(
     log: &Log,
     layout: &Layout,
     stored: Span,
     yields: bool,
 ) -> Result<bool, Interruption> {
+    let sound = sound_units(log, layout).await;
+    let is_sound = |unit: &&ServerEntry| sound.contains(&unit.identity);
+    let count_sound = |chain| layout.units_of(chain).filter(is_sound).count();
+    if layout
+        .chains()
+        .any(|(chain, _)| chain.unreachable || count_sound(chain) == 0)
+    {
+        return Ok(true);
+    }
     let mut unfit = BTreeSet::new();
     if yields {
         check_no_copy_waits(log, stored, &mut unfit).await?;
     }
     for (_, chain, stripes) in closed_chains(layout) {
-        if chain.units.len() > 1 {
+        if count_sound(chain) > 1 {
             continue;
         }
-        for unit in layout.units_of(chain) {
+        for unit in layout.units_of(chain).filter(is_sound) {
             let mut rest = stripes.span.intersect(stored);
             tracing::info!(unit = %unit.name, span = %rest, "reading the last listed copy before a removed unit is emptied");
             while !rest.is_empty() {
@@ -421,8 +440,11 @@ async fn check_no_copy_waits(
         let is_last = layout.segment_of(gap.segment).chains[gap.chain].units.len() == 1;
         let is_stored = !gap.stripes.span.intersect(stored).is_empty();
         if is_last && is_stored && unfit.insert(gap.unit.identity) {
-            let description = describe_sound(log, &gap.unit).await;
-            if description.is_some_and(|now| now.state != "full") {
+            let description = log
+                .calls
+                .describe_listed(&gap.unit, ServerKind::LogUnit)
+                .await;
+            if description.is_some_and(|now| !["full", "failed"].contains(&now.state.as_str())) {
                 let why = format!("{} gets a second copy first", gap.unit.name);
                 return Err(Unavailable::Protocol(why));
             }
@@ -431,31 +453,22 @@ async fn check_no_copy_waits(
     Ok(())
 }
 
-/// The description of a listed unit, if it answers and knows of no damage.
+/// The description of a listed unit, if it answers and knows of no damage. One that has restarted may
+/// have an older directory, which only the next term finds out.
 pub(super) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<ServerDescription> {
     let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
+    let description = description.filter(|now| now.incarnation == unit.incarnation);
     description.filter(|now| now.damaged == 0 && now.state != "failed")
 }
 
-/// The listed units that answer and know of no damage, in their present incarnations.
-pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<ServerEntry> {
-    let all = layout.units.iter().map(|unit| async move {
-        let description = describe_sound(log, unit).await?;
-        Some(described_server(&description, &unit.address))
-    });
-    join_all(all).await.into_iter().flatten().collect()
+/// The listed units for which [`describe_sound`] has an answer.
+pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
+    let all = join_all(layout.units.iter().map(|unit| describe_sound(log, unit))).await;
+    all.iter().flatten().map(|it| it.identity).collect()
 }
 
-/// True if all units of some chain are silent or damaged.
-async fn has_unsound_chain(log: &Log, layout: &Layout) -> bool {
-    let sound = sound_units(log, layout).await;
-    let sound: Vec<_> = sound.iter().map(|it| it.identity).collect();
-    let mut chains = layout.chains();
-    chains.any(|(chain, _)| chain.unreachable || !chain.units.iter().any(|it| sound.contains(it)))
-}
-
-/// True if the last chain of `unit` continued by trusting restarted units (P3), lost all its units, or
-/// is not known; or if positions in `stored` were given up since the unit left it.
+/// True if the last chain of `unit` lost all its units, or is not known; or if, since the unit left it,
+/// a term has trusted restarted units (P3) or positions in `stored` were given up.
 async fn may_have_newer(
     log: &Log,
     newest: &Layout,
@@ -469,12 +482,15 @@ async fn may_have_newer(
         let Some(before) = before?.map(|decided| decided.layout) else {
             break;
         };
+        if after.origin.change.contains(ON_TRUST) {
+            return Ok(true);
+        }
         let mut chains = before.open_segment().chains.iter();
         if let Some(chain) = chains.find(|chain| chain.units.contains(&unit)) {
             let is_gone = chain.units.iter().all(|it| after.unit(*it).is_none());
             let mut lost = newest.lost.iter().filter(|it| !before.lost.contains(it));
             let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
-            return Ok(is_gone || has_lost || after.origin.change.contains(ON_TRUST));
+            return Ok(is_gone || has_lost);
         }
         after = before;
     }
@@ -497,7 +513,7 @@ pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(Serve
             let (mut held, newest, description) = clock.within(within, begun).await.ok()?.ok()?;
             let searched = held.search(log, &newest.layout, &description);
             let has_ended = matches!(clock.within(within, searched).await, Ok(Ok(())));
-            let phrase = if has_ended && !held.has_read_enough() {
+            let phrase = if has_ended && !held.is_cut {
                 let at = held.describe_positions();
                 (!at.is_empty()).then(|| format!("holds records that the log lacks, at {at}"))
             } else {

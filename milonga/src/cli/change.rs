@@ -541,7 +541,9 @@ async fn warn_of_loss(log: &Log, request: &ChangeRequest) -> Outcome {
     if lost.is_empty() && matches!(request, ChangeRequest::Beyond { .. }) {
         notice("no position below --end is lost; records above it are");
     } else if lost.is_empty() {
-        notice("this gives up no position of the log");
+        notice(
+            "this gives up no position of the log, unless the units that stay have lost records, as on older directories",
+        );
     } else {
         notice(format_args!(
             "permanently lost, unless a unit that stays holds it: {}",
