@@ -467,8 +467,8 @@ pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
     all.iter().flatten().map(|it| it.identity).collect()
 }
 
-/// True if the last chain of `unit` lost all its units, or is not known; or if, since the unit left it,
-/// a term has trusted restarted units (P3) or positions in `stored` were given up.
+/// True if the last chain of `unit` continued by trusting restarted units (P3), lost all its units, or
+/// is not known; or if positions in `stored` were given up since the unit left it.
 async fn may_have_newer(
     log: &Log,
     newest: &Layout,
@@ -482,15 +482,12 @@ async fn may_have_newer(
         let Some(before) = before?.map(|decided| decided.layout) else {
             break;
         };
-        if after.origin.change.contains(ON_TRUST) {
-            return Ok(true);
-        }
         let mut chains = before.open_segment().chains.iter();
         if let Some(chain) = chains.find(|chain| chain.units.contains(&unit)) {
             let is_gone = chain.units.iter().all(|it| after.unit(*it).is_none());
             let mut lost = newest.lost.iter().filter(|it| !before.lost.contains(it));
             let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
-            return Ok(is_gone || has_lost);
+            return Ok(is_gone || has_lost || after.origin.change.contains(ON_TRUST));
         }
         after = before;
     }
