@@ -209,8 +209,9 @@ impl Caretaker {
         let quick = self.log.with_deadline(INTERVAL);
         let decided = quick.newest_layout().await.ok();
         let now = self.log.host().clock.now();
-        let server = self.health.server.upgrade();
-        if decided.is_some() || server.is_none_or(|server| server.ready().is_err()) {
+        // Not held across an await: it would keep the directory of a stopped server locked.
+        let server = || self.health.server.upgrade();
+        if decided.is_some() || server().is_none_or(|server| server.ready().is_err()) {
             self.last_read = now;
         }
         let failing = Some(now.since(self.last_read));
