@@ -13,22 +13,21 @@ use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, Host, Moment, join_all};
 use milonga_wire::{
-    Acceptance, DecidedLayout, Identity, Layout, LayoutOrigin, LayoutReply, LayoutRequest,
-    Position, Rank, Refusal, SealReply, ServerEntry, ServerKind, ServerName, Stripes, Term,
-    UnitReply, UnitRequest,
+    Acceptance, DecidedLayout, Layout, LayoutOrigin, LayoutReply, LayoutRequest, Rank, Refusal,
+    ServerEntry, ServerName, Term,
 };
 
 use crate::cluster::calls::{ServerFailure, truncate};
 use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
+use crate::control::copies::{find_full_copies, find_partial_copies};
 use crate::control::error::{ChangeError, TRIES, is_over};
 use crate::control::finish::activate;
 use crate::control::lost::find_missing;
 use crate::control::plan::{
-    LayoutEdit, PlanError, SealAnswers, closed_chains, complete_from, continues_on_trust,
-    is_closed_only, next,
+    LayoutEdit, PlanError, SealAnswers, continues_on_trust, is_closed_only, next,
 };
-use crate::control::seal::{describe_listed, raise_trim_points, seal_sequencer, seal_unit};
+use crate::control::seal::{raise_trim_points, seal_sequencer, seal_unit};
 use crate::control::servers::{self, send_layouts};
 use crate::control::stream_names;
 use crate::control::summary;
@@ -426,81 +425,46 @@ fn seal_and_plan<'a>(
             units,
             counter,
             full_copies,
+            partial_copies: vec![],
             damaged,
             missing,
             reported_end,
         };
-        let mut layout = next(old, change, &seals, &first, LayoutOrigin::default())?;
-        let finds_lost = !seals.missing.is_empty() && layout.lost != old.lost;
-        let finds_lost = finds_lost.then(|| summary::FOUND_LOST.to_owned());
-        let trusts = continues_on_trust(old, change, &seals)
-            .then(|| format!("at least {}", summary::ON_TRUST));
-        let changed = [finds_lost, trusts, Some(summary::summarize(old, &layout))];
-        let changed: Vec<String> = changed.into_iter().flatten().collect();
-        layout.origin = LayoutOrigin {
-            by: log.caller().name.to_string(),
-            why: truncate(why.replace(char::is_control, " ")),
-            change: truncate(changed.join("; ")),
-            at_ms: log.host().clock.wall_ms(),
-        };
-        Ok(layout)
+        Ok(plan_layout(log, old, change, seals, &first, why).await?)
     })
 }
 
-/// Finds the units that hold every position of the closed chains that gain or lose a member (P3,
-/// P6). Positions that were never acknowledged while a unit was a member may be missing there: they
-/// can be neither written nor filled until silent members leave. Not if the unit has damaged records,
-/// since one of those may be what is missing.
-async fn find_full_copies(
+/// Computes the layout that follows `old`, with its origin.
+async fn plan_layout(
     log: &Log,
     old: &Layout,
-    term: Term,
     change: &LayoutEdit,
-    sealed: &BTreeMap<Identity, SealReply>,
-    damaged: &BTreeSet<Identity>,
-) -> BTreeSet<(Position, usize, Identity)> {
-    let never = Position(u64::MAX);
-    let mut questions = vec![];
-    for (name, chain, stripes) in closed_chains(old) {
-        let stays = |unit: &Identity| sealed.contains_key(unit) && !change.leaves(unit);
-        let listed = change.list.iter().filter(|(at, of, _)| (*at, *of) == name);
-        let listed = listed.map(|(_, _, unit)| (*unit, never));
-        let loses = !chain.units.iter().all(stays);
-        let members = chain.units.iter().filter(|_| loses).map(|unit| {
-            let intact = sealed.get(unit).filter(|_| !damaged.contains(unit));
-            let complete_from = intact.and_then(|sealed| complete_from(old, sealed));
-            (*unit, complete_from.unwrap_or(never))
-        });
-        let asked = members.chain(listed).filter(|(unit, _)| stays(unit));
-        questions.extend(asked.map(|(unit, complete_from)| (name, stripes, unit, complete_from)));
+    mut seals: SealAnswers,
+    sequencer: &ServerEntry,
+    why: &str,
+) -> Result<Layout, PlanError> {
+    let plan = |seals: &SealAnswers| next(old, change, seals, sequencer, LayoutOrigin::default());
+    let mut layout = plan(&seals)?;
+    if layout.lost != old.lost {
+        let mut lost = layout.lost.clone();
+        lost.retain(|span| !old.lost.contains(span));
+        seals.partial_copies = find_partial_copies(log, old, change, &seals.units, &lost).await;
+        // With those units taken, none may be left for another chain that is given up.
+        layout = plan(&seals).unwrap_or(layout);
     }
-    let answers = questions.into_iter().map(
-        |((start, number), stripes, unit, complete_from)| async move {
-            let lacking = first_missing(log, old, term, unit, stripes).await?;
-            let is_full = lacking >= complete_from || stripes.run_from(lacking).is_none();
-            is_full.then_some((start, number, unit))
-        },
-    );
-    join_all(answers).await.into_iter().flatten().collect()
-}
-
-/// The first position of `stripes` that a sealed unit lacks.
-async fn first_missing(
-    log: &Log,
-    old: &Layout,
-    term: Term,
-    unit: Identity,
-    stripes: Stripes,
-) -> Option<Position> {
-    let mut known = old.units.iter().chain(&old.spares);
-    let listed = known.find(|known| known.identity == unit)?;
-    let present = describe_listed(log, listed, ServerKind::LogUnit).await;
-    let (server, _) = present.ok()?;
-    let request = UnitRequest::Watermark { stripes };
-    match log.calls.unit(&server, term, request).await.ok()? {
-        UnitReply::Watermark(watermark) => Some(watermark),
-        _ => None,
-    }
+    let finds_lost = !seals.missing.is_empty() && layout.lost != old.lost;
+    let finds_lost = finds_lost.then(|| summary::FOUND_LOST.to_owned());
+    let trusts =
+        continues_on_trust(old, change, &seals).then(|| format!("at least {}", summary::ON_TRUST));
+    let changed = [finds_lost, trusts, Some(summary::summarize(old, &layout))];
+    let changed: Vec<String> = changed.into_iter().flatten().collect();
+    layout.origin = LayoutOrigin {
+        by: log.caller().name.to_string(),
+        why: truncate(why.replace(char::is_control, " ")),
+        change: truncate(changed.join("; ")),
+        at_ms: log.host().clock.wall_ms(),
+    };
+    Ok(layout)
 }
 
 /// Sends `request` to every layout server of `previous`. Returns as soon as a majority agrees.

@@ -6,8 +6,8 @@
 //!              └── a layout was accepted ─┘
 //! ```
 //! - The next layout: `survey.rs` finds out which servers have failed, `decide_if_dead.rs` has the layout
-//!   servers confirm it, `plan.rs` (pure) computes the layout, `drive.rs` gets it decided,
-//!   `finish.rs` puts it into effect. `genesis.rs` writes the first one.
+//!   servers confirm it, `copies.rs` asks what the units hold, `plan.rs` (pure) computes the layout,
+//!   `drive.rs` gets it decided, `finish.rs` puts it into effect. `genesis.rs` writes the first one.
 //! - Change requests: `request.rs` lists them, `lookup.rs` finds the servers that they name,
 //!   `translate.rs` computes the change, `preview.rs` (pure) shows it, `apply_request.rs` makes it,
 //!   `effect.rs` (pure) tells whether it was made.
@@ -22,6 +22,7 @@
 
 mod apply_request;
 mod backup;
+mod copies;
 mod decide_if_dead;
 mod drive;
 mod effect;
@@ -88,6 +89,8 @@ mod mirror_tests;
 mod reach_tests;
 #[cfg(test)]
 mod request_tests;
+#[cfg(test)]
+mod reset_tests;
 #[cfg(test)]
 mod servers_tests;
 #[cfg(test)]

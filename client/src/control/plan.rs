@@ -14,7 +14,7 @@
 //! - P5 Merging closed segments moves no position: width, and number and order of chains and of
 //!   units are equal.
 //! - P6 A unit is listed for a closed segment only if it holds all of it, or if that part of the
-//!   log is declared lost.
+//!   log is declared lost. A term that gives positions up lists unfinished copies of them first.
 //! - P7 What an admin gives up is in [`Layout::lost`], and nothing else is given up. Units removed
 //!   for it return as new ones or not at all. If data of the open segment is given up, the
 //!   sequencer's counter or the admin says where it ended: nothing else keeps positions from being
@@ -152,6 +152,8 @@ pub struct SealAnswers {
     pub counter: Option<Position>,
     /// Units that hold every position of a closed chain: the segment's start, the chain's number.
     pub full_copies: BTreeSet<(Position, usize, Identity)>,
+    /// Units that hold these positions of a closed chain, and are not listed for it.
+    pub partial_copies: Vec<(Stripes, Identity)>,
     /// Units with damaged records.
     pub damaged: BTreeSet<Identity>,
     /// Chains whose units have all lost data: the segment's start, the chain's number; with the
@@ -532,7 +534,7 @@ fn plan_segments(
                 loses_open_data |= remaining_units(old, change, seals, &part, number)?.loses_data;
             }
         }
-        for part in cut_parts(before, span, &change.lost) {
+        for part in cut_parts(before, span, &change.lost, &seals.partial_copies) {
             let mut segment = Segment {
                 start: part.span.start,
                 end: Some(part.span.end),
@@ -545,16 +547,17 @@ fn plan_segments(
                 if rest.loses_data {
                     given_up.extend(positions_of(&segment, number, kept));
                 }
-                let missing = seals.missing.get(&(before.start, number));
-                for missing in missing.into_iter().flatten() {
-                    given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
-                }
                 segment.chains[number] = Chain {
                     units: rest.units,
                     unreachable: rest.unreachable,
                     parallel: before.is_parallel(),
                 };
                 list_full_copies(change, seals, &mut segment, before.start, number);
+                let is_copied = list_partial_copies(seals, &mut segment, number);
+                let missing = seals.missing.get(&(before.start, number));
+                for missing in missing.filter(|_| !is_copied).into_iter().flatten() {
+                    given_up.extend(positions_of(&segment, number, kept.intersect(*missing)));
+                }
             }
             if is_abandoned(&segment, seals, open) {
                 segment.stripe_width = old.open_segment().stripe_width;
@@ -617,9 +620,17 @@ fn trimmed_segment(
     })
 }
 
-/// Cuts `span` of `before` where a declared loss begins or ends. A cut moves no position.
-fn cut_parts<'a>(before: &'a Segment, span: Span, declared: &[Span]) -> Vec<ClosedPart<'a>> {
-    let ends = declared.iter().flat_map(|lost| [lost.start, lost.end]);
+/// Cuts `span` of `before` where a declared loss or a partial copy begins or ends. A cut moves no position.
+fn cut_parts<'a>(
+    before: &'a Segment,
+    span: Span,
+    declared: &[Span],
+    copies: &[(Stripes, Identity)],
+) -> Vec<ClosedPart<'a>> {
+    let spans = declared
+        .iter()
+        .chain(copies.iter().map(|(held, _)| &held.span));
+    let ends = spans.flat_map(|span| [span.start, span.end]);
     let mut cuts: BTreeSet<Position> = ends.filter(|cut| span.contains(*cut)).collect();
     cuts.extend([span.start, span.end]);
     let cuts: Vec<Position> = cuts.into_iter().collect();
@@ -649,6 +660,21 @@ fn list_full_copies(
     }
 }
 
+/// Lists the units whose unfinished copies cover chain `number` of `segment` (P6). True if there is one.
+fn list_partial_copies(seals: &SealAnswers, segment: &mut Segment, number: usize) -> bool {
+    let mut is_copied = false;
+    for (held, unit) in &seals.partial_copies {
+        let covers = usize::from(held.index) == number && held.span.contains(segment.start);
+        if covers && !segment.chains[number].unreachable {
+            is_copied = true;
+            if !lists(segment, unit) {
+                segment.chains[number].units.push(*unit);
+            }
+        }
+    }
+    is_copied
+}
+
 /// True if a chain of the closed `segment` was given up, its other units all serve in `open`, and those
 /// have trimmed it. Then the open chains can take all of it, without a spare.
 fn is_abandoned(segment: &Segment, seals: &SealAnswers, open: &[Chain]) -> bool {
@@ -657,6 +683,12 @@ fn is_abandoned(segment: &Segment, seals: &SealAnswers, open: &[Chain]) -> bool 
     segment.chains.iter().any(|chain| chain.units.is_empty())
         && listed.all(|unit| serving().any(|other| other == unit))
         && serving().all(|unit| seals.units[unit].trimmed >= segment.span().end)
+}
+
+/// True if a chain of `segment` has `unit`.
+pub(super) fn lists(segment: &Segment, unit: &Identity) -> bool {
+    let mut chains = segment.chains.iter();
+    chains.any(|chain| chain.units.contains(unit))
 }
 
 /// P7: gives chains without units to units of the open segment, or to a spare. They hold nothing of

@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::{
-    Chain, Identity, Layout, LayoutOrigin, Position, SealReply, Segment, ServerDescription,
-    ServerEntry, ServerKind, Span, Stripes,
+    Chain, Identity, Layout, LayoutOrigin, Position, SealReply, ServerDescription, ServerEntry,
+    ServerKind, Span, Stripes,
 };
 use serde::Serialize;
 
 use crate::chain::spans;
 use crate::control::heal::{MissingCopy, gaps_without};
 use crate::control::health::listed_servers;
-use crate::control::plan::{LayoutEdit, PlanError, SealAnswers, closed_chains, next};
+use crate::control::plan::{LayoutEdit, PlanError, SealAnswers, closed_chains, lists, next};
 use crate::control::summary;
 
 /// Descriptions of the servers that answer with their listed identity, by identity.
@@ -193,11 +193,6 @@ fn expected_seals(
         damaged,
         ..SealAnswers::default()
     }
-}
-
-fn lists(segment: &Segment, unit: &Identity) -> bool {
-    let mut chains = segment.chains.iter();
-    chains.any(|chain| chain.units.contains(unit))
 }
 
 /// The server that would issue positions.

@@ -171,8 +171,7 @@ async fn check_copies(
 ) -> Result<(), ResetError> {
     let not_compared = |why: String| ResetError::NotCompared(unit.name.clone(), why);
     let before = sound_units(log, layout).await;
-    let are_sound = before.len() == layout.units.len();
-    if depth == SearchDepth::Return && !are_sound {
+    if depth == SearchDepth::Return && before.len() < layout.units.len() {
         return Err(not_compared(
             "a listed unit has failed or restarted".to_owned(),
         ));
@@ -183,14 +182,9 @@ async fn check_copies(
         let at = held.describe_positions();
         return Err(ResetError::HasSoleCopies(unit.name.clone(), at));
     }
-    // The comparison may have taken hours.
+    // The comparison may have taken hours, and holds for the same term and the same sound units.
     let after = sound_units(log, layout).await;
-    let now = log.shared.layouts.read().await?;
-    let mut lost = now.decided.layout.lost.iter();
-    if let Some(span) = lost.find(|span| !layout.lost.contains(span)) {
-        return Err(not_compared(format!("{span} was declared lost meanwhile")));
-    }
-    if !are_sound && now.decided.layout.term > layout.term {
+    if log.shared.layouts.read().await?.decided.layout.term > layout.term {
         return Err(not_compared("the layout changed meanwhile".to_owned()));
     }
     let mut units = layout.units.iter();

@@ -2,11 +2,11 @@
 //! records can be appended again.
 //!
 //! There are three causes. The units that stayed are dead or damaged, perhaps unnoticed. Positions
-//! were given up while the unit was down, maybe with too low an end. Or its chain continued by
-//! trusting restarted units (P3): if those had older directories, which may go undetected, the
-//! missing unit has the only copy. An older directory lacks the newest records, so the unit's last
-//! records are looked for in the log. In all other cases the other units prove that what they lack
-//! was never acknowledged.
+//! were given up while the unit was down, maybe with too low an end. Or all other units of its chain
+//! have restarted: if they had older directories, which may go undetected, the removed unit has the
+//! only copy. An older directory lacks the newest records, so the unit's last records are looked for
+//! in the log. In all other cases a unit that kept running proves that what it lacks was never
+//! acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,6 @@ use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::heal::gaps;
 use crate::control::health::{described_server, is_empty};
 use crate::control::plan::closed_chains;
-use crate::control::summary::ON_TRUST;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
 
@@ -204,7 +203,7 @@ impl SoleCopies {
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
             self.compare(log, lost, limit, ComparisonScope::All).await?;
         }
-        if may_have_newer(log, newest, description.identity, stored).await? {
+        if !has_witness(log, newest, description.identity).await? {
             self.compare(log, stored, limit, ComparisonScope::Newest)
                 .await?;
             // The log may even have continued below the unit's trim point.
@@ -467,33 +466,28 @@ pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
     all.iter().flatten().map(|it| it.identity).collect()
 }
 
-/// True if the last chain of `unit` continued by trusting restarted units (P3), lost all its units, or
-/// is not known; or if positions in `stored` were given up since the unit left it.
-async fn may_have_newer(
-    log: &Log,
-    newest: &Layout,
-    unit: Identity,
-    stored: Span,
-) -> Result<bool, Interruption> {
+/// True if a sound unit of the last chain of `unit` has run since then. It has all that this chain
+/// acknowledged, so records that only `unit` holds were not acknowledged.
+async fn has_witness(log: &Log, newest: &Layout, unit: Identity) -> Result<bool, Interruption> {
     let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
     let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
-    let mut after = newest.clone();
-    for before in join_all(past).await.into_iter().rev() {
-        let Some(before) = before?.map(|decided| decided.layout) else {
+    for then in join_all(past).await.into_iter().rev() {
+        let Some(then) = then?.map(|decided| decided.layout) else {
             break;
         };
-        let mut chains = before.open_segment().chains.iter();
+        let mut chains = then.open_segment().chains.iter();
         if let Some(chain) = chains.find(|chain| chain.units.contains(&unit)) {
-            let is_gone = chain.units.iter().all(|it| after.unit(*it).is_none());
-            let mut lost = newest.lost.iter().filter(|it| !before.lost.contains(it));
-            let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
-            return Ok(is_gone || has_lost || after.origin.change.contains(ON_TRUST));
+            let listed = then.units_of(chain).filter_map(|before| {
+                let now = newest.unit(before.identity)?;
+                (now.identity != unit && now.incarnation == before.incarnation).then_some(now)
+            });
+            let sound = join_all(listed.map(|other| describe_sound(log, other))).await;
+            return Ok(sound.iter().any(Option::is_some));
         }
-        after = before;
     }
     // It was removed in an earlier term, or has another log: one that was initialised with the same
     // certificates.
-    Ok(true)
+    Ok(false)
 }
 
 /// The removed units that hold records which the log lacks, each with a phrase that says where.
