@@ -124,6 +124,13 @@ fn a_promoted_mirror_continues_the_log_of_its_source() {
     }
 }
 
+/// H59, H61; I17: disks fail beyond the limits of the protocol.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn only_a_fault_destroys_the_last_copy_of_a_record() {
+    hold("last_copies", "calm", 1, 101);
+}
+
 /// H54; I1 to I14: the whole cluster stops, one unit's disk is damaged, and the servers start in
 /// any order.
 #[test]

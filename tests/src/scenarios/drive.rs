@@ -124,6 +124,22 @@ impl Drive {
             .collect()
     }
 
+    /// The contents of a log unit's data files.
+    pub fn data(&self) -> Vec<Vec<u8>> {
+        let names = self.data_files();
+        let files = names.iter().filter_map(|name| self.disk().bytes(name));
+        files.collect()
+    }
+
+    /// Flips a bit in each copy of `payload`.
+    pub fn damage(&self, payload: &[u8]) {
+        for (name, bytes) in self.data_files().iter().zip(self.data()) {
+            for at in memchr::memmem::find_iter(&bytes, payload) {
+                self.disk().flip(name, at as u64, 1);
+            }
+        }
+    }
+
     /// Flips some bits.
     pub fn rot(&self, random: &Random) {
         let disk = self.disk();

@@ -14,6 +14,7 @@ pub mod echo;
 pub mod from_backup;
 pub mod hostile_writer;
 pub mod inspection;
+pub mod last_copies;
 pub mod late_trims;
 pub mod lost_region;
 pub mod lost_unit;
@@ -33,7 +34,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 18] = [
+pub const ALL: [(&str, Scenario); 19] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -44,6 +45,7 @@ pub const ALL: [(&str, Scenario); 18] = [
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),
     ("stopped_cluster", stopped_cluster::play),
+    ("last_copies", last_copies::play),
     ("wrong_clocks", wrong_clocks::play),
     ("hostile_writer", hostile_writer::play),
     ("duelling_proposers", duelling_proposers::play),
