@@ -20,7 +20,7 @@ pub(crate) mod holes;
 pub(crate) mod key;
 pub(crate) mod nearest;
 mod parallel;
-mod recovery;
+pub(crate) mod recovery;
 pub(crate) mod spans;
 pub(crate) mod watermark;
 
@@ -480,7 +480,7 @@ impl<'a> ChainClient<'a> {
         end: ConfirmedEnd,
     ) -> Result<(), Interruption> {
         for part in group_fills(spans) {
-            let positions: u64 = part.iter().map(|span| span.len()).sum();
+            let positions = spans::count(&part);
             let fill = FillRequest {
                 kind,
                 decided,

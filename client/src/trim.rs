@@ -11,6 +11,7 @@ use milonga_wire::{
 
 use crate::chain::closed_end;
 use crate::chain::key::by_chain;
+use crate::chain::recovery::recovery_step;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
@@ -136,8 +137,8 @@ impl Log {
             if let Some(lost) = layout.lost_around(watermark)
                 && self.caller().may(Role::Control)
             {
-                let read = Span::new(watermark, watermark.plus(entries.len() as u64));
-                for (chain, spans) in by_chain(layout, &[read.intersect(lost)]).values() {
+                let step = recovery_step(layout, watermark).intersect(span);
+                for (chain, spans) in by_chain(layout, &[step.intersect(lost)]).values() {
                     let chain = self.chain(layout, chain);
                     chain
                         .recover(spans, WriteKind::Copy, closed_end(layout))

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use milonga_host::BoxFuture;
-use milonga_wire::limits::SPANS_MAX;
+use milonga_wire::limits::{FILL_POSITIONS_MAX, SPANS_MAX};
 use milonga_wire::{
-    ConfirmedEnd, Payload, Position, ReadAnswer, ServerEntry, Span, Stripes, UnitReply,
+    ConfirmedEnd, Layout, Payload, Position, ReadAnswer, ServerEntry, Span, Stripes, UnitReply,
     UnitRequest, WriteKind,
 };
 
@@ -16,6 +16,16 @@ use crate::cluster::retry::Interruption;
 
 /// Bytes of records that a recovery reads from one unit, plus one reply, before it writes them.
 const RECOVER_BYTES_MAX: usize = 16 << 20;
+/// Positions of one step, if they may all hold records.
+const STEP_POSITIONS: u64 = 256;
+
+/// The positions that one step of a recovery covers, from `start` on. Steps are longer in a lost span:
+/// after the loss of a busy chain, that has millions of positions that were skipped.
+pub(crate) fn recovery_step(layout: &Layout, start: Position) -> Span {
+    let lost_end = layout.lost_around(start).map_or(start, |lost| lost.end);
+    let (shortest, longest) = (start.plus(STEP_POSITIONS), start.plus(FILL_POSITIONS_MAX));
+    Span::new(start, lost_end.clamp(shortest, longest))
+}
 
 /// The positions of a recovery for which no unit had an entry.
 #[derive(Debug, Default)]
@@ -105,14 +115,13 @@ impl ChainClient<'_> {
                 spans::push(&mut missing, found.span());
             }
         }
-        let mut empty = vec![];
-        for position in missing.into_iter().flat_map(Span::positions) {
-            if damaged.contains(&position) && self.layout.lost_around(position).is_none() {
-                spans::push(&mut unheld.lost, Span::one(position));
-            } else {
-                spans::push(&mut empty, Span::one(position));
-                unheld.filled += 1;
-            }
+        let is_undeclared = |position: &Position| self.layout.lost_around(*position).is_none();
+        let lost: Vec<Position> = damaged.into_iter().filter(is_undeclared).collect();
+        let lost = spans::intersect(&missing, &spans::of_positions(&lost));
+        let empty = spans::intersect(&missing, &spans::complement(&lost));
+        unheld.filled += spans::count(&empty);
+        for span in lost {
+            spans::push(&mut unheld.lost, span);
         }
         let junk = |span| UnitContent::Junk(span, self.layout.term);
         held.extend(empty.into_iter().map(junk));

@@ -67,6 +67,11 @@ pub(crate) fn complement(spans: &[Span]) -> Vec<Span> {
     between.map(|(start, end)| Span::new(start, end)).collect()
 }
 
+/// The number of positions in `spans`.
+pub(crate) fn count(spans: &[Span]) -> u64 {
+    spans.iter().map(|span| span.len()).sum()
+}
+
 /// Cuts `span` into parts of `length` positions.
 pub(crate) fn cut(span: Span, length: u64) -> impl Iterator<Item = Span> {
     let starts = (span.start.0..span.end.0.max(span.start.0)).step_by(length as usize);

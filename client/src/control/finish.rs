@@ -15,6 +15,7 @@ use milonga_wire::{
 };
 
 use crate::chain::closed_end;
+use crate::chain::recovery::recovery_step;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::control::error::{ChangeError, is_over};
 use crate::control::health::answers_soon;
@@ -23,8 +24,6 @@ use crate::control::servers;
 use crate::control::stream_tails::{add_tails, distrust_below, read_stream_tails, tail_below};
 use crate::log::Log;
 
-/// Positions that one step of a recovery covers.
-const RECOVER_POSITIONS: u64 = 256;
 /// Puts a decided layout into effect. Units in `down` are not asked if only closed segments need
 /// them.
 pub(super) fn activate<'a>(
@@ -288,7 +287,7 @@ async fn recover_missing(log: &Log, layout: &Layout) {
             let Some(lacking) = gaps.into_iter().filter_map(Result::ok).min() else {
                 break;
             };
-            let window = Span::new(lacking, lacking.plus(RECOVER_POSITIONS)).intersect(closed);
+            let window = recovery_step(layout, lacking).intersect(closed);
             let runs = stripes.runs_from(lacking).map(|run| run.intersect(window));
             let runs: Vec<Span> = runs.take_while(|run| !run.is_empty()).collect();
             if runs.last().is_none_or(|last| last.end <= recovered) {

@@ -182,6 +182,27 @@ impl<'a> ServerLookup<'a> {
         })
     }
 
+    /// Checks that an open chain has something to give up. After a removal its number is another chain's.
+    pub(super) async fn check_impaired(&self, number: usize) -> Result<(), ChangeRequestError> {
+        let chain = &self.layout.open_segment().chains[number];
+        let are_sound = self.layout.units_of(chain).map(|unit| async move {
+            let found = self
+                .log
+                .calls
+                .describe_listed(unit, ServerKind::LogUnit)
+                .await;
+            found.is_some_and(|it| {
+                it.incarnation == unit.incarnation && it.state == "serving" && it.damaged == 0
+            })
+        });
+        if join_all(are_sound).await.contains(&false) {
+            return Ok(());
+        }
+        Err(Precondition(format!(
+            "all units of chain {number} serve; chains are renumbered after a removal, see `milonga cluster status`; to remove this one, omit --force-lose-data"
+        )))
+    }
+
     /// Checks that a listed server runs, on the directory that the layout lists.
     pub(super) async fn check_answers(
         &self,

@@ -125,6 +125,21 @@ async fn a_repeated_removal_of_a_chain_removes_no_other() {
     assert_eq!(now, Some(ChangeRequest::RemoveChains { chains: vec![1] }));
 }
 
+/// Regression: the same command, run again, removed the healthy chain that had got the number.
+#[tokio::test(start_paused = true)]
+async fn a_healthy_chain_is_not_given_up() {
+    let cluster = Cluster::new(3, 1, 4);
+    let log = cluster.client(Role::Admin);
+    dead(&cluster, "u-00");
+    let (chains, instead) = (vec![0], vec![]);
+    let lose = ChangeRequest::LoseChains { chains, instead };
+    done(&log, lose.clone()).await;
+
+    let error = refused(&log, lose).await.to_string();
+
+    assert!(error.contains("renumbered"), "{error}");
+}
+
 /// P7: new units replace the only chain in the same term.
 #[tokio::test(start_paused = true)]
 async fn new_units_take_the_place_of_the_only_chain() {
@@ -743,4 +758,62 @@ async fn healing_reads_no_trimmed_part_of_a_lost_span() {
 
     assert_eq!(gaps(&cluster.layout()), []);
     assert_eq!(cluster.seen("u-00", "read"), 1);
+}
+
+/// Positions that a term skips after the loss of a busy chain, in this test.
+const SKIPPED: u64 = 2_000;
+
+/// A chain of one has lost its last record, after it had reported progress up to [`SKIPPED`]. The term
+/// that declares this is in effect, and no position is filled yet.
+async fn with_skipped_positions() -> (Cluster, Log) {
+    let cluster = Cluster::new(1, 1, 256);
+    let log = cluster.client(Role::Admin);
+    fill_up(&log, 3).await;
+    let (unit, batch, end) = (cluster.layout().units[0].identity, 10, Position(SKIPPED));
+    let progress = milonga_wire::UnitProgress { unit, batch, end };
+    log.report(milonga_wire::HealthReport::Progress(progress))
+        .await;
+    cluster.restart_unit("u-00");
+    cluster.lose_sync("u-00");
+    cluster.put("u-00", 2, None);
+    cluster.rule(|_, request| {
+        matches!(request, Request::Unit(UnitRequest::Fill(_))).then_some(Fault::LoseRequest)
+    });
+    reconfigure(&log, "a test", None).await.unwrap();
+    log.pause(Duration::from_secs(60)).await;
+    assert_eq!(cluster.layout().lost, [Span::new(Position(2), end)]);
+    cluster.heal();
+    cluster.forget();
+    (cluster, log)
+}
+
+/// Regression: 256 positions took one sync of each unit, and there can be tens of millions.
+#[tokio::test(start_paused = true)]
+async fn a_new_term_fills_skipped_positions_in_long_steps() {
+    let (cluster, log) = with_skipped_positions().await;
+
+    finish::recover_closed(&log, &cluster.layout()).await;
+
+    assert_eq!(log.watermark().await.unwrap(), Position(SKIPPED));
+    assert_eq!(cluster.seen("u-00", "fill"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trim_fills_skipped_positions_in_long_steps() {
+    let (cluster, log) = with_skipped_positions().await;
+
+    let trimmed = log.trim(Position(SKIPPED)).await.unwrap();
+
+    assert_eq!(trimmed, Position(SKIPPED));
+    assert_eq!(cluster.seen("u-00", "fill"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_fills_skipped_positions_in_long_steps() {
+    let (cluster, log) = with_skipped_positions().await;
+
+    let repaired = repair(&log, &"u-00".parse().unwrap()).await.unwrap();
+
+    assert_eq!(repaired.filled, SKIPPED - 2);
+    assert_eq!(cluster.seen("u-00", "fill"), 1);
 }

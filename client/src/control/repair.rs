@@ -17,6 +17,7 @@ use milonga_wire::{
 };
 
 use crate::chain::closed_end;
+use crate::chain::recovery::recovery_step;
 use crate::chain::spans;
 use crate::cluster::layouts::LayoutsError;
 use crate::cluster::retry::{Interruption, Unavailable};
@@ -25,8 +26,6 @@ use crate::control::error::ChangeError;
 use crate::control::plan::{LayoutEdit, closed_chains};
 use crate::log::Log;
 
-/// Positions that one step of a repair covers.
-const STEP_POSITIONS: u64 = 256;
 /// Attempts of a repair that new terms interrupt, and the pause between them.
 const TRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -126,10 +125,13 @@ async fn repair_once(
         while let Some(at) = from {
             let (damaged, next) = chain.lacking(server, stripes, at).await?;
             let damaged = damaged.into_iter().filter(|it| was_asked_for(it, stripes));
-            for step in damaged.flat_map(|span| spans::cut(span, STEP_POSITIONS)) {
-                let unheld = chain.recover_all(&[step], WriteKind::Copy, end).await?;
-                let lost: u64 = unheld.lost.iter().map(|span| span.len()).sum();
-                let restored = step.len() - lost - unheld.filled;
+            let mut rest = spans::union([&damaged.collect()]);
+            while let Some(first) = rest.first() {
+                let window = recovery_step(layout, first.start);
+                let step = spans::intersect(&rest, &[window]);
+                rest = spans::without(&rest, window);
+                let unheld = chain.recover_all(&step, WriteKind::Copy, end).await?;
+                let restored = spans::count(&step) - spans::count(&unheld.lost) - unheld.filled;
                 metrics::counter!("milonga_client_repaired_positions_total").increment(restored);
                 repaired.restored += restored;
                 repaired.filled += unheld.filled;

@@ -323,6 +323,9 @@ async fn lose_chains(
     let layout = servers.layout;
     if instead.is_empty() {
         change.without = remove_chains(servers, chains)?;
+        for chain in &change.without {
+            servers.check_impaired(*chain).await?;
+        }
     } else {
         change.without = servers.check_chains(chains)?;
     }
