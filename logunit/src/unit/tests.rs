@@ -957,6 +957,25 @@ fn a_batch_that_finds_no_room_still_seals_and_trims() {
     assert_eq!(rig.unit.failure(), None);
 }
 
+/// Regression: a lower limit on one unit stopped readers and healing at a record that the others held.
+#[test]
+fn the_configured_size_limit_spares_records_that_another_unit_holds() {
+    let large = |term, position| BatchSlice {
+        lengths: vec![ENTRY_BYTES_MAX + 1],
+        ..slice(term, position, 1)
+    };
+    let mut rig = Rig::member();
+    assert_eq!(
+        rig.write(0, WriteKind::Follow, large(0, 0)),
+        written(&[STORED])
+    );
+    let mut rig = rig.restarted(2);
+    assert_eq!(
+        rig.write(1, WriteKind::Copy, large(0, 1)),
+        written(&[STORED])
+    );
+}
+
 /// U3: limits that apply in any state.
 #[test]
 fn requests_over_a_bound_name_it() {

@@ -1,6 +1,8 @@
 //! Writes and fills: decides which positions get which content.
 
-use milonga_wire::limits::{FILL_POSITIONS_MAX, SLICES_MAX, SPANS_MAX, WINDOW_POSITIONS};
+use milonga_wire::limits::{
+    ENTRY_BYTES_MAX, FILL_POSITIONS_MAX, SLICES_MAX, SPANS_MAX, WINDOW_POSITIONS,
+};
 use milonga_wire::{
     BatchSlice, ConfirmedEnd, FillOutcome, FillRequest, Payload, Position, PositionHolder, Refusal,
     Span, Stamp, Term, UnitReply, WriteKind, WriteOutcome,
@@ -47,8 +49,14 @@ impl Unit {
         payload: &Payload,
     ) -> Result<(), Refusal> {
         Refusal::check_count("slices in a write", slices.len(), 1..=SLICES_MAX)?;
+        // A record that another unit holds must reach this one, or no reader could pass it.
+        let bytes_max = if kind.is_deciding() {
+            self.entry_bytes_max
+        } else {
+            ENTRY_BYTES_MAX as u32
+        };
         for slice in slices {
-            slice.check(self.entry_bytes_max)?;
+            slice.check(bytes_max)?;
             check_decided(kind, EntryKind::Record, slice.term, term)?;
         }
         let bytes: u64 = slices.iter().map(BatchSlice::payload_bytes).sum();

@@ -157,7 +157,7 @@ pub(super) struct LogunitArguments {
     /// Data directory.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Maximum record size in bytes.
+    /// Maximum bytes of new records.
     #[arg(long, value_name = "BYTES")]
     entry_bytes_max: Option<u64>,
     /// Maximum bytes of requests that wait for a commit.

@@ -282,7 +282,10 @@ impl Reference {
     ) -> Result<UnitReply, Refusal> {
         let start = self.start(term)?;
         for slice in slices {
-            slice.check(self.entry_bytes_max)?;
+            slice.check(match kind {
+                WriteKind::Decide | WriteKind::DecideInReserve => self.entry_bytes_max,
+                WriteKind::Follow | WriteKind::Copy => milonga_wire::limits::ENTRY_BYTES_MAX as u32,
+            })?;
             Self::check_decided(kind, false, slice.term, term)?;
         }
         let mut bytes: Vec<u8> = payload.clone().into_bytes().to_vec();
