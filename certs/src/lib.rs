@@ -9,9 +9,9 @@
 //!
 //! - CERT-2 Every authority has a unique subject, so that a foreign one is reported as foreign, not
 //!   as forged.
-//! - CERT-3 Keys are Ed25519: signatures have one length, so simulated runs repeat with the same
-//!   packet sizes. Only a client's certificate with host names has a key on the curve P-256: it is a
-//!   front end's, and gRPC libraries based on `BoringSSL` accept no Ed25519 from servers.
+//! - CERT-3 An authority that is made in a directory, and its members, have keys on the curve P-256: Java 11
+//!   and gRPC libraries based on `BoringSSL` fail with Ed25519. Members of an Ed25519 authority, as in
+//!   simulations and older clusters, have such keys, too, except front ends.
 //!
 //! `rotation.rs` replaces an authority.
 
@@ -217,13 +217,23 @@ pub struct IssuedFiles {
     pub not_after: String,
 }
 
-/// Makes the authority of a new cluster: self-signed, and unable to issue further authorities.
+/// Makes an authority for tests, with an Ed25519 key: its signatures have one length, so simulated runs
+/// repeat with the same packet sizes.
 ///
 /// # Errors
 /// [`IssueError::BadDays`].
 pub fn new_authority(cluster: ClusterId, valid: Validity) -> Result<CertificatePair, IssueError> {
+    self_sign(cluster, valid, &PKCS_ED25519)
+}
+
+/// Makes an authority that is unable to issue further authorities.
+fn self_sign(
+    cluster: ClusterId,
+    valid: Validity,
+    kind: &'static SignatureAlgorithm,
+) -> Result<CertificatePair, IssueError> {
     let (not_before, not_after) = valid.bounds()?;
-    let key = new_key(&PKCS_ED25519);
+    let key = new_key(kind);
     let mut params = CertificateParams::default();
     params.not_before = not_before;
     params.not_after = not_after;
@@ -236,7 +246,7 @@ pub fn new_authority(cluster: ClusterId, valid: Validity) -> Result<CertificateP
     params.subject_alt_names = vec![uri(&format!("{SCHEME}{cluster}"))];
     let certificate = params
         .self_signed(&key)
-        .expect("an Ed25519 key signs whatever it is given");
+        .expect("a new key signs whatever it is given");
     Ok(CertificatePair {
         certificate: certificate.pem(),
         key: key.serialize_pem(),
@@ -314,7 +324,7 @@ pub fn create_authority(
 ) -> Result<ClusterId, IssueError> {
     let cluster = ClusterId(random.id());
     let from_ms = clock.wall_ms();
-    let pair = new_authority(cluster, Validity { from_ms, days })?;
+    let pair = self_sign(cluster, Validity { from_ms, days }, &PKCS_ECDSA_P256_SHA256)?;
     let failed = |why| file_error(dir, why, "");
     fs::create_dir_all(dir).map_err(failed)?;
     let _lock = lock_directory(dir);
@@ -333,11 +343,11 @@ pub fn create_authority(
 /// Renames the files of an authority, with the first free number: without them, the cluster's data
 /// cannot be reached.
 fn back_up_authority(dir: &Path) -> io::Result<()> {
-    let old =
-        |number: u32| ["ca.pem", "ca.key"].map(|name| dir.join(format!("{name}.old-{number}")));
-    let number = (1..u32::MAX).find(|number| old(*number).iter().all(|path| !path.exists()));
-    let [certificate, key] = old(number.unwrap_or(u32::MAX));
-    for (from, to) in [("ca.pem", certificate), ("ca.key", key)] {
+    let names = [["ca.pem", "ca.key"], rotation::NEXT].concat();
+    let old = |name: &str, number: u32| dir.join(format!("{name}.old-{number}"));
+    let number = (1..u32::MAX).find(|number| names.iter().all(|it| !old(it, *number).exists()));
+    for from in names {
+        let to = old(from, number.unwrap_or(u32::MAX));
         match fs::rename(dir.join(from), to) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -435,11 +445,13 @@ pub fn sign(
     let issuer = issuer(certificate, &authority.key)?;
 
     let is_frontend = !caller.role.is_server() && !hosts.is_empty();
-    let key = new_key(if is_frontend {
-        &PKCS_ECDSA_P256_SHA256
-    } else {
-        &PKCS_ED25519
-    });
+    let key = new_key(
+        if is_frontend || !issuer.key().is_compatible(&PKCS_ED25519) {
+            &PKCS_ECDSA_P256_SHA256
+        } else {
+            &PKCS_ED25519
+        },
+    );
     let mut params = CertificateParams::default();
     params.not_before = not_before;
     params.not_after = not_after.min(ends);

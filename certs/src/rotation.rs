@@ -17,15 +17,16 @@ use milonga_host::Clock;
 use milonga_host::certificates::{
     Certificate, CertificateError, CertificateSubject, first_certificate, read,
 };
+use rcgen::PKCS_ECDSA_P256_SHA256;
 use serde::Serialize;
 
 use super::{
     BACKDATED, CertificatePair, DAYS, HINT, IssueError, Validity, cluster_of, details,
-    lock_directory, new_authority, sign, write_new,
+    lock_directory, self_sign, sign, write_new,
 };
 
 /// Files of the new authority, until it issues certificates.
-const NEXT: [&str; 2] = ["ca-next.pem", "ca-next.key"];
+pub(super) const NEXT: [&str; 2] = ["ca-next.pem", "ca-next.key"];
 
 /// Step of a rotation.
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
@@ -66,9 +67,9 @@ pub fn rotate(
     let mut reissued = vec![];
     let out_of_turn = |why: &str| Err(IssueError::OutOfTurn(why.to_owned()));
     match (step, is_begun, trusted.len()) {
-        (RotationPhase::Begin, false, 2) => {
+        (RotationPhase::Begin | RotationPhase::Reissue, false, 2) => {
             return out_of_turn(
-                "the last rotation is not finished; try `milonga certs rotate finish` first",
+                "the certificates are reissued, and that rotation is not finished; once all members have their new files, run `milonga certs rotate finish`",
             );
         }
         (RotationPhase::Begin, _, _) => {
@@ -97,6 +98,11 @@ pub fn rotate(
                 )));
             }
             trusted.truncate(1);
+        }
+        (RotationPhase::Finish, false, 1) => {
+            return out_of_turn(
+                "no rotation is in progress; `milonga certs rotate begin` starts one",
+            );
         }
         (RotationPhase::Finish, _, _) => {
             return out_of_turn(
@@ -137,7 +143,7 @@ fn begin(
     }
     let cluster = cluster_of(&read(&dir.join("ca.pem"), HINT)?)?;
     let from_ms = clock.wall_ms();
-    let pair = new_authority(cluster, Validity { from_ms, days })?;
+    let pair = self_sign(cluster, Validity { from_ms, days }, &PKCS_ECDSA_P256_SHA256)?;
     write_new(&next[0], pair.certificate.as_bytes(), 0o644)?;
     write_new(&next[1], pair.key.as_bytes(), 0o600)?;
     Ok(pair)
@@ -293,7 +299,10 @@ mod tests {
         issue(dir, &member, &clock, 20, false).unwrap();
         assert_eq!(show(&dir.join("w.pem")).unwrap().issuer, after.issuer);
 
-        assert!(rotate(RotationPhase::Begin).is_err());
+        for repeated in [RotationPhase::Begin, RotationPhase::Reissue] {
+            let refused = rotate(repeated).unwrap_err().to_string();
+            assert!(refused.contains("once all members have"), "{refused}");
+        }
         let finished = rotate(RotationPhase::Finish).unwrap();
         assert_eq!(finished.trusted, [after.issuer]);
         usable().unwrap();
@@ -324,5 +333,45 @@ mod tests {
             rotate(dir.path(), step, &clock, 3_650).unwrap();
         }
         assert_eq!((lasts("long"), lasts("short")), (DAYS.into(), 7));
+    }
+
+    /// CERT-3. Servers of an older cluster may know no other keys than Ed25519, until it rotates.
+    #[test]
+    fn members_get_p256_keys_from_new_authorities_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, clock) = (dir.path(), Clock::real());
+        let member = ClusterMember::new(Role::Writer, "app".parse().unwrap());
+        let have_p256 = || {
+            issue(dir, &member, &clock, 20, true).unwrap();
+            ["ca.key", "app.key"].map(|name| {
+                let key = rcgen::KeyPair::from_pem(&read(&dir.join(name), "").unwrap());
+                key.unwrap().is_compatible(&PKCS_ECDSA_P256_SHA256)
+            })
+        };
+
+        let cluster = create_authority(dir, &clock, &Random::real(), 30, false).unwrap();
+        assert_eq!(have_p256(), [true; 2]);
+        let (from_ms, days) = (clock.wall_ms(), 30);
+        let older = crate::new_authority(cluster, Validity { from_ms, days }).unwrap();
+        crate::store(dir, "ca", &older, true).unwrap();
+        assert_eq!(have_p256(), [false; 2]);
+        for step in [RotationPhase::Begin, RotationPhase::Reissue] {
+            rotate(dir, step, &clock, 30).unwrap();
+        }
+        assert_eq!(have_p256(), [true; 2]);
+    }
+
+    /// Regression: the next rotation installed an authority of the earlier cluster.
+    #[test]
+    fn a_new_cluster_inherits_no_unfinished_rotation() {
+        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::real());
+        let create = || create_authority(dir.path(), &clock, &Random::real(), 30, true).unwrap();
+        create();
+        rotate(dir.path(), RotationPhase::Begin, &clock, 30).unwrap();
+
+        let cluster = create().to_string();
+
+        let begun = rotate(dir.path(), RotationPhase::Begin, &clock, 30).unwrap();
+        assert!(begun.trusted.iter().all(|it| it.contains(&cluster)));
     }
 }

@@ -121,8 +121,25 @@ def several_addresses(client, _):
     assert client.get("addresses")[0] == b"2"
 
 
+def certificates(*_):
+    """As from another machine, with an ordinary client certificate."""
+    milonga, cluster = os.environ["MILONGA"], os.environ["WORK"] + "/cluster"
+    issue = "certs issue --role writer --name python --host 127.0.0.1".split()
+    subprocess.run([milonga, *issue, "--dir", f"{cluster}/certs"], check=True)
+    with open(f"{cluster}/milonga.toml") as admin, open(f"{cluster}/python.toml", "w") as own:
+        own.write(admin.read().replace("admin.", "python."))
+    serve = "etcd --tls --keyspace tls --listen 127.0.0.1:0".split()
+    with subprocess.Popen([milonga, "--cluster", own.name, *serve], stdout=subprocess.PIPE) as front:
+        try:
+            port = int(front.stdout.readline().rsplit(b":")[-1])
+            files = [f"{cluster}/certs/{name}" for name in ("ca.pem", "writer.key", "writer.pem")]
+            assert etcd3.client("127.0.0.1", port, *files, timeout=10).put("k", "v").header.revision == 2
+        finally:
+            front.terminate()
+
+
 first, second = connect(1), connect(2)
 print(first.status().version, [member.name for member in first.members])
-for check in [health_and_gzip, several_addresses, keys_and_transactions, leases, locks, watch_across_a_loss]:
+for check in [health_and_gzip, several_addresses, certificates, keys_and_transactions, leases, locks, watch_across_a_loss]:
     print(check.__name__, flush=True)
     check(first, second)
