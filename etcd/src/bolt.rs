@@ -191,7 +191,11 @@ impl Iterator for Tree {
                 }
                 self.below = std::mem::take(&mut self.level).into_iter().peekable();
             }
-            let children = fill(&mut self.below, |(key, _)| key.len());
+            let mut children = fill(&mut self.below, |(key, _)| key.len());
+            // A branch has two children or more. It may overflow its page, like a leaf.
+            if self.below.len() == 1 {
+                children.extend(self.below.next());
+            }
             let first = children.first().map(|(key, _)| key.clone());
             (first, branch(id, &children))
         };
@@ -394,6 +398,22 @@ mod tests {
         }
         let mut reader = BoltReader::open(Cursor::new(file.as_slice())).unwrap();
         assert_eq!(pairs(&mut reader, "d").unwrap(), []);
+    }
+
+    /// A rule of the format that no reader checks.
+    #[test]
+    fn every_branch_has_at_least_two_children() {
+        for count in 0..40 {
+            let pairs = (0..count).map(|key| (vec![key; PAGE_BYTES / 5], vec![0; PAGE_BYTES]));
+            let all: Vec<Pair> = pairs.collect();
+            for page in Tree::new(4, Box::new(all.clone().into_iter())) {
+                let children = elements(&page).unwrap().len();
+                assert!(u16_at(&page, 8) == LEAF || children >= 2, "{count}");
+            }
+            let file = written(&[("b", all.clone())]);
+            let mut reader = BoltReader::open(Cursor::new(file.as_slice())).unwrap();
+            assert!(self::pairs(&mut reader, "b").unwrap() == all, "{count}");
+        }
     }
 
     proptest! {
