@@ -47,22 +47,27 @@ impl LeaseClocks {
         {
             self.suspend(checked, now);
         }
-        let mut known = std::mem::take(&mut self.renewals);
         if !keyspace.is_ready() {
             // Clients cannot renew any lease.
+            self.renewals.clear();
             return vec![];
         }
-        let mut due = vec![];
-        for (id, lease) in keyspace.leases() {
-            let seen = known.remove(&id);
-            let seen = seen.filter(|(renewed, _)| *renewed == lease.renewed);
-            let (_, since) = *self
-                .renewals
-                .entry(id)
-                .or_insert(seen.unwrap_or((lease.renewed, now)));
-            if now.since(since) >= seconds(lease.ttl) {
-                due.push((id, lease.renewed));
+        // Both are sorted by id. All requests wait for this pass, so it looks up only new leases.
+        let (mut leases, mut new, mut due) = (keyspace.leases().peekable(), vec![], vec![]);
+        self.renewals.retain(|id, (renewed, since)| {
+            new.extend(std::iter::from_fn(|| leases.next_if(|(it, _)| it < id)));
+            let Some((_, lease)) = leases.next_if(|(it, _)| it == id) else {
+                return false;
+            };
+            if *renewed != lease.renewed {
+                (*renewed, *since) = (lease.renewed, now);
+            } else if now.since(*since) >= seconds(lease.ttl) {
+                due.push((*id, *renewed));
             }
+            true
+        });
+        for (id, lease) in new.into_iter().chain(leases) {
+            self.renewals.insert(id, (lease.renewed, now));
         }
         due
     }
@@ -329,6 +334,35 @@ pub(crate) mod tests {
         assert_eq!(status.message(), "etcdserver: no leader");
         assert!(guarded.next().await.is_none());
         assert!(clock.within(minute, renewals().next()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leases_are_timed_wherever_their_ids_lie_among_the_known_ones() {
+        use milonga_objects::Object;
+        let (mut keyspace, mut clocks) = (Keyspace::default(), LeaseClocks::default());
+        let began = Clock::real().now();
+        let mut due_after = |second, updates: Vec<KeyspaceUpdate>| {
+            for update in updates {
+                keyspace.apply(Position(second), update).result.unwrap();
+            }
+            let due = clocks.due(&keyspace, began.plus(Duration::from_secs(second)));
+            due.iter().map(|(id, _)| *id).collect::<Vec<_>>()
+        };
+        let grant = |ids: &[i64]| {
+            ids.iter()
+                .map(|&lease| KeyspaceUpdate::Grant { lease, ttl: 3 })
+                .collect()
+        };
+        let changes = vec![
+            KeyspaceUpdate::Revoke { lease: 2 },
+            KeyspaceUpdate::Renew { lease: 4 },
+        ];
+
+        assert!(due_after(0, grant(&[2, 4, 6])).is_empty());
+        assert!(due_after(1, grant(&[-1, 1, 5, 7])).is_empty());
+        assert_eq!(due_after(3, changes), [6]);
+        assert_eq!(due_after(4, vec![]), [-1, 1, 5, 6, 7]);
+        assert_eq!(due_after(6, vec![]), [-1, 1, 4, 5, 6, 7]);
     }
 
     /// Regression: the renewals of a stopped client blocked all reads.
