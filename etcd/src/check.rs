@@ -82,6 +82,14 @@ pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
     })
 }
 
+/// True if the transaction has serializable ranges, and no other operations.
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure).peekable();
+    operations.peek().is_some()
+        && operations
+            .all(|it| matches!(&it.request, Some(Operation::Range(range)) if range.serializable))
+}
+
 /// True if a branch of the transaction puts a key.
 pub(crate) fn has_put(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);

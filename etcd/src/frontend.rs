@@ -302,14 +302,20 @@ impl Frontend {
         poll_fn(move |cx| answers.poll_recv(cx)).boxed()
     }
 
+    /// True if this front end has not followed the log for five seconds, like a member of etcd
+    /// without a leader.
+    pub fn is_cut_off(&self) -> bool {
+        let view = &self.shared.view;
+        let age = view.objects().age();
+        age.is_none_or(|age| age >= LOST_AFTER) || view.read_local(|_| ()).is_err()
+    }
+
     /// Ends `answers` with an error once this front end has lost the log, so that the client goes to
     /// another one.
     pub(crate) fn while_synced<P: Send + 'static>(self, answers: Messages<P>) -> Messages<P> {
         let lost = async move {
             let clock = self.host().clock.clone();
-            let view = &self.shared.view;
-            let is_recent = || view.objects().age().is_some_and(|age| age < LOST_AFTER);
-            while is_recent() && view.read_local(|_| ()).is_ok() {
+            while !self.is_cut_off() {
                 clock.sleep(PAUSE).await;
             }
         };

@@ -80,7 +80,9 @@ impl Frontend {
             let view = &self.shared.view;
             view.read_stale(|keyspace| keyspace.check_overlap(&ranges))?;
         }
-        let mut response = if check::is_read_only(&request) {
+        let mut response = if check::is_serializable(&request) {
+            self.read_copy(|keyspace| keyspace.read(&request)).await??
+        } else if check::is_read_only(&request) {
             self.read(|keyspace| keyspace.read(&request)).await??
         } else {
             self.commit(request).await?

@@ -15,6 +15,7 @@ mod frontend;
 mod json;
 mod keyspace;
 mod kv;
+mod large_range;
 mod leases;
 mod locks;
 mod members;

@@ -37,10 +37,14 @@ impl Frontend {
         }
     }
 
-    /// There is no leader among front ends; each does all that etcd's leader does.
+    /// There is no leader among front ends; each does all that etcd's leader does, unless it is cut off.
     pub(crate) async fn status(self, _: Empty) -> Answer<StatusResponse> {
         let read = |keys: &Keyspace| (keys.revision(), keys.bytes as u64, self.bytes_in_use(keys));
-        let (revision, bytes, in_use) = self.read(read).await?;
+        let lost = self.is_cut_off().then(|| EtcdError::LogLost.to_string());
+        let (revision, bytes, in_use) = match lost {
+            Some(_) => self.shared.view.read_stale(read),
+            None => self.read(read).await?,
+        };
         let (header, member) = (self.header(revision), self.shared.member_id);
         let alarm = self
             .has_alarm()
@@ -52,8 +56,8 @@ impl Frontend {
             version: API_VERSION.to_owned(),
             db_size: size(bytes),
             db_size_in_use: size(in_use),
-            leader: member,
-            errors: alarm.into_iter().collect(),
+            leader: if lost.is_some() { 0 } else { member },
+            errors: lost.into_iter().chain(alarm).collect(),
             raft_index: applied,
             raft_applied_index: applied,
             raft_term: header.raft_term,

@@ -115,10 +115,17 @@ mod tests {
             let (listed, status) = (listed.unwrap().alarms.len(), front.clone().status(Empty {}));
             assert_eq!(status.await.unwrap().errors.len(), listed);
             assert_eq!(
-                front.clone().health(true).await.status().is_success(),
+                front.clone().health("").await.status().is_success(),
                 listed == 0
             );
-            assert!(front.clone().health(false).await.status().is_success());
+            assert!(
+                front
+                    .clone()
+                    .health("exclude=NOSPACE")
+                    .await
+                    .status()
+                    .is_success()
+            );
             listed
         };
         for _ in 0..3 {

@@ -10,10 +10,10 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
-use axum::http::{StatusCode, Uri, Version, header};
+use axum::http::{HeaderName, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use futures_util::stream::{StreamExt, iter};
+use futures_util::stream::{Stream, StreamExt, iter};
 use metrics::Histogram;
 use milonga_host::{BoxFuture, Clock, Moment};
 use milonga_wire::{Caller, Role};
@@ -29,16 +29,18 @@ use tower::{Service, service_fn};
 
 use crate::API_VERSION;
 use crate::check::REQUEST_BYTES_MAX;
+use crate::error::EtcdError;
 use crate::frontend::{Answer, Frontend, Messages};
 use crate::json::with_schema_names;
+use crate::large_range::LargeRange;
 use crate::proto::Empty;
 use crate::unary;
 
 /// Largest message that is read at all; smaller ones that are too large get etcd's answer.
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
-/// Header of clients that require a leader: a stream ends when its server is cut off.
-const REQUIRE_LEADER: &str = "hasleader";
-const REQUIRE_LEADER_JSON: &str = "grpc-metadata-hasleader";
+/// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that is cut off.
+const REQUIRE_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const REQUIRE_LEADER_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 /// Prefixes of the JSON paths.
 const VERSIONS: [&str; 2] = ["/v3", "/v3beta"];
 
@@ -100,6 +102,7 @@ impl Methods {
         let (front, grpc_durations) = (self.front.clone(), Arc::clone(&durations));
         self.add_grpc(name, move |request| {
             let front = front.called_by(request.extensions().get());
+            let is_refused = is_set(&request, REQUIRE_LEADER) && front.is_cut_off();
             // Hundreds of requests wait at a time, so each keeps as little as possible.
             let (durations, body) = (Arc::clone(&grpc_durations), request.into_body());
             Box::pin(async move {
@@ -108,20 +111,31 @@ impl Methods {
                     Err(refused) => return Ok(refused.into_http()),
                 };
                 let begun = durations.clock.now();
-                let answer = durations.record(begun, call(front, request).await);
+                let answer = if is_refused {
+                    Err(EtcdError::LogLost)
+                } else {
+                    call(front, request).await
+                };
+                let answer = durations.record(begun, answer);
                 Ok(unary::response(answer.map_err(Status::from)))
             })
         });
         let front = self.front.clone();
         let json = post(move |request: Request| async move {
             let front = front.called_by(request.extensions().get());
+            let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && front.is_cut_off();
             let request = match read_json(request.into_body()).await {
-                Ok(mut requests) => requests.pop().unwrap_or_default(),
+                Ok(requests) => requests.into_iter().next().unwrap_or_default(),
                 Err(why) => return failure(&why),
             };
             let begun = durations.clock.now();
-            match durations.record(begun, call(front, request).await) {
-                Ok(answer) => axum::Json(answer).into_response(),
+            let answer = if is_refused {
+                Err(EtcdError::LogLost)
+            } else {
+                call(front, request).await
+            };
+            match durations.record(begun, answer) {
+                Ok(answer) => json_response(answer),
                 Err(error) => failure(&error.into()),
             }
         });
@@ -138,14 +152,13 @@ impl Methods {
         let front = self.front.clone();
         self.add_grpc(name, move |request| {
             let front = front.called_by(request.extensions().get());
+            let needs_log = is_set(&request, REQUIRE_LEADER);
             Box::pin(async move {
                 let codec = ProstCodec::<P, Q>::default();
                 let mut server = Grpc::new(codec)
                     .accept_compressed(CompressionEncoding::Gzip)
                     .max_decoding_message_size(MESSAGE_BYTES_MAX);
                 let method = service_fn(|request: tonic::Request<Streaming<Q>>| {
-                    let needs_log = request.metadata().get(REQUIRE_LEADER);
-                    let needs_log = needs_log.is_some_and(|value| value == "true");
                     let mut answers =
                         front.until_stopping(call(front.clone(), request.into_inner().boxed()));
                     if needs_log {
@@ -159,8 +172,7 @@ impl Methods {
         let front = self.front.clone();
         let json = post(move |request: Request| async move {
             let front = front.called_by(request.extensions().get());
-            let needs_log = request.headers().get(REQUIRE_LEADER_JSON);
-            let needs_log = needs_log.is_some_and(|value| value == "true");
+            let needs_log = is_set(&request, REQUIRE_LEADER_JSON);
             let requests = match read_json::<Q>(request.into_body()).await {
                 Ok(requests) => requests,
                 Err(why) => return failure(&why),
@@ -175,9 +187,7 @@ impl Methods {
             if let Some(Err(why)) = Pin::new(&mut answers).peek().await {
                 return failure(why);
             }
-            let lines = answers.map(|answer| Ok::<_, Infallible>(line(answer)));
-            let kind = [(header::CONTENT_TYPE, "application/json")];
-            (kind, Body::from_stream(lines)).into_response()
+            json_stream(answers.map(|answer| line(answer).into_bytes()))
         });
         self.add_json(paths, &json);
     }
@@ -242,7 +252,7 @@ impl Frontend {
             unary "etcdserverpb.Cluster/MemberList" ["cluster/member/list"] list_members;
             unary "etcdserverpb.Maintenance/Status" ["maintenance/status"] status;
             unary "etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] alarms;
-            unary "etcdserverpb.Maintenance/HashKV" ["maintenance/hash"] checksum;
+            unary "etcdserverpb.Maintenance/HashKV" ["maintenance/hash", "maintenance/hashkv"] checksum;
             unary "etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] do_nothing;
             streaming "etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] snapshot;
             unary "etcdserverpb.Auth/AuthStatus" ["auth/status"] do_nothing;
@@ -257,12 +267,11 @@ impl Frontend {
             unary "v3electionpb.Election/Resign" ["election/resign"] resign;
             streaming "v3electionpb.Election/Observe" ["election/observe"] observe;
         }
-        let (front, other) = (self.clone(), self.clone());
-        let health = get(|uri: Uri| {
-            let mut parameters = uri.query().unwrap_or_default().split('&');
-            front.health(parameters.all(|it| it != "exclude=NOSPACE"))
-        });
-        let ready = get(|| other.health(false));
+        let (front, other, local) = (self.clone(), self.clone(), self.clone());
+        let health =
+            get(|uri: Uri| async move { front.health(uri.query().unwrap_or_default()).await });
+        let ready = get(|| other.health("exclude=NOSPACE"));
+        let readable = get(|| local.health("exclude=NOSPACE&serializable=true"));
         let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
         let others = methods
             .router
@@ -271,6 +280,7 @@ impl Frontend {
             .route("/health", health)
             .route("/readyz", ready.clone())
             .route("/readyz/linearizable_read", ready)
+            .route("/readyz/serializable_read", readable)
             .route("/livez", get(|| async { "ok\n" }))
             .route("/livez/serializable_read", get(|| async { "ok\n" }))
             .fallback(not_offered);
@@ -280,16 +290,27 @@ impl Frontend {
         }
     }
 
-    /// The health check over HTTP.
-    pub(crate) async fn health(self, counts_alarm: bool) -> Response {
-        let reason = match self.clone().check_health(Empty {}).await {
-            Ok(_) if counts_alarm && self.has_alarm() => "ALARM NOSPACE".to_owned(),
-            Ok(_) => return axum::Json(json!({"health": "true", "reason": ""})).into_response(),
+    /// The health check over HTTP. A serializable one is a liveness probe, and needs no log.
+    pub(crate) async fn health(self, query: &str) -> Response {
+        let has = |parameter| query.split('&').any(|it| it == parameter);
+        let checked = if has("serializable=true") {
+            let read = self.shared.view.read_local(|_| ());
+            read.map_err(|why| EtcdError::Unavailable(why.to_string()))
+        } else {
+            self.clone().check_health(Empty {}).await.map(drop)
+        };
+        let reason = match checked {
+            Ok(()) if !has("exclude=NOSPACE") && self.has_alarm() => "ALARM NOSPACE".to_owned(),
+            Ok(()) => return axum::Json(json!({"health": "true", "reason": ""})).into_response(),
             Err(error) => error.to_string(),
         };
         let answer = json!({"health": "false", "reason": reason});
         (StatusCode::SERVICE_UNAVAILABLE, axum::Json(answer)).into_response()
     }
+}
+
+fn is_set(request: &Request, flag: HeaderName) -> bool {
+    request.headers().get(flag).is_some_and(|it| it == "true")
 }
 
 /// Refuses pages in a browser, which name their origin as no other client does: any page that a user
@@ -372,6 +393,18 @@ async fn read_json<M: ApiMessage>(body: Body) -> Result<Vec<M>, Status> {
     messages.map_err(|why| Status::invalid_argument(why.to_string()))
 }
 
+fn json_response<P: ApiMessage>(mut answer: P) -> Response {
+    match LargeRange::take_from(&mut answer) {
+        Some(large) => json_stream(iter(large.into_json(&answer))),
+        None => axum::Json(answer).into_response(),
+    }
+}
+
+fn json_stream(parts: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
+    let kind = [(header::CONTENT_TYPE, "application/json")];
+    (kind, Body::from_stream(parts.map(Ok::<_, Infallible>))).into_response()
+}
+
 /// An answer in a stream.
 fn line<P: Serialize>(answer: Result<P, Status>) -> String {
     let value = match answer {
@@ -423,7 +456,9 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
+    use crate::large_range::PART_BYTES;
     use crate::leases::tests::frontend;
+    use crate::proto::{PutRequest, RangeRequest, RangeResponse};
 
     /// Returns once the status of the response is known.
     async fn post(front: &Frontend, path: &str, body: &Value) -> BodyDataStream {
@@ -477,5 +512,107 @@ mod tests {
 
         let line = second_line(&front, lines).await;
         assert_eq!(line["error"]["grpc_code"], Code::Unavailable as i32);
+    }
+
+    /// Regression: each client that listed a range took a copy of it in memory.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_range_is_sent_in_parts_that_make_up_the_whole_answer() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for number in 0..8 {
+            let (key, value) = (
+                format!("a{number}").into(),
+                vec![number; PART_BYTES / 2].into(),
+            );
+            let put = PutRequest {
+                key,
+                value,
+                ..PutRequest::default()
+            };
+            front.clone().put(put).await.unwrap();
+        }
+        let asked = json!({"key": "YQ==", "range_end": "Yg==", "limit": 7});
+        let request: RangeRequest = serde_json::from_value(asked.clone()).unwrap();
+        let expected = front.clone().range(request).await.unwrap();
+        let joined = async |body: BodyDataStream| {
+            let parts: Vec<Bytes> = body.map(Result::unwrap).collect().await;
+            assert!(parts.iter().all(|part| part.len() < 2 * PART_BYTES));
+            parts.concat()
+        };
+
+        let json = joined(post(&front, "/v3/kv/range", &asked).await).await;
+        let grpc = unary::response(Ok(expected.clone())).into_body();
+        let grpc = joined(grpc.into_data_stream()).await;
+
+        assert!(serde_json::from_slice::<Value>(&json).unwrap() == json!(expected));
+        let read = unary::read_message::<RangeResponse>(grpc.into(), MESSAGE_BYTES_MAX);
+        assert!(read.await.unwrap() == expected);
+    }
+
+    /// A front end that lost its log a minute ago.
+    async fn cut_off() -> Frontend {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        cluster.rule(|_, _| Some(Fault::LoseRequest));
+        front.host().clock.sleep(Duration::from_secs(60)).await;
+        front
+    }
+
+    async fn answer(front: &Frontend, request: axum::http::request::Builder, body: Value) -> Value {
+        let request = request.body(Body::from(body.to_string())).unwrap();
+        let response = front.routes(Router::new()).call(request).await.unwrap();
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        serde_json::from_slice(&body).unwrap()
+    }
+
+    /// Regression: a client that required a leader got old data, and stayed.
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_a_call_that_requires_a_leader_is_refused() {
+        let front = cut_off().await;
+        let json = Request::post("/v3/kv/range").header(REQUIRE_LEADER_JSON, "true");
+        let grpc = Request::post("/etcdserverpb.KV/Range").header(REQUIRE_LEADER, "true");
+        let serializable = Body::from(&b"\0\0\0\0\x05\x0a\x01a\x38\x01"[..]);
+        let grpc = grpc.version(Version::HTTP_2).body(serializable).unwrap();
+
+        let json = answer(&front, json, json!({"key": "YQ==", "serializable": true})).await;
+        let grpc = front.routes(Router::new()).call(grpc).await.unwrap();
+
+        assert_eq!(json["error"], "etcdserver: no leader");
+        let status = Status::from_header_map(grpc.headers()).unwrap();
+        assert_eq!(status.message(), "etcdserver: no leader");
+    }
+
+    /// A restart would end the serializable reads, too, until the log is back.
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_only_the_liveness_probe_passes() {
+        let front = cut_off().await;
+        for (path, expected) in [("/health?serializable=true", "true"), ("/health", "false")] {
+            let answer = answer(&front, Request::get(path), Value::Null).await;
+            assert_eq!(answer["health"], expected, "{path}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_the_status_names_no_leader() {
+        let request = Request::post("/v3/maintenance/status");
+        let status = answer(&cut_off().await, request, json!({})).await;
+        assert_eq!(status["errors"], json!(["etcdserver: no leader"]));
+        assert_eq!(status.get("leader"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_a_transaction_is_answered_if_all_its_ranges_are_serializable() {
+        let front = cut_off().await;
+        let range = |flag| json!([{"request_range": {"key": "YQ==", "serializable": flag}}]);
+        for (txn, is_answered) in [
+            (json!({"success": range(true)}), true),
+            (
+                json!({"success": range(true), "failure": range(false)}),
+                false,
+            ),
+            (json!({"compare": [{"key": "YQ=="}]}), false),
+        ] {
+            let answer = answer(&front, Request::post("/v3/kv/txn"), txn).await;
+            assert_eq!(answer.get("header").is_some(), is_answered, "{answer}");
+        }
     }
 }

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::API_VERSION;
 use crate::bolt::{self, BoltError, BoltReader, Pair, Pairs};
+use crate::check::REQUEST_BYTES_MAX;
 use crate::error::EtcdError;
 use crate::frontend::{Frontend, Messages};
 use crate::keyspace::{
@@ -54,7 +55,9 @@ pub enum ImportError {
     #[error("the snapshot cannot be used: {0}")]
     Snapshot(#[from] BoltError),
     /// A key that etcd stores, and the log cannot. Nothing was changed.
-    #[error("the key {key} has {bytes} bytes with its value; at most {PAIR_BYTES_MAX} are stored")]
+    #[error(
+        "a version of the key {key} has {bytes} bytes, and at most {PAIR_BYTES_MAX} are stored; if its present value is that large, move it elsewhere; then drop the history with `etcdctl compaction --physical REVISION`, and save again"
+    )]
     TooLarge {
         /// The key, with escapes.
         key: String,
@@ -81,7 +84,7 @@ pub struct ImportedKeys {
 pub struct EtcdSnapshot {
     keys: ImportedKeys,
     steps: Vec<ImportStep>,
-    has_checksum: bool,
+    warnings: Vec<String>,
 }
 
 impl EtcdSnapshot {
@@ -103,19 +106,34 @@ impl EtcdSnapshot {
             versions: stored.versions.len(),
             leases: stored.leases.len(),
         };
-        let steps = stored.steps()?;
+        let warnings = [
+            (!has_checksum).then(|| NO_CHECKSUM.to_owned()),
+            has_authentication(file)?.then(|| AUTHENTICATION.to_owned()),
+            stored.warn_of_large_value(),
+        ];
         Ok(Self {
             keys,
-            steps,
-            has_checksum,
+            steps: stored.steps()?,
+            warnings: warnings.into_iter().flatten().collect(),
         })
     }
 
-    /// False for a copy of etcd's database file. That lacks the last acknowledged writes, unless etcd
-    /// was shut down before.
-    pub fn has_checksum(&self) -> bool {
-        self.has_checksum
+    /// Ways in which the imported keyspace may differ from etcd's, as sentences for the operator.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
+}
+
+const NO_CHECKSUM: &str = "the file has no checksum; a copy of etcd's database lacks its last writes unless etcd was shut down first; prefer `etcdctl snapshot save`";
+const AUTHENTICATION: &str = "this etcd had authentication enabled, but users and roles are not imported, and passwords are ignored; only certificates limit access, and only with TLS";
+
+fn has_authentication(file: impl Read + Seek) -> Result<bool, BoltError> {
+    let mut is_enabled = false;
+    BoltReader::open(file)?.visit("auth", &mut |key: &[u8], value: &[u8]| {
+        is_enabled |= key == b"authEnabled" && value == [1];
+        Ok::<(), BoltError>(())
+    })?;
+    Ok(is_enabled)
 }
 
 impl StoredKeyspace {
@@ -199,6 +217,17 @@ impl StoredKeyspace {
                 version.lease = 0;
             }
         }
+    }
+
+    /// An etcd with `--max-request-bytes` may hold values that can be imported, but not put.
+    fn warn_of_large_value(&self) -> Option<String> {
+        let (key, _) = self.versions.iter().rfind(|(key, version)| {
+            key.len() + version.value.as_ref().map_or(0, Bytes::len) > REQUEST_BYTES_MAX
+        })?;
+        let key = key.escape_ascii();
+        Some(format!(
+            "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size will be refused"
+        ))
     }
 
     /// The steps of an import, each small enough for an update.
@@ -726,9 +755,35 @@ mod tests {
         // Regression: with another length, the checksum was ignored.
         let without = |bytes| EtcdSnapshot::read(Cursor::new(&file[..file.len() - bytes]));
         assert!(without(1).is_err());
-        assert!(!without(SHA256_OUTPUT_LEN).unwrap().has_checksum());
+        assert_eq!(
+            without(SHA256_OUTPUT_LEN).unwrap().warnings(),
+            [NO_CHECKSUM]
+        );
 
         file[5_000] ^= 1;
         assert!(check_hash(&mut Cursor::new(&file)).is_err());
+    }
+
+    #[test]
+    fn an_import_warns_of_authentication_and_of_values_that_cannot_be_put() {
+        let warnings = |enabled: u8, bytes| {
+            let (key, value) = ("k".into(), vec![0; bytes].into());
+            let kv = KeyValue {
+                key,
+                value,
+                ..KeyValue::default()
+            };
+            let bucket = |pair: Pair| move || Box::new([pair.clone()].into_iter()) as Pairs;
+            let (_, pages) = bolt::file(vec![
+                ("auth", bucket((b"authEnabled".to_vec(), vec![enabled]))),
+                ("key", bucket((stored_key(2, 0), kv.encode_to_vec()))),
+            ]);
+            let file = Cursor::new(pages.collect::<Vec<_>>().concat());
+            EtcdSnapshot::read(file).unwrap().warnings
+        };
+
+        assert_eq!(warnings(0, 1), [NO_CHECKSUM]);
+        assert_eq!(warnings(1, 1), [NO_CHECKSUM, AUTHENTICATION]);
+        assert!(warnings(0, REQUEST_BYTES_MAX)[1].contains("key k has over"));
     }
 }

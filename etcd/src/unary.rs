@@ -3,7 +3,9 @@
 //! tonic serves the methods with streams. For a single message it would take a buffer of 8 KiB in each
 //! direction.
 
+use std::convert::Infallible;
 use std::io::Read;
+use std::iter::once;
 
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -15,6 +17,8 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
 use tonic::Status;
+
+use crate::large_range::LargeRange;
 
 const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -51,8 +55,8 @@ pub(crate) async fn read_message<M: Message + Default>(
 }
 
 /// An answer with a message, or with the reason why there is none.
-pub(crate) fn response<M: Message>(answer: Result<M, Status>) -> Response {
-    let message = match answer {
+pub(crate) fn response<M: Message + 'static>(answer: Result<M, Status>) -> Response {
+    let mut message = match answer {
         Ok(message) => message,
         Err(status) => return status.into_http::<Body>(),
     };
@@ -60,13 +64,17 @@ pub(crate) fn response<M: Message>(answer: Result<M, Status>) -> Response {
         let why = "the answer is too large; ask for less";
         return Status::resource_exhausted(why).into_http::<Body>();
     };
-    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + length as usize);
+    let large = LargeRange::take_from(&mut message);
+    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
     framed.put_u8(0);
     framed.put_u32(length);
     message.encode(&mut framed).expect("the buffer grows");
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    let frames = [Frame::data(framed.freeze()), Frame::trailers(trailers)];
-    let frames = frames.map(Ok::<_, std::convert::Infallible>);
+    let parts = large.into_iter().flat_map(LargeRange::into_protobuf);
+    let frames = once(framed.freeze()).chain(parts).map(Frame::data);
+    let frames = frames
+        .chain([Frame::trailers(trailers)])
+        .map(Ok::<_, Infallible>);
     (
         [(header::CONTENT_TYPE, GRPC)],
         Body::new(StreamBody::new(iter(frames))),

@@ -90,6 +90,9 @@ pub(crate) struct EtcdOptions {
     /// watches then fail, instead of missing changes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..1 << 53))]
     pub(crate) min_revision: Option<i64>,
+    /// Address for `/metrics`, `/livez` and `/readyz` without TLS, like etcd's `--listen-metrics-urls`.
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
     encryption: EncryptionOptions,
 }

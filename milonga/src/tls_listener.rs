@@ -11,7 +11,7 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use milonga_host::tls::verified_member;
-use milonga_host::{Clock, Credentials};
+use milonga_host::{Clock, Credentials, Moment};
 use milonga_wire::Caller;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
@@ -21,6 +21,8 @@ use tokio_rustls::server::TlsStream;
 /// Concurrent handshakes; above that, the oldest are aborted.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Shortest interval between two warnings about refused clients.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Idle time before the first TCP keepalive.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
@@ -33,6 +35,7 @@ pub(crate) struct TlsListener {
     acceptor: TlsAcceptor,
     clock: Clock,
     handshakes: PendingHandshakes<Accepted>,
+    warned: Option<Moment>,
 }
 
 /// Handshakes in progress, numbered in the order in which they began.
@@ -88,6 +91,7 @@ impl TlsListener {
             credentials,
             clock,
             handshakes: PendingHandshakes::new(),
+            warned: None,
         }
     }
 
@@ -100,7 +104,9 @@ impl TlsListener {
         let accepted = self.acceptor.accept(tcp);
         Box::pin(async move {
             let stream = clock.within(HANDSHAKE_TIMEOUT, accepted).await;
-            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            let stream =
+                stream.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let caller = verified_member(chain).ok_or(io::ErrorKind::PermissionDenied)?;
             let chain: Vec<_> = chain.iter().map(|part| part.clone().into_owned()).collect();
@@ -114,6 +120,18 @@ impl TlsListener {
         })
     }
 
+    /// The client may see only a closed connection. Probes of the port are no reason for a warning.
+    fn report_refusal(&mut self, why: &io::Error) {
+        let now = self.clock.now();
+        let is_due = self.warned.is_none_or(|at| now.since(at) >= WARN_EVERY);
+        if is_due && why.kind() == io::ErrorKind::InvalidData {
+            self.warned = Some(now);
+            tracing::warn!(%why, "a TLS handshake with a client failed");
+        } else {
+            tracing::debug!(%why, "a client was refused");
+        }
+    }
+
     /// Waits for the next client with a valid certificate.
     pub(crate) async fn accept(&mut self) -> Accepted {
         loop {
@@ -121,7 +139,7 @@ impl TlsListener {
                 biased;
                 Some(accepted) = self.handshakes.next() => match accepted {
                     Ok(accepted) => return accepted,
-                    Err(why) => tracing::debug!(%why, "a client was refused"),
+                    Err(why) => self.report_refusal(&why),
                 },
                 (tcp, address) = Listener::accept(&mut self.tcp) => {
                     prepare(&tcp);

@@ -22,6 +22,7 @@ use crate::support::{Dev, SMALL, milonga, run};
 pub(crate) struct Frontend {
     process: Child,
     pub(crate) address: String,
+    admin: Option<String>,
 }
 
 impl Frontend {
@@ -44,6 +45,7 @@ impl Frontend {
         let url = printed["url"].as_str().unwrap();
         Self {
             process,
+            admin: printed["admin"].as_str().map(str::to_owned),
             address: url.split_once("://").unwrap().1.to_owned(),
         }
     }
@@ -535,4 +537,22 @@ fn etcdctl_works_unchanged() {
     assert_eq!(events.collect::<Vec<_>>(), ["PUT", "DELETE", "PUT"]);
     watch.kill().unwrap();
     watch.wait().unwrap();
+}
+
+/// Probes of Kubernetes have no client certificate.
+#[tokio::test]
+async fn the_admin_address_tells_a_front_end_without_its_log_from_a_dead_one() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start_with(&dev.file("milonga.toml"), &["--admin", "127.0.0.1:0"]);
+    let answers = |path: &str, status: &str| {
+        let mut stream = TcpStream::connect(front.admin.as_ref().unwrap()).unwrap();
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+        std::io::read_to_string(stream).unwrap().split(' ').nth(1) == Some(status)
+    };
+    Wait::until("it is ready", || answers("/readyz", "200")).await;
+
+    dev.tell("stop", "sequencer-1", &["--kill"]).done();
+
+    Wait::until("it is not ready", || answers("/readyz", "503")).await;
+    assert!(answers("/livez", "200") && answers("/metrics", "200"));
 }

@@ -1,10 +1,12 @@
 //! `milonga etcd`: serves etcd's clients.
 
 use std::fs::File;
+use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
-use milonga_etcd::EtcdSnapshot;
+use milonga_etcd::{EtcdSnapshot, Frontend};
 use milonga_objects::Objects;
 use serde::Serialize;
 
@@ -12,11 +14,13 @@ use super::context::CommandContext;
 use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
-use crate::serve::admin::MetricsRegistry;
+use crate::serve::admin::{self, MetricsRegistry};
 
 #[derive(Serialize)]
 struct PrintedFrontend<'a> {
     url: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    admin: Option<SocketAddr>,
     /// Revision of the imported snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     imported: Option<i64>,
@@ -33,6 +37,17 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
     let snapshot = options.import.as_deref().map(read_snapshot).transpose()?;
     let metrics = MetricsRegistry::install()?;
     let (log, config) = (context.cluster.connect()?, context.cluster.config()?);
+    let (started, mut admin) = (Arc::new(OnceLock::<Frontend>::new()), None);
+    if let Some(address) = options.admin {
+        let (started, host) = (started.clone(), log.host());
+        let ready = move || match started.get().map(Frontend::is_cut_off) {
+            None => Err("starting".to_owned()),
+            Some(true) => Err("the keyspace cannot be read from the log".to_owned()),
+            Some(false) => Ok(()),
+        };
+        let (metrics, clock) = (metrics.clone(), host.clock.clone());
+        admin = Some(admin::serve(address, metrics, ready, clock, &host.tasks).await?);
+    }
     let (keyspace, min_revision) = (options.keyspace.clone(), options.min_revision);
     let is_new = Objects::new(&log).look_up(&keyspace).await?.is_none();
     let server = EtcdServer::bind(metrics, &log, &config, options).await?;
@@ -51,9 +66,11 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         }
     }
     let shutdown = crate::serve::catch_signals()?;
+    let _ = started.set(server.frontend.clone());
     let url = server.url.clone();
     let printed = PrintedFrontend {
         url: &url,
+        admin,
         imported: imported.map(|imported| imported.revision),
     };
     context.output.one(&printed, || {
@@ -71,10 +88,8 @@ fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
     let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
     let file = File::open(path).map_err(|why| named(why.to_string()))?;
     let snapshot = EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))?;
-    if !snapshot.has_checksum() {
-        notice(
-            "warning: the file has no checksum; a copy of etcd's database lacks its last writes unless etcd was shut down first; prefer `etcdctl snapshot save`",
-        );
+    for warning in snapshot.warnings() {
+        notice(format_args!("warning: {warning}"));
     }
     Ok(snapshot)
 }
