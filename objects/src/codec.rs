@@ -2,7 +2,8 @@
 //! then the object's own encoding.
 //!
 //! A replica that meets an unknown version or record stops that object (O3). Skipping the record
-//! would leave it with a different state than replicas that know it.
+//! would leave it with a different state than replicas that know it. A record that begins with no
+//! possible version is a user's, in a stream of the same name, and all replicas skip it.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,12 @@ use crate::part::{ObjectPart, PartVersion};
 
 /// First byte of every record written by this program.
 pub const FORMAT_VERSION: u8 = 1;
+
+/// False for a record that no present or future version writes. Format versions end at 7, below the
+/// first byte of any text or protobuf message.
+pub(crate) fn has_format_version(record: &[u8]) -> bool {
+    matches!(record, [1..=7, ..])
+}
 
 /// A record of an object stream, with updates still encoded. The order of the variants is part of
 /// the format. Byte slices follow the rest of the record, without their length.

@@ -224,6 +224,7 @@ impl ReplayState {
                     object.stop(PlayError::Operation { position, why });
                 });
             }
+            Err(_) if !crate::codec::has_format_version(payload) => {}
             Err(why) => self.for_each_object(links, position, |object| {
                 let why = why.clone();
                 object.stop(PlayError::Operation { position, why });

@@ -248,6 +248,25 @@ async fn a_read_that_is_given_up_leaves_the_view_as_it_should_be() {
     assert_eq!(reader.get(b"k").await.unwrap(), found("19", 19));
 }
 
+/// O3. Regression: one append to a stream named `directory` made all objects unusable.
+#[tokio::test(start_paused = true)]
+async fn records_of_users_in_the_streams_of_objects_are_skipped() {
+    let cluster = Cluster::new(1, 2, 1);
+    let (log, _) = writer(&cluster);
+    let open = async || Map::open(&Objects::new(&log), "m").await.unwrap();
+    let map = open().await;
+    let streams = [map.stream(), milonga_wire::StreamId::of_name("directory")];
+
+    for record in ["{}", "", "\0avro", "\x08\x01"] {
+        log.append_to(record, &streams).await.unwrap();
+    }
+    let position = map.put("k", "a").await.unwrap();
+
+    for map in [map, open().await] {
+        assert_eq!(map.get(b"k").await.unwrap(), found("a", position.0));
+    }
+}
+
 /// O3: skipping an unreadable record would leave this replica with a different state than newer
 /// programs.
 #[tokio::test(start_paused = true)]
