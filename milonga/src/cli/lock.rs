@@ -1,5 +1,6 @@
 //! `milonga lock`: exclusive locks with leases and fences.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{ChildStdin, Stdio};
@@ -19,7 +20,7 @@ use tokio::signal::unix;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::{json, printed};
+use crate::output::{json, notice, printed};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LockCommand {
@@ -65,9 +66,9 @@ pub(super) enum LockCommand {
     /// Waits for a lock and runs a command while holding it. The command finds its fence in
     /// `MILONGA_FENCE`, as `--fence` takes it.
     ///
-    /// Signals are passed on to the command and all processes that it started. After SIGTERM the
-    /// lock is held until all of them have ended, or SIGINT kills them. If it cannot be renewed,
-    /// they are killed before its lease expires.
+    /// Signals are passed on to the command and all processes that it started. After SIGTERM or
+    /// Ctrl-C the lock is held until all of them have ended, or another Ctrl-C kills them. If it
+    /// cannot be renewed, they are killed before its lease expires.
     #[command(after_help = "Example:
   milonga lock run backup -- ./backup.sh
   milonga lock run backup --no-wait -- ./backup.sh     # exits 4 if the lock is held")]
@@ -272,6 +273,7 @@ async fn run_locked(
     child
         .args(arguments)
         .env("MILONGA_FENCE", format!("{name}@{}", held.fence()))
+        .env(RUNNER_VARIABLE, std::process::id().to_string())
         .stdin(Stdio::inherit())
         .kill_on_drop(true);
     // Only the foreground process group of a terminal may read from it.
@@ -291,30 +293,46 @@ async fn run_locked(
             return Err(failure);
         }
     };
-    let started = LockedCommand {
-        pid: child.id().expect("it was not waited for yet").cast_signed(),
-        shares_group,
+    let pid = child.id().expect("it was not waited for yet").cast_signed();
+    let group = if shares_group {
+        getpgrp().as_raw_pid()
+    } else {
+        pid
     };
+    let runner = std::process::id();
+    let started = LockedCommand { pid, group, runner };
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
     let signal_all = |signal| started.signal_all(signal);
     let mut poll = tokio::time::interval(Duration::from_millis(50));
-    let (mut is_ending, mut ended) = (false, None);
-    // Processes that got SIGTERM. A shell ends at once, while its worker may still write.
+    let (mut is_ending, mut was_asked, mut ended) = (false, false, None);
+    // Processes that were asked to end. A shell ends at once, while its worker may still write.
     let mut stopping = vec![];
     let status = loop {
         tokio::select! {
             biased;
-            status = child.wait(), if ended.is_none() => ended = Some(status.map_err(Failure::failed)?),
             signal = signals.next() => match signal {
-                Signal::INT if ended.is_some() => signal_each(&stopping, Signal::KILL),
-                _ if ended.is_some() => signal_each(&stopping, signal),
-                // The terminal sends these two to the whole group.
-                Signal::INT | Signal::QUIT if shares_group => {}
-                _ => {
-                    stopping.extend(started.processes().filter(|_| signal == Signal::TERM));
-                    signal_all(signal);
+                Signal::INT if ended.is_some() && was_asked => signal_each(&stopping, Signal::KILL),
+                _ if ended.is_some() && was_asked => signal_each(&stopping, signal),
+                Signal::INT | Signal::QUIT | Signal::TERM => {
+                    was_asked = true;
+                    stopping.extend(started.processes());
+                    // The terminal sends the other two to the whole group.
+                    if signal == Signal::TERM || !shares_group {
+                        signal_all(signal);
+                    }
                 }
+                _ => signal_all(signal),
             },
+            status = child.wait(), if ended.is_none() => {
+                let status = ended.insert(status.map_err(Failure::failed)?);
+                // The command may die of a Ctrl-C before that arrives here.
+                if shares_group && status.signal() == Some(Signal::INT.as_raw()) {
+                    stopping.extend(started.processes());
+                }
+                if !is_ending && stopping.iter().any(|process| is_running(*process)) {
+                    notice("waiting for the command's other processes; Ctrl-C kills them");
+                }
+            }
             _ = poll.tick() => {
                 let left = held.remaining();
                 if left.is_zero() {
@@ -322,6 +340,7 @@ async fn run_locked(
                     signal_all(Signal::KILL);
                 } else if left < GRACE_MAX.min(lease / 4) && !is_ending {
                     is_ending = true;
+                    stopping.extend(started.processes());
                     signal_all(Signal::TERM);
                 }
             }
@@ -341,12 +360,7 @@ async fn run_locked(
         );
         return Err(Failure::conflict(text));
     }
-    // A release that is delayed beyond the lease finds the lock expired, which harms no finished command.
-    let (was_held, held_until) = (held.is_held(), clock.now().plus(held.remaining()));
-    if !held.release().await? && (!was_held || clock.now() < held_until) {
-        let text = format!("the lock `{name}` may have been lost while `{program}` ran");
-        return Err(Failure::conflict(text));
-    }
+    release_after(name, held, program, clock).await?;
     if status.success() {
         return Ok(());
     }
@@ -355,32 +369,67 @@ async fn run_locked(
     Err(ended.as_command(code))
 }
 
+/// Releases the lock once `program` has ended. Fails only if the lock may not have covered its whole run.
+async fn release_after(name: &str, held: LockGuard, program: &str, clock: &Clock) -> Outcome {
+    let (was_held, held_until) = (held.is_held(), clock.now().plus(held.remaining()));
+    match held.release().await {
+        Ok(true) => Ok(()),
+        // A release that is delayed beyond the lease finds the lock expired, which harms no finished command.
+        Ok(false) if was_held && clock.now() >= held_until => Ok(()),
+        // After a failure, a script would run the command again.
+        Err(why) if was_held => {
+            notice(format_args!(
+                "warning: the lock `{name}` may stay held until its lease ends: {why}"
+            ));
+            Ok(())
+        }
+        Ok(false) | Err(_) => Err(Failure::conflict(format!(
+            "the lock `{name}` may have been lost while `{program}` ran"
+        ))),
+    }
+}
+
+/// Environment variable with the process id of `lock run`. It identifies the command's orphans in a
+/// process group that has other members, too.
+const RUNNER_VARIABLE: &str = "MILONGA_LOCK_RUN";
+
 /// The command that runs under a lock.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct LockedCommand {
     pid: i32,
-    /// In the process group of `lock run`; otherwise in one of its own.
-    shares_group: bool,
+    /// The process group of `lock run`, or one of its own.
+    group: i32,
+    /// Process id of `lock run`.
+    runner: u32,
 }
 
 impl LockedCommand {
     /// The command and its descendants, except daemons that have left its process group.
     fn processes(self) -> impl Iterator<Item = Pid> {
         let first = Pid::from_raw(self.pid);
-        let group = getpgid(first).ok();
-        let all = first.into_iter().flat_map(process_tree);
-        all.filter(move |process| getpgid(Some(*process)).ok() == group)
+        let groups = [Pid::from_raw(self.group), getpgid(first).ok()];
+        let all = self.all_processes().into_iter();
+        all.filter(move |it| getpgid(Some(*it)).is_ok_and(|group| groups.contains(&Some(group))))
+    }
+
+    /// The command, its orphans in its process group, and the descendants of both.
+    fn all_processes(self) -> Vec<Pid> {
+        let mark = format!("{RUNNER_VARIABLE}={}", self.runner);
+        let is_marked = |pid: &i32| {
+            let all = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+            all.split(|byte| *byte == 0).any(|it| it == mark.as_bytes())
+        };
+        let is_member = |pid: &i32| process_stat(*pid, 2) == Some(self.group.to_string());
+        let members = numbered_entries("/proc").filter(is_member);
+        let own = members.filter(|pid| self.group == self.pid || is_marked(pid));
+        process_trees(own.chain([self.pid]).collect())
     }
 
     /// Sends a signal to the command and its descendants. Some may have exited.
     fn signal_all(self, signal: Signal) {
-        let Some(pid) = Pid::from_raw(self.pid) else {
-            return;
-        };
-        if self.shares_group {
-            signal_each(&process_tree(pid), signal);
-        } else {
-            let _ = kill_process_group(pid, signal);
+        match Pid::from_raw(self.group) {
+            Some(group) if self.group == self.pid => drop(kill_process_group(group, signal)),
+            Some(_) | None => signal_each(&self.all_processes(), signal),
         }
     }
 }
@@ -427,27 +476,37 @@ fn signal_each(processes: &[Pid], signal: Signal) {
 
 /// False for a process that has exited, even if it was not waited for: a container may never do that.
 fn is_running(process: Pid) -> bool {
-    let path = format!("/proc/{}/stat", process.as_raw_nonzero());
-    let stat = std::fs::read_to_string(path).unwrap_or_default();
-    let state = stat.rsplit_once(") ");
-    state.is_some_and(|(_, state)| !state.starts_with('Z'))
+    process_stat(process.as_raw_pid(), 0).is_some_and(|state| state != "Z")
 }
 
-/// A process and its living descendants.
-fn process_tree(first: Pid) -> Vec<Pid> {
-    let mut all = vec![first];
-    let mut at = 0;
-    while let Some(pid) = all.get(at).copied() {
-        at += 1;
-        let pid = pid.as_raw_nonzero();
-        let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-        let children = children.unwrap_or_default();
-        let children = children
-            .split_whitespace()
-            .filter_map(|child| child.parse().ok());
-        all.extend(children.filter_map(Pid::from_raw));
+/// A field of `/proc/PID/stat`, counted from the state: 2 is the process group.
+fn process_stat(pid: i32, field: usize) -> Option<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let (_, fields) = stat.rsplit_once(") ")?;
+    fields.split(' ').nth(field).map(str::to_owned)
+}
+
+/// The processes or threads in a directory of `/proc`.
+fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten();
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+}
+
+/// Processes and their living descendants, each once.
+fn process_trees(mut unvisited: Vec<i32>) -> Vec<Pid> {
+    let mut all = BTreeSet::new();
+    while let Some(pid) = unvisited.pop() {
+        if !all.insert(pid) {
+            continue;
+        }
+        // Each thread has its own children.
+        for thread in numbered_entries(&format!("/proc/{pid}/task")) {
+            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/children"));
+            let children = children.unwrap_or_default();
+            unvisited.extend(children.split_whitespace().flat_map(str::parse::<i32>));
+        }
     }
-    all
+    all.into_iter().filter_map(Pid::from_raw).collect()
 }
 
 /// The signals that ask a command to end.
@@ -561,5 +620,51 @@ fn parse_fence_position(text: &str) -> Result<u64, &'static str> {
 impl LockFence {
     pub(super) async fn open(&self, objects: &Objects) -> Outcome<Lock> {
         find_lock(objects, &self.lock).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Child, Command};
+
+    use super::*;
+
+    /// Starts a shell in the group of this test, as under a terminal. A `read` ends with the child's stdin.
+    fn shell(script: &str, runner: u32) -> Child {
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-c", script])
+            .env(RUNNER_VARIABLE, runner.to_string());
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        shell.spawn().unwrap()
+    }
+
+    /// Regression: in a terminal, a worker that outlived its shell ran on under the next holder.
+    #[test]
+    fn orphans_of_the_command_are_found_and_no_other_members_of_its_group() {
+        let (runner, group) = (std::process::id(), getpgrp().as_raw_pid());
+        let mut other = shell("read", 0);
+        let mut command = shell("read <&0 >/dev/null & echo $!", runner);
+        let _stdin = command.stdin.take();
+        let pid = command.id().cast_signed();
+        let printed = String::from_utf8(command.wait_with_output().unwrap().stdout).unwrap();
+
+        let found = LockedCommand { pid, group, runner }.processes();
+
+        let found: Vec<String> = found.map(|it| it.as_raw_pid().to_string()).collect();
+        assert_eq!(found, [printed.trim()]);
+        other.wait().unwrap();
+    }
+
+    /// Programs in Java and Go start their workers from any thread.
+    #[test]
+    fn children_of_all_threads_are_found() {
+        let thread = std::thread::spawn(|| {
+            let mut child = shell("read", 0);
+            let found = process_trees(vec![std::process::id().cast_signed()]);
+            child.wait().unwrap();
+            found.contains(&Pid::from_child(&child))
+        });
+        assert!(thread.join().unwrap());
     }
 }
