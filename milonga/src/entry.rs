@@ -12,6 +12,21 @@ use serde::Serialize;
 use crate::failure::{Failure, Outcome};
 use crate::history::format_millis;
 
+/// Streams in which the objects keep their own state.
+pub(crate) const INTERNAL_STREAMS: [&str; 4] =
+    ["directory", "cursors", "keeping", "milonga/leases"];
+
+/// Refuses a user's append to one of [`INTERNAL_STREAMS`].
+pub(crate) fn check_not_internal(streams: &[StreamId]) -> Outcome {
+    let is_named = |name: &&str| streams.contains(&StreamId::of_name(name));
+    match INTERNAL_STREAMS.into_iter().find(is_named) {
+        Some(name) => Err(Failure::usage(format!(
+            "the stream `{name}` is reserved for Milonga's objects; choose another name"
+        ))),
+        None => Ok(()),
+    }
+}
+
 #[derive(Serialize)]
 pub(crate) struct PrintedEntry {
     position: u64,

@@ -28,7 +28,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::tail::SharedTail;
-use crate::entry::{PrintedEntry, belongs_to, check_start, lacks_name};
+use crate::entry::{PrintedEntry, belongs_to, check_not_internal, check_start, lacks_name};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output;
 
@@ -252,6 +252,7 @@ async fn append(
     let parameters = Parameters::read(query, &["stream", "lines"])?;
     let streams = parameters.streams()?;
     check_writer(&client, &streams)?;
+    check_not_internal(&streams).map_err(|why| ApiError::new(StatusCode::FORBIDDEN, why))?;
     let body = to_bytes(body, BODY_BYTES_MAX).await;
     let body = body.map_err(|why| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why))?;
     let records = match parameters.all("lines").last() {

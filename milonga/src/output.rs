@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{ContentArrangement, Table, presets};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -211,10 +212,18 @@ pub(crate) fn raw(bytes: &[u8]) -> Outcome {
     written.or_else(ended)
 }
 
-/// Exits successfully if the reader has closed stdout (`| head`).
+static IGNORES_CLOSED_STDOUT: AtomicBool = AtomicBool::new(false);
+
+/// Lets the command finish without a reader of its output: its exit code is a result, too.
+pub(crate) fn ignore_closed_stdout() {
+    IGNORES_CLOSED_STDOUT.store(true, Ordering::Relaxed);
+}
+
+/// Exits successfully if the reader has closed stdout (`| head`), unless [`ignore_closed_stdout`] was called.
 #[allow(clippy::needless_pass_by_value)] // Fits `or_else`.
 pub(crate) fn ended(error: io::Error) -> Outcome {
     match error.kind() {
+        io::ErrorKind::BrokenPipe if IGNORES_CLOSED_STDOUT.load(Ordering::Relaxed) => Ok(()),
         io::ErrorKind::BrokenPipe => std::process::exit(0),
         _ => Err(Failure::failed(format!("cannot write to stdout: {error}"))),
     }

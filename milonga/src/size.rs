@@ -19,6 +19,17 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     }
 }
 
+/// The same for a limit above which data is deleted: a forgotten unit would delete all.
+pub(crate) fn parse_size_with_unit(text: &str) -> Result<u64, String> {
+    if text
+        .trim_end()
+        .ends_with(|last: char| last.is_ascii_digit())
+    {
+        return Err("expected a unit: B, KiB, MiB, GiB or TiB".to_owned());
+    }
+    parse_size(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

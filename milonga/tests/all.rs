@@ -23,6 +23,7 @@ mod kafka;
 mod leases;
 mod log_api;
 mod mirror;
+mod mistakes;
 mod moved;
 mod network;
 mod observers;

@@ -338,7 +338,7 @@ fn writes_with_an_idempotency_key_are_done_once() {
     assert_eq!(dev.run(&["kv", "get", "k"]).done().out, "x\n");
     cas("b", "x", "z").refused(4, &["already, under this idempotency key"]);
     let delete = ["kv", "delete", "k", "--idempotency-key", "c"];
-    dev.run(&delete).done();
+    dev.run(&delete).refused(4, &["belongs to another write"]);
     assert_eq!(dev.run(&["kv", "get", "k"]).done().out, "x\n");
 
     // Regression: these reported writes that never took place.

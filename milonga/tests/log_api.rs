@@ -40,6 +40,7 @@ fn records_are_appended_read_and_followed_over_http() {
     assert_eq!((status, &appended["appended"]), (200, &json!(4)));
     let first = appended["first"].as_u64().unwrap();
     ask(&front, "POST /v1/log", "of no stream");
+    assert_eq!(ask(&front, "POST /v1/log?stream=cursors", "x").0, 403);
 
     let (_, read) = ask(&front, &format!("GET /v1/log?from={first}&limit=2"), "");
     assert_eq!(texts(&read), ["a", "b"]);

@@ -55,7 +55,7 @@ fn a_log_is_trimmed_no_further_than_it_is_needed() {
             "log",
             "retention",
             "--size",
-            "1",
+            "1B",
             "--snapshot-updates",
             "3",
             "-o",

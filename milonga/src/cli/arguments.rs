@@ -73,6 +73,11 @@ impl StreamArgument {
     pub(super) fn name(&self) -> Option<String> {
         (StreamId::of_name(&self.1) == self.0).then(|| self.1.clone())
     }
+
+    /// The flag that names this stream, to be appended to a command for a shell.
+    pub(super) fn flag(&self) -> String {
+        format!(" --stream='{}'", self.1.replace('\'', r"'\''"))
+    }
 }
 
 impl FromStr for StreamArgument {

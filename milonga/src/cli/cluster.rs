@@ -127,6 +127,7 @@ pub(super) struct InitArguments {
 
 impl ClusterCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
+        crate::output::ignore_closed_stdout();
         match self {
             Self::Init(init) => init.run(context).await,
             Self::Backup(backup) => backup.run(context).await,

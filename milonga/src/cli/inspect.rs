@@ -58,6 +58,7 @@ struct PrintedLayoutServer {
 
 impl InspectArguments {
     pub(super) fn run(&self, context: &CommandContext) -> Outcome {
+        crate::output::ignore_closed_stdout();
         let open = if self.repair {
             FsDisk::existing
         } else {

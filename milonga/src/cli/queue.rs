@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Subcommand;
+use milonga_client::AppendError;
 use milonga_client::Position;
 use milonga_objects::map::VersionedValue;
 use milonga_objects::queue::{QueueState, QueueUpdate};
@@ -18,7 +19,7 @@ use super::input::given_value;
 use super::lines::read_ahead;
 use super::lock::this_process;
 use super::object::{check_not_removed, unless_removed};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, line, notice, one_line, printed, write_line};
 
 #[derive(Debug, Subcommand)]
@@ -260,11 +261,20 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
             let records = pushes.map(|push| queue.record(&push));
             let records: Vec<Bytes> = records.collect::<Result<_, _>>()?;
             let streams = [queue.stream()];
-            queue.log().append_in_order(&records, &streams).await?;
-            Outcome::Ok(records.len())
+            let appended = queue.log().append_in_order(&records, &streams).await;
+            match &appended {
+                Ok(_) => pushed += records.len(),
+                Err(AppendError::NotAppended { .. }) => {}
+                Err(
+                    AppendError::Partly { positions, .. } | AppendError::Unknown { positions, .. },
+                ) => {
+                    pushed += positions.iter().flatten().count();
+                }
+            }
+            appended.map_err(push_failure)
         };
         let appended = appended.await;
-        pushed += appended.map_err(|why| why.about(format!("stopped after {pushed} elements")))?;
+        appended.map_err(|why| why.about(format!("stopped after {pushed} elements")))?;
     }
     let checked = check_not_removed(queue).await;
     checked.map_err(|why| why.about(format!("after all {pushed} elements")))?;
@@ -272,6 +282,18 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
         pushed,
         version: None,
     })
+}
+
+fn push_failure(error: AppendError) -> Failure {
+    match error {
+        AppendError::NotAppended { why } | AppendError::Partly { why, .. } => why.into(),
+        AppendError::Unknown { saved, why, .. } => Failure::new(
+            FailureKind::Unknown,
+            format!(
+                "the outcome of the next ones is unknown: {why}; `milonga log append --resume {saved}`, without input, counts those that were pushed; then push the lines after them"
+            ),
+        ),
+    }
 }
 
 async fn find_queue(objects: &Objects, name: &str) -> Outcome<Queue> {

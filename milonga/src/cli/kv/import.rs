@@ -1,13 +1,13 @@
 //! `milonga kv import`: puts the output of `milonga kv export`.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use milonga_objects::Map;
 use milonga_objects::map::KEY_BYTES_MAX;
+use milonga_objects::{Map, UpdateError};
 use milonga_wire::limits::ENTRY_BYTES_MAX;
 use serde::Serialize;
 
@@ -15,10 +15,12 @@ use super::pair::KeyValue;
 use crate::cli::context::CommandContext;
 use crate::cli::input::open;
 use crate::cli::object::check_not_removed;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::progress;
 
 const CONCURRENT_PUTS: usize = 256;
+/// JSON takes up to six bytes for each of a record.
+const LINE_BYTES_MAX: usize = 8 * ENTRY_BYTES_MAX;
 
 #[derive(Serialize)]
 struct ImportSummary {
@@ -40,7 +42,7 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     };
     let mut keys = BTreeSet::new();
     let mut batch: Vec<(Bytes, Bytes)> = vec![];
-    for (number, text) in (1..).zip(BufReader::new(file).lines()) {
+    for (number, text) in (1..).zip(bounded_lines(file)) {
         let put = done.keys;
         let wrong = |why: &dyn std::fmt::Display| {
             let text = format!("line {number}: {why}; {put} keys were put; a retry is safe");
@@ -83,10 +85,34 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     })
 }
 
+fn bounded_lines(file: impl Read) -> impl Iterator<Item = io::Result<String>> {
+    let mut reader = BufReader::new(file);
+    std::iter::from_fn(move || {
+        let mut bounded = reader.by_ref().take(LINE_BYTES_MAX as u64);
+        let line = bounded.by_ref().lines().next()?;
+        let too_long = || io::Error::other("the line is too long; expected one key on each");
+        Some(if bounded.limit() == 0 {
+            Err(too_long())
+        } else {
+            line
+        })
+    })
+}
+
 impl ImportSummary {
     async fn put(&mut self, map: &Map, batch: &mut Vec<(Bytes, Bytes)>) -> Outcome {
         let puts = batch.drain(..).map(|(key, value)| map.put(key, value));
-        let positions = try_join_all(puts).await?;
+        let positions = try_join_all(puts).await.map_err(|error| match error {
+            // The stamp is that of one key.
+            UpdateError::Unknown { why, .. } => Failure::new(
+                FailureKind::Unknown,
+                format!(
+                    "stopped after at least {} keys: {why}; repeat the import, which is safe",
+                    self.keys
+                ),
+            ),
+            error => error.into(),
+        })?;
         self.keys += positions.len() as u64;
         self.position = positions
             .iter()

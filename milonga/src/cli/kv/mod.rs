@@ -261,7 +261,7 @@ impl KvArguments {
             }
             KvCommand::Delete { key, retry, fenced } => {
                 let update = MapUpdate::Delete(Bytes::from(key));
-                let map = Map::open(&objects, name).await?;
+                let map = find_map(&objects, name).await?;
                 write_key(context, &map, &update, &retry, &fenced).await
             }
             KvCommand::Cas(cas) => cas.run(context, &Map::open(&objects, name).await?).await,
@@ -363,7 +363,7 @@ async fn write_key(
         },
     };
     if repeated {
-        let may_have_failed = match first_write(map, key, position).await? {
+        let may_have_failed = match first_write(map, update, position).await? {
             Some(first) => is_conditional(&first),
             None => is_conditional(update) && fenced.fence.is_none(),
         };
@@ -392,14 +392,23 @@ fn is_conditional(update: &MapUpdate) -> bool {
     matches!(update, MapUpdate::Cas { .. } | MapUpdate::PutLeased { .. })
 }
 
-/// The update of `key` at `first`, where an idempotency key was first used; `None` if that is trimmed.
-async fn first_write(map: &Map, key: &Bytes, first: Position) -> Outcome<Option<MapUpdate>> {
+/// The update like `repeated` at `first`, where an idempotency key was first used; `None` if that is trimmed.
+async fn first_write(
+    map: &Map,
+    repeated: &MapUpdate,
+    first: Position,
+) -> Outcome<Option<MapUpdate>> {
     let entry = map.log().read(first).await?;
     let Some(Ok(updates)) = entry.payload().map(|record| map.updates_in(record)) else {
         return Ok(None);
     };
-    let writes_key = |update: &MapUpdate| update.written().is_some_and(|(it, _)| it == key);
-    let found = updates.into_iter().find(writes_key);
+    let effect = |it: &MapUpdate| {
+        it.written()
+            .map(|(key, value)| (key.clone(), value.is_some()))
+    };
+    let found = updates
+        .into_iter()
+        .find(|it| effect(it) == effect(repeated));
     found.map(Some).ok_or_else(|| reused_key(first))
 }
 

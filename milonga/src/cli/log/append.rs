@@ -18,6 +18,7 @@ use crate::cli::arguments::StreamArgument;
 use crate::cli::context::CommandContext;
 use crate::cli::input::given_value;
 use crate::cli::lines::{read_ahead, short_input};
+use crate::entry::check_not_internal;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::progress;
 
@@ -32,7 +33,7 @@ pub(crate) struct AppendArguments {
     /// Stream of the records; may be repeated.
     #[arg(long = "stream", value_name = "S")]
     streams: Vec<StreamArgument>,
-    /// Resolves an append with unknown outcome; with the same input, appends the missing records.
+    /// Resolves an append with unknown outcome; with the same input and streams, appends the missing records.
     /// Repeat it until it succeeds, one at a time: no record is appended twice.
     #[arg(long, value_name = "STAMP")]
     resume: Option<ResumeStamp>,
@@ -57,6 +58,12 @@ struct AppendSummary {
     /// The stamp being resumed. Records appended by a resume are found again by the same stamp.
     #[serde(skip)]
     resumes: Option<String>,
+    /// The `--stream` flags that a resume needs: a stamp has no streams.
+    #[serde(skip)]
+    stream_flags: String,
+    /// True if the certificate does not permit the stream of a resume.
+    #[serde(skip)]
+    is_resume_forbidden: bool,
 }
 
 impl std::fmt::Display for ResumeStamp {
@@ -103,8 +110,13 @@ impl AppendArguments {
                 "nothing to append; expected DATA or --lines FILE; try `milonga log append --help`",
             ));
         }
+        crate::output::ignore_closed_stdout();
+        check_not_internal(&self.stream_ids())?;
         let log = context.cluster.connect()?;
-        let mut done = AppendSummary::default();
+        let mut done = AppendSummary {
+            stream_flags: self.streams.iter().map(StreamArgument::flag).collect(),
+            ..AppendSummary::default()
+        };
         let skip = match &self.resume {
             Some(stamp) => match done.resume(&log, stamp).await? {
                 lines if self.has_input() => lines + done.resumed_before(&log, stamp).await?,
@@ -117,6 +129,10 @@ impl AppendArguments {
             .iter()
             .filter_map(StreamArgument::name)
             .collect();
+        done.is_resume_forbidden = self
+            .resume
+            .as_ref()
+            .is_some_and(|stamp| !log.caller().may_write_to(stamp.stream()));
         let (outcome, ()) = tokio::join!(
             self.append(&log, skip, &mut done),
             control::name_streams(&log, &names)
@@ -131,13 +147,17 @@ impl AppendArguments {
         }
     }
 
+    fn stream_ids(&self) -> Vec<StreamId> {
+        self.streams.iter().map(|stream| stream.0).collect()
+    }
+
     fn has_input(&self) -> bool {
         self.data.is_some() || self.lines.is_some()
     }
 
     /// Appends the input after its first `skip` lines.
     async fn append(self, log: &Log, skip: u64, done: &mut AppendSummary) -> Outcome {
-        let mut streams: Vec<StreamId> = self.streams.iter().map(|stream| stream.0).collect();
+        let mut streams = self.stream_ids();
         streams.extend(self.resume.iter().map(ResumeStamp::stream));
         let mut producer = log.producer(&streams);
         let mut before = skip;
@@ -220,6 +240,11 @@ impl AppendSummary {
         lines: &[Bytes],
         before: &mut u64,
     ) -> Outcome {
+        if self.is_resume_forbidden {
+            return Err(Failure::failed(format!(
+                "this certificate is limited to streams; skip the first {before} records of the input, and append the others without --resume"
+            )));
+        }
         match producer.append(lines).await {
             Ok(positions) => {
                 for position in positions {
@@ -286,7 +311,8 @@ impl AppendSummary {
         Failure::new(
             FailureKind::Unknown,
             format!(
-                "the outcome of the append is unknown: {why}; try `milonga log append --resume {stamp}`, with the same input to continue"
+                "the outcome of the append is unknown: {why}; try `milonga log append --resume {stamp}{}`, with the same input to continue",
+                self.stream_flags
             ),
         )
     }

@@ -15,14 +15,13 @@ use serde::Serialize;
 
 use super::arguments::{TimeArgument, parse_time};
 use super::context::CommandContext;
+use crate::entry::INTERNAL_STREAMS;
 use crate::entry::kind_name;
 use crate::failure::Outcome;
 use crate::output::{printed, with_former_keys};
 use crate::probe::{ClusterProbe, ProbedServer};
 
 pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
-
-const INTERNAL_STREAMS: [&str; 4] = ["directory", "cursors", "keeping", "milonga/leases"];
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::str::FromStr;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt, maybe_done};
 use milonga_client::{End, Entry, EntryKind, Log, control};
 use milonga_objects::cursors::{CursorCondition, CursorOutcome as Moved};
 use milonga_objects::{Cursors, Objects, kind_of_record};
@@ -100,6 +101,8 @@ impl FromStr for ReadRange {
                 };
                 let to = match to {
                     "" | "end" | "END" => None,
+                    // As `log append` prints a range.
+                    to if to.starts_with('=') => Some(number(&to[1..])?.next()),
                     to => Some(number(to)?),
                 };
                 match to {
@@ -170,14 +173,18 @@ impl ReadArguments {
 
 /// Reads the next batch while one is printed; the log need not fit into memory.
 async fn read_all(log: &Log, span: Span, printer: &mut EntryPrinter) -> Outcome {
-    let mut entries = log.read_some(span).await?;
+    let (clock, mut entries) = (&log.host().clock, log.read_some(span).await?);
     while let Some(last) = entries.last() {
         let rest = Span::new(last.position.next(), span.end.max(last.position.next()));
-        let next = log.read_some(rest);
-        let print = async { printer.all(&entries) };
-        let (next, done) = tokio::join!(biased; next, print);
-        done?;
-        entries = next?;
+        let (mut next, began) = (std::pin::pin!(maybe_done(log.read_some(rest))), clock.now());
+        next.as_mut().now_or_never();
+        printer.all(&entries)?;
+        // A pager blocks this thread, while the deadline of the read runs.
+        if clock.now().since(began) > log.options().deadline / 20 {
+            next.set(maybe_done(log.read_some(rest)));
+        }
+        next.as_mut().await;
+        entries = next.take_output().expect("it was awaited")?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
-use crate::size::parse_size;
+use crate::size::{parse_size, parse_size_with_unit};
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;
@@ -31,7 +31,7 @@ pub(crate) struct RetentionArguments {
     #[arg(long, value_parser = parse_age, value_name = "TIME")]
     age: Option<Duration>,
     /// Deletes the oldest records above this size of the log, e.g. `20GiB`; replicas do not count.
-    #[arg(long, value_parser = parse_size, value_name = "SIZE")]
+    #[arg(long, value_parser = parse_size_with_unit, value_name = "SIZE")]
     size: Option<u64>,
     /// Deletes nothing automatically.
     #[arg(long, conflicts_with_all = ["age", "size"])]
