@@ -36,7 +36,7 @@ pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::history::{HistoryCursor, SortedKeys};
 pub(crate) use self::import::ImportStep;
 pub(crate) use self::lease::Lease;
-pub(crate) use self::range::KeyRange;
+pub(crate) use self::range::{KeyRange, shared_prefix_len};
 pub(crate) use self::usage::CompactedBytes;
 
 /// First halves that are kept. One stays only if its front end failed before the second.

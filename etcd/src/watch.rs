@@ -3,6 +3,7 @@
 //! - ETCD-11 A live watcher has all its events up to the revision in the header of a whole response
 //!   to it: clients resume from there. The exception is `created`, if the client chose the id.
 
+mod index;
 mod watchers;
 
 use std::sync::Arc;
@@ -55,7 +56,7 @@ impl WatchSession {
         loop {
             let (revision, watchers) = (self.deliver().await?, self.watchers.clone());
             let waiter = subscription.wait_after(revision, move |keys| {
-                watchers.all.values().any(|it| keys.overlaps(&it.range))
+                !watchers.concerned_by(keys).is_empty()
             });
             let request = tokio::select! {
                 biased;
@@ -104,9 +105,9 @@ impl WatchSession {
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
                 let id = (!created.canceled).then_some(created.watch_id);
-                let watcher = id.and_then(|id| self.watchers.all.get(&id));
-                let watcher = watcher.filter(|_| !needs_newest);
-                let reached = watcher.map_or(revision, |watcher| watcher.next - 1);
+                let next = id.and_then(|id| self.watchers.next_revision(id));
+                let next = next.filter(|_| !needs_newest);
+                let reached = next.map_or(revision, |next| next - 1);
                 self.send(created, reached.min(revision).max(1)).await?;
                 match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted, compacted))
                 {
@@ -125,12 +126,7 @@ impl WatchSession {
                 // Only after all events up to that revision.
                 let revision = self.deliver().await?;
                 // Clients apply the response to all their watchers. etcd sends none then, either.
-                if self
-                    .watchers
-                    .all
-                    .values()
-                    .any(|it| it.starts_after(revision))
-                {
+                if self.watchers.any_starts_after(revision) {
                     return Ok(());
                 }
                 let progress = WatchResponse {
@@ -140,7 +136,7 @@ impl WatchSession {
                 self.send(progress, revision).await
             }
             None => {
-                let why = "a watch request without a command, or with one that cannot be read";
+                let why = "expected a `create_request`, `cancel_request` or `progress_request`";
                 Err(Status::invalid_argument(why))
             }
         }

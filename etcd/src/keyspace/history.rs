@@ -37,6 +37,10 @@ impl<'a> SortedKeys<'a> {
         self.0.len()
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(|(key, _)| &key[..])
+    }
+
     /// The indexes, in the original list, of the keys in `range`.
     pub(crate) fn within(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
         let first = self.0.partition_point(|(key, _)| *key < range.start());

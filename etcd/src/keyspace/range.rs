@@ -33,6 +33,18 @@ impl KeyRange {
         &self.start
     }
 
+    /// A prefix of all its keys: the whole of a single key, or of a prefix as clients send it.
+    pub(crate) fn prefix(&self) -> Bytes {
+        let end = self.end.as_deref().unwrap_or_default();
+        let shared = shared_prefix_len(&self.start, end);
+        match (&self.start[shared..], &end[shared..]) {
+            ([first, ..], [last]) if first.checked_add(1) == Some(*last) => {
+                self.start.slice(..=shared)
+            }
+            _ => self.start.slice(..shared),
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
@@ -50,6 +62,10 @@ impl KeyRange {
         };
         (Bound::Included(&self.start), end)
     }
+}
+
+pub(crate) fn shared_prefix_len(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 impl Keyspace {

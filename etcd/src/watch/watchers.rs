@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+use super::index::PrefixIndex;
 use crate::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 use crate::proto::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
 
@@ -23,11 +24,16 @@ const IDLE_ROUNDS: u64 = 120;
 /// The id in answers that concern no watcher, or all.
 pub(super) const NO_WATCHER: i64 = -1;
 
-/// The watchers of one stream, by id.
+/// The watchers of one stream, by id. A change visits only those that it concerns.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watchers {
-    pub(super) all: BTreeMap<i64, Watcher>,
+    all: BTreeMap<i64, Watcher>,
+    index: PrefixIndex,
     next_id: i64,
+    /// All events below this revision were sent, except to the watchers in `unsynced`.
+    synced_next: i64,
+    /// Watchers that catch up, each with its next revision.
+    unsynced: BTreeMap<i64, i64>,
     /// No watcher waits for a lower revision.
     pub(super) lowest: Option<i64>,
     /// Events that wait for the rest of their revision.
@@ -35,10 +41,10 @@ pub(super) struct Watchers {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Watcher {
-    pub(super) range: KeyRange,
-    /// The first revision whose events were not sent yet.
-    pub(super) next: i64,
+struct Watcher {
+    range: KeyRange,
+    /// The first revision that it wants.
+    start: i64,
     /// Revision of the last event that was sent.
     last_event: i64,
     request: WatchCreateRequest,
@@ -84,18 +90,22 @@ impl Watchers {
                 ..WatchResponse::default()
             };
         }
-        let next = match request.start_revision {
+        let start = match request.start_revision {
             0 => revision + 1,
             start => start.max(1),
         };
+        self.index.insert(&range, id);
+        if start < self.synced_next {
+            self.unsynced.insert(id, start);
+        }
         let watcher = Watcher {
             range,
-            next,
+            start,
             last_event: 0,
             request,
         };
         self.all.insert(id, watcher);
-        self.lowest = Some(self.lowest.map_or(next, |lowest| lowest.min(next)));
+        self.lowest = Some(self.lowest.map_or(start, |lowest| lowest.min(start)));
         WatchResponse {
             watch_id: id,
             created: true,
@@ -104,12 +114,51 @@ impl Watchers {
     }
 
     pub(super) fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
-        self.all.remove(&id)?;
+        self.index.remove(&self.all.remove(&id)?.range, id);
+        self.unsynced.remove(&id);
         Some(WatchResponse {
             watch_id: id,
             canceled: true,
             ..WatchResponse::default()
         })
+    }
+
+    /// The first revision whose events were not sent to this watcher yet.
+    pub(super) fn next_revision(&self, id: i64) -> Option<i64> {
+        let synced = self.all.get(&id)?.start.max(self.synced_next);
+        Some(self.unsynced.get(&id).copied().unwrap_or(synced))
+    }
+
+    /// True if progress up to `revision` would make a client resume a watcher before its start.
+    pub(super) fn any_starts_after(&self, revision: i64) -> bool {
+        self.all.keys().any(|id| self.starts_after(*id, revision))
+    }
+
+    fn starts_after(&self, id: i64, revision: i64) -> bool {
+        self.next_revision(id) > Some(revision + 1)
+    }
+
+    /// The watchers with one of `keys` in their range, in the order of their ids.
+    pub(super) fn concerned_by(&self, keys: &SortedKeys<'_>) -> Vec<i64> {
+        // Iterates over the smaller side: one deletion may have millions of keys.
+        if self.all.len() <= keys.len() {
+            let all = self.all.iter().filter(|(_, it)| keys.overlaps(&it.range));
+            return all.map(|(id, _)| *id).collect();
+        }
+        let mut ids: Vec<i64> = self.index.candidates(keys.iter()).copied().collect();
+        ids.retain(|id| keys.overlaps(&self.all[id].range));
+        ids.sort_unstable();
+        ids
+    }
+
+    /// The watchers that may need changes of `keys` up to `revision`, each with its next revision.
+    fn waiting_for(&self, keys: &SortedKeys<'_>, revision: i64) -> Vec<(i64, i64)> {
+        if revision < self.synced_next {
+            return self.unsynced.clone().into_iter().collect();
+        }
+        let ids = self.concerned_by(keys).into_iter();
+        let all = ids.filter_map(|id| Some((id, self.next_revision(id)?)));
+        all.filter(|(_, next)| *next <= revision).collect()
     }
 
     /// The next events that a watcher wants, from revision `from` on, and the last revision that they
@@ -126,12 +175,10 @@ impl Watchers {
         let (mut events, from) = unfinished.unwrap_or((vec![], start));
         let keys = keyspace.keys_changed(from, EXAMINED_AT_ONCE);
         let mut wanted = vec![false; keys.len()];
-        let behind = self
-            .all
-            .values()
-            .filter(|it| it.next <= keyspace.revision());
-        for index in behind.flat_map(|watcher| keys.within(&watcher.range)) {
-            wanted[index] = true;
+        for (id, _) in self.waiting_for(&keys, keyspace.revision()) {
+            for index in keys.within(&self.all[&id].range) {
+                wanted[index] = true;
+            }
         }
         let (more, next) = keyspace.events_of(from, RESPONSE_BYTES, wanted.into_iter());
         events.extend(more);
@@ -148,7 +195,7 @@ impl Watchers {
         let is_news = |it: &Watcher| it.last_event < revision || round.is_multiple_of(IDLE_ROUNDS);
         let all = self.all.iter();
         let due = all.filter(|(_, it)| it.request.progress_notify && is_news(it));
-        let due = due.filter(|(_, it)| !it.starts_after(revision));
+        let due = due.filter(|(id, _)| !self.starts_after(**id, revision));
         due.map(|(id, _)| *id).collect()
     }
 
@@ -159,20 +206,20 @@ impl Watchers {
         revision: i64,
         compacted: i64,
     ) -> Option<WatchResponse> {
-        self.all.get(&id).filter(|it| it.next < revision)?;
-        self.all.remove(&id);
+        self.next_revision(id).filter(|next| *next < revision)?;
         Some(WatchResponse {
-            watch_id: id,
-            canceled: true,
             compact_revision: compacted,
-            ..WatchResponse::default()
+            ..self.cancel(id)?
         })
     }
 
     /// Ends all watchers that need events below `dropped`.
     pub(super) fn end_dropped(&mut self, dropped: i64, compacted: i64) -> Vec<WatchResponse> {
-        let late = self.all.iter().filter(|(_, it)| it.next < dropped);
-        let ids: Vec<i64> = late.map(|(id, _)| *id).collect();
+        let ids: Vec<i64> = if self.synced_next < dropped {
+            self.all.keys().copied().collect()
+        } else {
+            self.unsynced.keys().copied().collect()
+        };
         let ended = ids.into_iter();
         ended
             .filter_map(|id| self.end_if_before(id, dropped, compacted))
@@ -187,19 +234,32 @@ impl Watchers {
         events: &'a [Event],
         revision: i64,
     ) -> impl Iterator<Item = (WatchResponse, i64)> {
-        let lowest = self.all.values().map(|watcher| watcher.next).min();
-        self.lowest = lowest.map(|lowest| lowest.max(revision + 1));
         // Every event has a key.
         let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| &kv.key));
-        self.all.iter_mut().flat_map(move |(id, watcher)| {
+        let waiting = self.waiting_for(&keys, revision);
+        self.advance(revision + 1);
+        waiting.into_iter().flat_map(move |(id, next)| {
+            let watcher = self.all.get_mut(&id).expect("it was just found");
             let mut within: Vec<usize> = keys.within(&watcher.range).collect();
             within.sort_unstable();
-            let wanted = within.iter().filter_map(|at| watcher.take(&events[*at]));
+            let wanted = within
+                .iter()
+                .filter_map(|at| watcher.take(&events[*at], next));
             let wanted: Vec<Event> = wanted.collect();
-            watcher.next = watcher.next.max(revision + 1);
             watcher.last_event = wanted.last().map_or(watcher.last_event, revision_of_event);
-            watcher.responses(*id, wanted, revision)
+            watcher.responses(id, wanted, revision)
         })
+    }
+
+    /// Notes that no watcher waits for a revision below `next` any more.
+    fn advance(&mut self, next: i64) {
+        self.synced_next = self.synced_next.max(next);
+        self.unsynced.retain(|_, own| {
+            *own = next.max(*own);
+            *own < self.synced_next
+        });
+        let lowest = self.unsynced.values().min().unwrap_or(&self.synced_next);
+        self.lowest = (!self.all.is_empty()).then_some(*lowest);
     }
 }
 
@@ -208,19 +268,14 @@ fn revision_of_event(event: &Event) -> i64 {
 }
 
 impl Watcher {
-    /// True if progress up to `revision` would make its client resume before its start.
-    pub(super) fn starts_after(&self, revision: i64) -> bool {
-        self.next > revision + 1
-    }
-
-    fn take(&self, event: &Event) -> Option<Event> {
+    fn take(&self, event: &Event, next: i64) -> Option<Event> {
         let kv = event.kv.as_ref()?;
         let unwanted = match EventType::of(event.r#type) {
             Some(EventType::DELETE) => FilterType::NODELETE,
             Some(EventType::PUT) | None => FilterType::NOPUT,
         };
         let is_wanted =
-            kv.mod_revision >= self.next && !self.request.filters.contains(&(unwanted as i32));
+            kv.mod_revision >= next && !self.request.filters.contains(&(unwanted as i32));
         is_wanted.then(|| Event {
             prev_kv: event.prev_kv.clone().filter(|_| self.request.prev_kv),
             ..event.clone()
@@ -325,6 +380,28 @@ pub(super) mod tests {
         assert!(sent[0].events[0].prev_kv.is_none());
         assert!(distribute(&mut watchers, &events, 50).is_empty());
         assert_eq!(watchers.lowest, Some(51));
+    }
+
+    /// ETCD-11.
+    #[test]
+    fn a_late_watcher_catches_up_in_steps_and_the_others_get_nothing_twice() {
+        let mut watchers = Watchers::default();
+        watchers.create(watch("a", 0), 1);
+        let events = [2, 3, 4, 5].map(|revision| put("a", revision));
+        distribute(&mut watchers, &events[..3], 4);
+        for start in [1, 2, 4] {
+            watchers.create(watch("a", start), 4);
+        }
+        assert_eq!(revisions(&watchers.end_dropped(2, 2)), [(1, vec![])]);
+
+        let first = distribute(&mut watchers, &events[..1], 2);
+        assert_eq!(watchers.lowest, Some(3));
+        let second = distribute(&mut watchers, &events[1..], 5);
+
+        let expected = [(2, 2), (0, 5), (2, 3), (2, 4), (2, 5), (3, 4), (3, 5)];
+        let expected = expected.map(|(id, revision)| (id, vec![revision]));
+        assert_eq!(revisions(&[first, second].concat()), expected);
+        assert_eq!((watchers.lowest, watchers.unsynced.len()), (Some(6), 0));
     }
 
     /// ETCD-11. Regression: programs that read one event of each response missed changes.
