@@ -64,6 +64,8 @@ pub(crate) enum EtcdError {
     /// The keyspace exceeds the quota of this front end; nothing was changed.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
+    #[error("\"leader\" field must be provided")]
+    MissingLeaderKey,
 }
 
 impl EtcdError {
@@ -87,7 +89,9 @@ impl EtcdError {
             | Self::Stopping => Code::Unavailable,
             Self::TooManyLargeRequests | Self::NoSpace => Code::ResourceExhausted,
             Self::PermissionDenied => Code::PermissionDenied,
-            Self::NoLeader | Self::NotLeader | Self::SessionExpired => Code::Unknown,
+            Self::NoLeader | Self::NotLeader | Self::SessionExpired | Self::MissingLeaderKey => {
+                Code::Unknown
+            }
         }
     }
 }

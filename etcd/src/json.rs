@@ -186,10 +186,15 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_cannot_be_read_is_an_error() {
-        let text = r#"{"compare":[{"target":"VALUE","key":"Zm9v","value":"not base64!"}]}"#;
-        let value = super::with_schema_names(serde_json::from_str(text).unwrap());
-        assert!(serde_json::from_value::<TxnRequest>(value).is_err());
+    fn a_condition_or_operation_that_cannot_be_read_is_an_error() {
+        for text in [
+            r#"{"compare":[{"target":"VALUE","key":"Zm9v","value":"!"}]}"#,
+            r#"{"success":[{"request_put":{"key":"Zm9v","value":"!"}}]}"#,
+        ] {
+            let value = super::with_schema_names(serde_json::from_str(text).unwrap());
+            let error = serde_json::from_value::<TxnRequest>(value).unwrap_err();
+            assert!(error.to_string().contains("not base64"), "{error}");
+        }
     }
 
     #[test]

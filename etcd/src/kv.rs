@@ -19,13 +19,24 @@ impl Frontend {
     pub(crate) async fn range(self, request: RangeRequest) -> Answer<RangeResponse> {
         check::range(&request)?;
         let mut response = if request.serializable {
-            self.read_copy(|keyspace| keyspace.range(&request))
-                .await??
+            self.read_serializable(|keyspace| keyspace.range(&request))
+                .await?
         } else {
             self.read(|keyspace| keyspace.range(&request)).await??
         };
         response.header = Some(self.complete(response.header));
         Ok(response)
+    }
+
+    /// Reads the local copy, unless that lacks the wanted revision: clients learn one at another front
+    /// end, and do not retry that error.
+    async fn read_serializable<T>(&self, read: impl Fn(&Keyspace) -> Answer<T>) -> Answer<T> {
+        match self.read_copy(&read).await? {
+            Err(EtcdError::FutureRevision) if !self.is_cut_off() => {
+                Box::pin(self.read(read)).await?
+            }
+            answer => answer,
+        }
     }
 
     pub(crate) async fn put(self, request: PutRequest) -> Answer<PutResponse> {
@@ -81,7 +92,8 @@ impl Frontend {
             view.read_stale(|keyspace| keyspace.check_overlap(&ranges))?;
         }
         let mut response = if check::is_serializable(&request) {
-            self.read_copy(|keyspace| keyspace.read(&request)).await??
+            self.read_serializable(|keyspace| keyspace.read(&request))
+                .await?
         } else if check::is_read_only(&request) {
             self.read(|keyspace| keyspace.read(&request)).await??
         } else {
@@ -305,6 +317,26 @@ mod tests {
             ..PutRequest::default()
         };
         revision_of(front.clone().put(request).await.unwrap().header)
+    }
+
+    /// Regression: most transactions of Go's `concurrency.NewSTM` could fail with several endpoints.
+    #[tokio::test(start_paused = true)]
+    async fn a_serializable_read_finds_the_revision_that_another_front_end_has_named() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let at = |revision| RangeRequest {
+            key: "a".into(),
+            revision,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+
+        let range = front.clone().range(at(put_key(&other).await)).await;
+        let txn = request_of([Operation::Range(at(put_key(&other).await))].into_iter());
+        let txn = front.clone().txn(txn).await;
+
+        assert_eq!((range.err(), txn.err()), (None, None));
+        assert_eq!(front.range(at(99)).await, Err(EtcdError::FutureRevision));
     }
 
     /// Regression: for half a second, clients missed their own writes at other front ends.

@@ -85,7 +85,7 @@ impl Frontend {
     }
 
     pub(crate) async fn proclaim(self, request: ProclaimRequest) -> Answer<Done> {
-        let leader = request.leader.unwrap_or_default();
+        let leader = request.leader.ok_or(EtcdError::MissingLeaderKey)?;
         let put = Operation::Put(PutRequest {
             key: leader.key.clone(),
             value: request.value,
@@ -100,7 +100,7 @@ impl Frontend {
     }
 
     pub(crate) async fn resign(self, request: ResignRequest) -> Answer<Done> {
-        let leader = request.leader.unwrap_or_default();
+        let leader = request.leader.ok_or(EtcdError::MissingLeaderKey)?;
         let delete = Operation::DeleteRange(delete(&leader.key));
         let deleted = self.change_if(vec![leader.holds()], delete).await?;
         Ok(self.done(revision_of(deleted.header)))

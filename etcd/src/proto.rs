@@ -85,12 +85,24 @@ macro_rules! messages {
 /// Declares choices between messages, each with its number and its name in JSON.
 macro_rules! choices {
     ($($name:ident { $($tag:literal $json:literal $choice:ident: $of:ident,)* })*) => { $(
-        #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
+        #[derive(Clone, PartialEq, prost::Oneof, Serialize)]
         pub(crate) enum $name { $(
             #[prost(message, tag = $tag)]
             #[serde(rename = $json)]
             $choice($of),
         )* }
+
+        impl $name {
+            /// Reads it from the fields of its message. Derived code takes a malformed choice for none.
+            fn read<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
+                let mut fields = serde_json::Map::deserialize(from)?;
+                $( if let Some(value) = fields.remove($json) {
+                    let choice = serde_json::from_value(value).map_err(serde::de::Error::custom)?;
+                    return Ok(Some(Self::$choice(choice)));
+                } )*
+                Ok(None)
+            }
+        }
     )* };
 }
 
@@ -226,12 +238,12 @@ messages! {
     }
     RequestOp {
         #[prost(oneof = "Operation", tags = "1, 2, 3, 4")]
-        #[serde(flatten)]
+        #[serde(flatten, deserialize_with = "Operation::read")]
         request: Option<Operation>,
     }
     ResponseOp {
         #[prost(oneof = "OperationResult", tags = "1, 2, 3, 4")]
-        #[serde(flatten)]
+        #[serde(flatten, deserialize_with = "OperationResult::read")]
         response: Option<OperationResult>,
     }
     TxnRequest {
@@ -251,7 +263,7 @@ messages! {
 
     WatchRequest {
         #[prost(oneof = "WatchCommand", tags = "1, 2, 3")]
-        #[serde(flatten)]
+        #[serde(flatten, deserialize_with = "WatchCommand::read")]
         request: Option<WatchCommand>,
     }
     WatchCreateRequest {

@@ -12,7 +12,7 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderName, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get, post};
+use axum::routing::{MethodRouter, get, options, post};
 use futures_util::stream::{Stream, StreamExt, iter};
 use metrics::Histogram;
 use milonga_host::{BoxFuture, Clock, Moment};
@@ -268,8 +268,12 @@ impl Frontend {
             streaming "v3electionpb.Election/Observe" ["election/observe"] observe;
         }
         let (front, other, local) = (self.clone(), self.clone(), self.clone());
-        let health =
-            get(|uri: Uri| async move { front.health(uri.query().unwrap_or_default()).await });
+        let health = |uri: Uri| async move { front.health(uri.query().unwrap_or_default()).await };
+        // HAProxy checks with `OPTIONS`, by default for `/`.
+        let by_proxy = options({
+            let front = self.clone();
+            || front.health("exclude=NOSPACE")
+        });
         let ready = get(|| other.health("exclude=NOSPACE"));
         let readable = get(|| local.health("exclude=NOSPACE&serializable=true"));
         let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
@@ -277,8 +281,9 @@ impl Frontend {
             .router
             .merge(others)
             .route("/version", get(|| async move { axum::Json(version) }))
-            .route("/health", health)
-            .route("/readyz", ready.clone())
+            .route("/", by_proxy.clone().fallback(not_offered))
+            .route("/health", by_proxy.clone().get(health))
+            .route("/readyz", by_proxy.merge(ready.clone()))
             .route("/readyz/linearizable_read", ready)
             .route("/readyz/serializable_read", readable)
             .route("/livez", get(|| async { "ok\n" }))
@@ -613,6 +618,29 @@ mod tests {
         ] {
             let answer = answer(&front, Request::post("/v3/kv/txn"), txn).await;
             assert_eq!(answer.get("header").is_some(), is_answered, "{answer}");
+        }
+    }
+
+    /// Regression: a script that misspelt the field was told that it had resigned.
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_must_name_its_key() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for path in ["/v3/election/resign", "/v3/election/proclaim"] {
+            let answer = answer(&front, Request::post(path), json!({})).await;
+            assert_eq!(answer["error"], r#""leader" field must be provided"#);
+        }
+    }
+
+    /// Regression: `option httpchk` of a proxy found no front end healthy.
+    #[tokio::test(start_paused = true)]
+    async fn a_check_with_options_tells_the_health() {
+        let lost = cut_off().await;
+        let healthy = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for (front, expected) in [(healthy, "true"), (lost, "false")] {
+            for path in ["/", "/health", "/readyz"] {
+                let answer = answer(&front, Request::options(path), Value::Null).await;
+                assert_eq!(answer["health"], expected, "{path}");
+            }
         }
     }
 }
