@@ -285,7 +285,7 @@ async fn refuse_other_names(request: Request, next: Next) -> Response {
     if request.version() == Version::HTTP_2 || host.is_none_or(is_this_machine) {
         return next.run(request).await;
     }
-    let why = "expected `localhost` or an address as the host; for other names, listen with --tls";
+    let why = "expected `localhost` or an address as the host; let a proxy send that, or listen with --tls";
     (StatusCode::FORBIDDEN, Json(json!({"error": why}))).into_response()
 }
 

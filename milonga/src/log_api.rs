@@ -246,9 +246,18 @@ fn check_writer(client: &Client, streams: &[StreamId]) -> Result<(), ApiError> {
 async fn append(
     State(api): State<LogApi>,
     client: Client,
+    headers: HeaderMap,
     RawQuery(query): RawQuery,
     body: Body,
 ) -> Answer {
+    if headers
+        .get(header::CONTENT_ENCODING)
+        .is_some_and(|it| it != "identity")
+    {
+        return Err(ApiError::bad_request(
+            "bodies are not decompressed; turn compression off in the client",
+        ));
+    }
     let parameters = Parameters::read(query, &["stream", "lines"])?;
     let streams = parameters.streams()?;
     check_writer(&client, &streams)?;
@@ -269,13 +278,21 @@ async fn append(
         }))),
         Err(error) => {
             let (positions, stamp) = match &error {
-                AppendError::NotAppended { .. } => (vec![], None),
+                AppendError::NotAppended { .. } => (vec![None; records.len()], None),
                 AppendError::Partly { positions, .. } => (positions.clone(), None),
                 AppendError::Unknown {
                     positions, saved, ..
                 } => (positions.clone(), Some(saved.to_string())),
             };
-            let mut failed = ApiError::from(error);
+            let mut failed = match error {
+                AppendError::Unknown { saved, why, .. } => ApiError::new(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    format!(
+                        "the outcome is unknown ({why}); `GET /v1/log/appends/{saved}` resolves the records in doubt; then resend all that still have no position"
+                    ),
+                ),
+                AppendError::NotAppended { .. } | AppendError::Partly { .. } => error.into(),
+            };
             failed.body["positions"] = json!(positions);
             failed.body["stamp"] = json!(stamp);
             Err(failed)
@@ -286,7 +303,7 @@ async fn append(
 /// The lines of a body, without their ends, unless it has more than `count_max`.
 fn lines(body: &Bytes, count_max: usize) -> Result<Vec<Bytes>, ApiError> {
     let text = body.strip_suffix(b"\n").unwrap_or(body);
-    if text.is_empty() {
+    if body.is_empty() {
         return Ok(vec![]);
     }
     let lines = text.split(|byte| *byte == b'\n');
@@ -311,9 +328,8 @@ impl LogApi {
             let new = given.filter(is_new);
             new.map(|(id, name)| (id, name.to_owned())).collect()
         };
-        if !new.is_empty() {
-            let names: Vec<String> = new.values().cloned().collect();
-            control::name_streams(&self.log, &names).await;
+        let names: Vec<String> = new.values().cloned().collect();
+        if !new.is_empty() && control::name_streams(&self.log, &names).await {
             self.names.lock().names.extend(new);
         }
     }
@@ -487,10 +503,13 @@ async fn follow(
         .chain(events)
         .map(Ok::<_, Infallible>);
     let events = Sse::new(events).keep_alive(KeepAlive::default());
-    Ok(events.into_response())
+    // Otherwise nginx holds events back until its buffer is full.
+    Ok(([("x-accel-buffering", "no")], events).into_response())
 }
 
 async fn streams(State(api): State<LogApi>) -> Answer {
+    // Without the layout servers, the list would be empty.
+    api.log.newest_layout().await?;
     let names = control::stream_names(&api.log).await;
     let streams = names
         .iter()

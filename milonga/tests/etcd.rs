@@ -30,7 +30,7 @@ impl Frontend {
         Self::start_with(&dev.file("milonga.toml"), &[])
     }
 
-    fn start_with(cluster_file: &str, options: &[&str]) -> Self {
+    pub(crate) fn start_with(cluster_file: &str, options: &[&str]) -> Self {
         let mut process = milonga()
             .args(["--cluster", cluster_file, "-o", "json"])
             .args(["etcd", "--listen", "127.0.0.1:0"])

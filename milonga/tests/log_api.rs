@@ -173,3 +173,48 @@ fn readers_stop_before_a_record_that_no_unit_can_read() {
     let expected = ["data:", "id: 149", "event: unreadable", "data:"];
     assert_eq!(fields.take(5).collect::<Vec<_>>(), expected);
 }
+
+/// Regression: behind nginx, no event arrived.
+#[test]
+fn proxies_are_asked_not_to_buffer_events() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start(&dev);
+
+    let lines = BufReader::new(front.send("GET /v1/log/follow HTTP/1.0", "")).lines();
+
+    let mut head = lines.map(Result::unwrap).take_while(|it| !it.is_empty());
+    assert!(head.any(|it| it == "x-accel-buffering: no"));
+}
+
+/// Regression: the list was empty meanwhile, and the name never came.
+#[test]
+fn a_stream_that_begins_without_layout_servers_gets_its_name_later() {
+    let dev = Dev::start(&SMALL);
+    let front = Frontend::start_with(&dev.file("milonga.toml"), &["--deadline", "4s"]);
+    let list = || {
+        ask(&front, "POST /v1/log?stream=orders", "a");
+        ask(&front, "GET /v1/log/streams", "")
+    };
+
+    dev.tell("stop", "layout-1", &["--kill"]).done();
+    assert_eq!(list().0, 503);
+
+    dev.tell("restart", "layout-1", &[]).done();
+    assert!((0..50).any(|_| list().1["streams"][0]["name"] == "orders"));
+}
+
+#[test]
+fn each_line_of_a_body_is_appended_or_reported() {
+    let dev = Dev::start(&SMALL);
+    let (front, post) = (Frontend::start(&dev), "POST /v1/log?lines=true");
+
+    let blank = ask(&front, post, "\n").1;
+    let refused = ask(&front, post, &("x".repeat(2 << 20) + "\nb")).1;
+    let compressed = front.send(&format!("{post} HTTP/1.0\r\nContent-Encoding: gzip"), "");
+    let compressed = BufReader::new(compressed).lines().next().unwrap().unwrap();
+
+    assert_eq!(
+        json!([blank["appended"], refused["positions"], compressed]),
+        json!([1, [null, null], "HTTP/1.0 400 Bad Request"])
+    );
+}

@@ -53,6 +53,7 @@ pub(crate) async fn append_batched(
                 request: 0,
                 first: 0,
                 placed: vec![],
+                before: 0,
             }),
             positions: vec![None; records.len()],
             why: Unavailable::Protocol(

@@ -125,6 +125,7 @@ impl BatchOutcome {
                     request: self.stamp.request,
                     first: self.stamp.record + from as u32,
                     placed,
+                    before: 0,
                 }),
                 positions: positions.to_vec(),
                 why,

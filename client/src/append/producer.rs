@@ -104,10 +104,11 @@ impl Producer {
                 why,
             },
             AppendError::Unknown {
-                saved,
+                mut saved,
                 positions,
                 why,
             } => {
+                saved.before += before.len() as u64;
                 self.broken = Some(format!("has no known outcome (resume {saved})"));
                 AppendError::Unknown {
                     saved,

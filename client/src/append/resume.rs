@@ -12,6 +12,7 @@ use crate::read::entry::EntryKind;
 
 impl Log {
     /// Finds the outcome of each record of a saved append, in the order in which they were saved.
+    /// Each comes with its index in the records of the failed call.
     /// Partial writes are completed on the way, so the answer is final.
     ///
     /// # Errors
@@ -19,7 +20,7 @@ impl Log {
     pub fn resume<'a>(
         &'a self,
         saved: &'a SavedAppend,
-    ) -> BoxFuture<'a, Result<Vec<(u32, RecordOutcome)>, Unavailable>> {
+    ) -> BoxFuture<'a, Result<Vec<(u64, RecordOutcome)>, Unavailable>> {
         Box::pin(async move {
             let mut outcomes = vec![];
             for placed in &saved.placed {
@@ -29,7 +30,8 @@ impl Log {
                     record: saved.first + placed.record,
                 };
                 let resolved = self.resolve(*placed, stamp).await?;
-                outcomes.extend((placed.record..).zip(resolved));
+                let first = saved.before + u64::from(placed.record);
+                outcomes.extend((first..).zip(resolved));
             }
             Ok(outcomes)
         })

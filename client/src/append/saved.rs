@@ -46,7 +46,7 @@ impl RecordRange {
 
 /// An append with an unknown outcome. Any process can resume it. Its text form is
 /// `session-request[.first]@term:first+count/record`; the last part repeats for records at other
-/// positions, and has `>` for `+` if those are not known.
+/// positions, and has `>` for `+` if those are not known. `,before` follows unless it is 0.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SavedAppend {
     /// The client session that appended.
@@ -58,6 +58,9 @@ pub struct SavedAppend {
     pub first: u32,
     /// The possible positions of its records.
     pub placed: Vec<RecordRange>,
+    /// Records of the same input that earlier batches have appended. [`Log::resume`](crate::Log::resume) adds this to the
+    /// numbers in `placed`.
+    pub before: u64,
 }
 
 /// The outcome of one record.
@@ -88,6 +91,9 @@ impl fmt::Display for SavedAppend {
             let sign = if *is_unlocated { '>' } else { '+' };
             write!(f, "@{term}:{first}{sign}{count}/{record}")?;
         }
+        if self.before > 0 {
+            write!(f, ",{}", self.before)?;
+        }
         Ok(())
     }
 }
@@ -97,6 +103,7 @@ impl FromStr for SavedAppend {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
+            let (text, before) = text.split_once(',').unwrap_or((text, "0"));
             let mut parts = text.split('@');
             let (session, request) = parts.next()?.split_once('-')?;
             let (request, first) = request.split_once('.').unwrap_or((request, "0"));
@@ -106,6 +113,7 @@ impl FromStr for SavedAppend {
                 request: request.parse().ok()?,
                 first: first.parse().ok()?,
                 placed,
+                before: before.parse().ok().filter(|it| *it < 1 << 53)?,
             };
             let mut placed = saved.placed.iter();
             let fits = placed.all(|placed| {
@@ -117,7 +125,7 @@ impl FromStr for SavedAppend {
         parse().ok_or_else(|| milonga_wire::InvalidName {
             text: text.chars().take(80).collect(),
             what: "saved append",
-            expected: "session-request[.first]@term:first+count/record",
+            expected: "session-request[.first]@term:first+count/record[,before]",
         })
     }
 }
@@ -160,10 +168,12 @@ mod tests {
             session: Session([1; 16]),
             request: 9,
             first: 0,
+            before: 0,
             placed: vec![placed(7), placed(90)],
         };
         let shared = SavedAppend {
             first: 4,
+            before: 17,
             ..saved.clone()
         };
 
@@ -172,6 +182,8 @@ mod tests {
         for bad in [
             "",
             "x",
+            "01010101010101010101010101010101-1@1:2+3/4,x",
+            "01010101010101010101010101010101-1@1:2+3/4,18446744073709551615",
             "00-1@1:2+3/4",
             "01010101010101010101010101010101-1@1:2+0/4",
             "01010101010101010101010101010101-1.4294967295@1:2+1/4",

@@ -290,6 +290,7 @@ async fn what_was_trimmed_meanwhile_stays_unknown() {
         request: 0,
         first: 0,
         placed: vec![placed],
+        before: 0,
     };
     assert_eq!(
         log.resume(&saved).await.unwrap(),
@@ -319,6 +320,30 @@ async fn a_producer_stops_after_an_unknown_outcome() {
     assert!(
         matches!(refused, Err(AppendError::NotAppended { .. })),
         "{refused:?}"
+    );
+}
+
+/// Regression: the numbers began anew with each batch, so callers appended the wrong records again.
+#[tokio::test(start_paused = true)]
+async fn a_resume_numbers_records_like_the_call_of_their_producer() {
+    let cluster = Cluster::new(2, 2, 2);
+    let log = cluster.client_with(Role::Writer, short_deadline());
+    let mut batches = 0;
+    cluster.rule(move |server, request| {
+        batches += u32::from(is_write(request, WriteKind::Follow));
+        (batches > 2 && server.starts_with('u')).then_some(Fault::LoseRequest)
+    });
+    let failed = log.producer(&[]).append(&records(9)).await;
+    let Err(AppendError::Unknown { saved, .. }) = failed else {
+        panic!("{failed:?}");
+    };
+    cluster.heal();
+
+    let outcomes = log.resume(&saved.to_string().parse().unwrap()).await;
+
+    assert_eq!(
+        outcomes.unwrap(),
+        [4, 5].map(|it| (it, RecordOutcome::Appended(Position(it))))
     );
 }
 

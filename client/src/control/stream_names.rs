@@ -15,19 +15,18 @@ use crate::log::Log;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Makes the names of streams known to [`stream_names`]. Returns when a majority of the
-/// layout servers has them, or after half a second: appends do not depend on names.
-pub fn name_streams<'a>(log: &'a Log, names: &'a [String]) -> BoxFuture<'a, ()> {
+/// layout servers has them, or after half a second: appends do not depend on names. False if none has confirmed them.
+pub fn name_streams<'a>(log: &'a Log, names: &'a [String]) -> BoxFuture<'a, bool> {
     Box::pin(async move {
         let Ok(decided) = log.layout().await else {
-            return;
+            return false;
         };
         let servers = &decided.layout.layout_servers;
         let sent = servers.iter();
         let sent = sent.map(|server| send_names(log, server, decided.layout.term, names));
-        let mut sent: FuturesUnordered<_> = sent.collect();
-        for _ in 0..=servers.len() / 2 {
-            sent.next().await;
-        }
+        let sent: FuturesUnordered<_> = sent.collect();
+        let confirmed = sent.filter(|is_confirmed| std::future::ready(*is_confirmed));
+        confirmed.take(servers.len() / 2 + 1).count().await > 0
     })
 }
 
@@ -42,15 +41,18 @@ pub(super) async fn copy_names(log: &Log, servers: &[ServerEntry], term: Term) {
     .await;
 }
 
-/// Sends names to a layout server. Versions without names refuse them.
-async fn send_names(log: &Log, server: &ServerEntry, term: Term, names: &[String]) {
+/// Sends names to a layout server, and returns true if it has confirmed all. Versions without names refuse them.
+async fn send_names(log: &Log, server: &ServerEntry, term: Term, names: &[String]) -> bool {
+    let mut is_confirmed = true;
     for page in names.chunks(STREAM_NAMES_PAGE_MAX) {
         let names = page.to_vec();
         let call = log
             .calls
             .layout(server, term, LayoutRequest::NameStreams { names });
-        let _ = log.host().clock.within(ANSWER_TIMEOUT, call).await;
+        let answer = log.host().clock.within(ANSWER_TIMEOUT, call).await;
+        is_confirmed &= matches!(answer, Ok(Ok(_)));
     }
+    is_confirmed
 }
 
 async fn read_names(log: &Log, server: &ServerEntry, term: Term) -> BTreeSet<String> {

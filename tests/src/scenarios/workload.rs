@@ -296,7 +296,7 @@ impl Client {
                 why,
             } => {
                 self.count("append: unknown", &why);
-                let first = first_of_run(&positions, &saved);
+                let first = saved.before as usize;
                 let mut fates = known(positions);
                 for placed in &saved.placed {
                     for record in placed.record..placed.record + placed.count {
@@ -304,7 +304,7 @@ impl Client {
                     }
                 }
                 if chance(&self.random, 700_000) {
-                    self.resume(&saved, &mut fates[first..]).await;
+                    self.resume(&saved, &mut fates).await;
                 }
                 (Completion::Outcomes(fates), false)
             }
@@ -459,14 +459,4 @@ impl Client {
         };
         self.workload.history.tell(&asked, told);
     }
-}
-
-/// Maps record numbers of `saved` to records of the call: returns the record of the call at which
-/// the batch of `saved` begins. An ordered producer appends the records of one call in several
-/// batches, one after the other, so all records before the first open one are appended.
-fn first_of_run(positions: &[Option<Position>], saved: &SavedAppend) -> usize {
-    let open = positions.iter().position(Option::is_none);
-    let counted = saved.placed.iter().map(|placed| placed.record).min();
-    open.unwrap_or_default()
-        .saturating_sub(counted.unwrap_or_default() as usize)
 }

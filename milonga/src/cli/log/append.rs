@@ -1,11 +1,7 @@
 //! `milonga log append`: one record, or the lines of a file in order, and the outcome of an
 //! interrupted append.
-//!
-//! A stamp to resume with has the client's saved state and the number of input lines before it:
-//! `SAVED` or `SAVED,LINES`.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 
 use bytes::Bytes;
 use milonga_client::{
@@ -36,14 +32,7 @@ pub(crate) struct AppendArguments {
     /// Resolves an append with unknown outcome; with the same input and streams, appends the missing records.
     /// Repeat it until it succeeds, one at a time: no record is appended twice.
     #[arg(long, value_name = "STAMP")]
-    resume: Option<ResumeStamp>,
-}
-
-#[derive(Clone, Debug, Eq, PartialEq)]
-struct ResumeStamp {
-    saved: SavedAppend,
-    /// Input lines before the saved ones, known to be in the log.
-    before: u64,
+    resume: Option<SavedAppend>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -66,41 +55,10 @@ struct AppendSummary {
     is_resume_forbidden: bool,
 }
 
-impl std::fmt::Display for ResumeStamp {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.before {
-            0 => self.saved.fmt(f),
-            lines => write!(f, "{},{lines}", self.saved),
-        }
-    }
-}
-
-impl ResumeStamp {
-    /// Stream of the records that resumes of this stamp append.
-    fn stream(&self) -> StreamId {
-        let SavedAppend {
-            session,
-            request,
-            first,
-            ..
-        } = &self.saved;
-        StreamId::of_name(&format!("resumed/{session}-{request}.{first}"))
-    }
-}
-
-impl FromStr for ResumeStamp {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (saved, before) = text.split_once(',').unwrap_or((text, "0"));
-        let before = before.parse();
-        Ok(Self {
-            saved: saved
-                .parse()
-                .map_err(|error: milonga_wire::InvalidName| error.to_string())?,
-            before: before.map_err(|_| format!("`{text}` does not end in a number of lines"))?,
-        })
-    }
+/// Stream of the records that resumes of this stamp append.
+fn resume_stream(stamp: &SavedAppend) -> StreamId {
+    let (session, request, first) = (stamp.session, stamp.request, stamp.first);
+    StreamId::of_name(&format!("resumed/{session}-{request}.{first}"))
 }
 
 impl AppendArguments {
@@ -132,8 +90,8 @@ impl AppendArguments {
         done.is_resume_forbidden = self
             .resume
             .as_ref()
-            .is_some_and(|stamp| !log.caller().may_write_to(stamp.stream()));
-        let (outcome, ()) = tokio::join!(
+            .is_some_and(|stamp| !log.caller().may_write_to(resume_stream(stamp)));
+        let (outcome, _) = tokio::join!(
             self.append(&log, skip, &mut done),
             control::name_streams(&log, &names)
         );
@@ -158,7 +116,7 @@ impl AppendArguments {
     /// Appends the input after its first `skip` lines.
     async fn append(self, log: &Log, skip: u64, done: &mut AppendSummary) -> Outcome {
         let mut streams = self.stream_ids();
-        streams.extend(self.resume.iter().map(ResumeStamp::stream));
+        streams.extend(self.resume.iter().map(resume_stream));
         let mut producer = log.producer(&streams);
         let mut before = skip;
         match (self.data, self.lines) {
@@ -280,32 +238,15 @@ impl AppendSummary {
     }
 
     fn append_failure(&mut self, error: AppendError, before: u64) -> Failure {
-        let AppendError::Unknown {
-            saved,
-            positions,
-            why,
-        } = error
-        else {
+        let AppendError::Unknown { mut saved, why, .. } = error else {
             let failure = Failure::from(error);
             return match self.appended {
                 0 => failure,
                 appended => failure.about(format!("stopped after {appended} records")),
             };
         };
-        // The producer counts records from the start of its current batch; earlier batches are in
-        // the log.
-        let first = saved
-            .placed
-            .iter()
-            .map(|placed| u64::from(placed.record))
-            .min()
-            .unwrap_or(0);
-        let known = positions.iter().flatten().count() as u64;
-        let stamp = ResumeStamp {
-            saved: *saved,
-            before: before + known.saturating_sub(first),
-        };
-        let stamp = self.resumes.clone().unwrap_or_else(|| stamp.to_string());
+        saved.before += before;
+        let stamp = self.resumes.clone().unwrap_or_else(|| saved.to_string());
         self.outcome = Some("unknown");
         self.stamp = Some(stamp.clone());
         Failure::new(
@@ -318,8 +259,8 @@ impl AppendSummary {
     }
 
     /// Resolves the saved records and returns the number of input lines in the log.
-    async fn resume(&mut self, log: &Log, stamp: &ResumeStamp) -> Outcome<u64> {
-        let outcomes = log.resume(&stamp.saved).await?;
+    async fn resume(&mut self, log: &Log, stamp: &SavedAppend) -> Outcome<u64> {
+        let outcomes = log.resume(stamp).await?;
         let (mut missing, mut behind) = (None, 0);
         for (record, outcome) in outcomes {
             match outcome {
@@ -340,17 +281,17 @@ impl AppendSummary {
                 }
             }
         }
-        Ok(stamp.before + u64::from(missing.unwrap_or(behind)))
+        Ok(missing.unwrap_or(behind))
     }
 
     /// Counts the missing records that earlier resumes of this stamp appended. They have a stream
     /// of their own, in order, so that repeated resumes append each record once.
-    async fn resumed_before(&mut self, log: &Log, stamp: &ResumeStamp) -> Outcome<u64> {
+    async fn resumed_before(&mut self, log: &Log, stamp: &SavedAppend) -> Outcome<u64> {
         self.resumes = Some(stamp.to_string());
-        let stream = stamp.stream();
+        let stream = resume_stream(stamp);
         let end = log.end_of(&[stream]).await?;
         // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
-        let lowest = lowest_issued_after(log, &stamp.saved, end.term).await;
+        let lowest = lowest_issued_after(log, stamp, end.term).await;
         let span = Span::new(log.trimmed().await?.min(lowest), end.counter);
         let last = end.streams.first().map(|link| &link.backpointers);
         let mut found = 0;
@@ -376,9 +317,8 @@ impl AppendSummary {
     }
 
     /// Prints the outcome of a resume without input.
-    async fn end(mut self, context: &CommandContext, log: &Log, stamp: &ResumeStamp) -> Outcome {
+    async fn end(mut self, context: &CommandContext, log: &Log, stamp: &SavedAppend) -> Outcome {
         let saved: u64 = stamp
-            .saved
             .placed
             .iter()
             .map(|placed| u64::from(placed.count))
@@ -414,19 +354,5 @@ impl AppendSummary {
             }
             _ => "appended nothing".to_owned(),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stamp_reads_back_what_it_prints() {
-        let saved = "01010101010101010101010101010101-1@1:2+3/4";
-        for text in [saved.to_owned(), format!("{saved},17")] {
-            assert_eq!(text.parse::<ResumeStamp>().unwrap().to_string(), text);
-        }
-        assert!(format!("{saved},x").parse::<ResumeStamp>().is_err());
     }
 }
