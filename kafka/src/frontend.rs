@@ -394,6 +394,13 @@ impl Frontend {
             }
             return PAUSE;
         }
+        // Producers would keep trying here. Once the former source follows the new one, its catalogue
+        // lists the front ends there, and leads clients to them.
+        let own = &self.shared.options.address;
+        let lists_own = |catalog: &Catalog| catalog.brokers().any(|(_, address, _)| address == own);
+        if self.log().is_mirror() && self.read_stale(lists_own) {
+            return PAUSE;
+        }
         if self.online_period().is_none() {
             self.shared.outages.send_modify(|count| *count += 1);
         }
@@ -444,7 +451,11 @@ impl Frontend {
         let shared = &self.shared;
         let was_mirror = shared.adopted.lock().is_none();
         if self.log().is_mirror() {
-            *shared.adopted.lock() = None;
+            if shared.adopted.lock().take().is_some() {
+                tracing::warn!(
+                    "the cluster has become a mirror; clients must use the front ends of the new source"
+                );
+            }
         } else if was_mirror && let Ok(since) = adopt(&shared.catalog, &shared.options.name).await {
             *shared.stopped_since.lock() = since;
             *shared.adopted.lock() = Some(since);

@@ -647,7 +647,7 @@ async fn the_parts_of_a_namespace_are_removed_and_no_others() {
     Frontend::remove_parts(&objects, &own).await.unwrap();
 
     let left = Frontend::parts(&objects).await.unwrap();
-    assert_eq!(left.into_values().collect::<Vec<_>>(), ["kafka/inner"; 2]);
+    assert_eq!(left.into_values().collect::<Vec<_>>(), ["kafka/inner"; 3]);
     assert_eq!(Cursors::of(&objects).all().await.unwrap().len(), 1);
 }
 
@@ -1046,6 +1046,27 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
     promote(&source, Some(&mirror)).await.unwrap();
     source.host().clock.sleep(SECOND * 3).await;
     assert_eq!(listed_by(&theirs.0).await, [1, 2]);
+}
+
+/// Regression: producers that knew the front ends of both clusters stayed at the former source.
+#[tokio::test(start_paused = true)]
+async fn after_a_switch_over_the_old_front_end_is_offline_until_it_knows_the_new_ones() {
+    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let old = front_end(&original, 1).await;
+    let [source, mirror] = [&original, &copy].map(|it| connect_as(it, Role::Control));
+    let clock = &source.host().clock;
+    MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+
+    promote(&mirror, Some(&source)).await.unwrap();
+    clock.sleep(SECOND * 12).await;
+    assert_eq!(old.online_period(), None);
+
+    let _new = front_end(&copy, 2).await;
+    let mut back = MirrorCopier::begin(&mirror, &source, false).await.unwrap();
+    let copying = async { while back.copy().await.is_ok() {} };
+    clock.within(SECOND * 5, copying).await.unwrap_err();
+    assert!(!old.is_offline());
+    assert_eq!(old.owner_of("t").1.port, 2);
 }
 
 /// One record names the streams of all its partitions.

@@ -7,6 +7,7 @@ use futures_util::future::{join_all, try_join_all};
 use milonga_client::{EntryKind, agreed_time};
 use milonga_host::Moment;
 use milonga_objects::cursors::CursorCondition;
+use milonga_objects::register::RegisterState;
 use milonga_objects::retention::RetentionState;
 use milonga_objects::{
     Cursors, Object, Objects, OpenError, PlayError, RetentionPolicy, UpdateVolume, View,
@@ -113,7 +114,7 @@ impl Frontend {
         objects.register::<Transactions>();
     }
 
-    /// The names of the objects with partitions or transactions, each with its namespace. That is
+    /// The names of the objects with partitions, transactions or the owning cluster, each with its namespace. That is
     /// absent if its removal was interrupted.
     ///
     /// # Errors
@@ -125,6 +126,10 @@ impl Frontend {
             let namespace = match listed.kind.as_str() {
                 Transactions::KIND => name.strip_suffix("/transactions")?,
                 Partition::KIND => name.rsplitn(3, '/').nth(2)?,
+                // Without a catalogue, it may be a user's.
+                RegisterState::KIND => name
+                    .strip_suffix("/cluster")
+                    .filter(|it| all.contains_key(*it))?,
                 _ => return None,
             };
             let is_own = all.get(namespace).is_none_or(|it| it.kind == Catalog::KIND);

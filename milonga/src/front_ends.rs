@@ -10,7 +10,7 @@ use milonga_objects::{Keys, Map, Objects};
 use serde::{Deserialize, Serialize};
 
 /// Name of that map.
-const LIST: &str = "milonga/front-ends";
+pub(crate) const LIST: &str = "milonga/front-ends";
 /// Time after which a silent front end is no longer listed.
 const LIFETIME: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -31,25 +31,31 @@ pub(crate) fn cursor_of(mirror: &Log) -> String {
     name
 }
 
-/// Names of the cursors that mirrors have in a log.
-pub(crate) async fn mirror_cursors(cursors: &Cursors) -> Outcome<Vec<String>> {
+pub(crate) fn is_mirror_cursor(name: &str) -> bool {
     let is_id = |id: &str| id.len() == CURSOR_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit());
-    let names = cursors.all().await?.into_iter().map(|(name, _)| name);
-    let names = names.filter(|name| name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id));
-    Ok(names.collect())
+    name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id)
 }
 
-/// Removes the cursors of all mirrors from a restored log. They follow the original, so their cursors
+/// Names of the cursors of mirrors that came with the positions below `end`, and have not moved since.
+pub(crate) async fn copied_mirror_cursors(
+    cursors: &Cursors,
+    end: Position,
+) -> Outcome<Vec<String>> {
+    let all = cursors.all().await?.into_iter();
+    let copied = all.filter(|(name, cursor)| is_mirror_cursor(name) && cursor.version < end);
+    Ok(copied.map(|(name, _)| name).collect())
+}
+
+/// Removes the cursors of mirrors from a log that is restored up to `end`. They follow the original, so their cursors
 /// would never move here, and block retention.
-pub(crate) async fn remove_mirror_cursors(restored: &Log) {
+pub(crate) async fn remove_mirror_cursors(restored: &Log, end: Position) {
     let cursors = Cursors::of(&Objects::new(restored));
     let removed = async {
-        for name in mirror_cursors(&cursors).await? {
+        for name in copied_mirror_cursors(&cursors, end).await? {
             cursors.remove(&name, CursorCondition::Always).await?;
         }
         Outcome::Ok(())
     };
-    // The restore is complete, and cannot be repeated.
     if let Err(why) = removed.await {
         tracing::warn!(%why, "cursors of mirrors may block retention; see `milonga cursor list`");
     }

@@ -36,13 +36,14 @@ impl PendingRestore {
         })
     }
 
-    /// Initialises the blank servers of `genesis`, or continues an interrupted restore.
+    /// Initialises the blank servers of `genesis`, or continues an interrupted restore. Returns `None` if an
+    /// earlier run has copied all records.
     pub(crate) async fn run(
         &mut self,
         log: &Log,
         genesis: &Genesis,
         progress: BackupProgress<'_>,
-    ) -> Outcome<Arc<DecidedLayout>> {
+    ) -> Outcome<Option<Arc<DecidedLayout>>> {
         let (saved, end) = (&mut self.saved, self.end);
         // Only the cluster's id tells clients and front ends that their state is of another history.
         if saved.summary.cluster == log.caller().cluster {
@@ -50,6 +51,10 @@ impl PendingRestore {
                 "these are the certificates of the cluster that was backed up, whose running clients would mix up both logs; \
                  expected new ones: run `milonga certs init` in another directory, and start the servers with those, on empty directories",
             ));
+        }
+        if control::is_restored(log, saved.identity(), end).await {
+            self.finish(log).await;
+            return Ok(None);
         }
         if self.keeps_all && end > Position::FIRST {
             // This comes first, so that no caretaker reads the restored policy without it.
@@ -59,6 +64,12 @@ impl PendingRestore {
             log.append_batch(&[record], &[policy.stream()]).await?;
         }
         let restored = control::init_from_backup(log, genesis, saved, end, progress).await?;
+        self.finish(log).await;
+        Ok(Some(restored))
+    }
+
+    /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
+    async fn finish(&mut self, log: &Log) {
         let policy = RetentionPolicy::of(&Objects::new(log));
         // A stream that begins above `end` seems to have had records below the trim point.
         match policy.remove_lost().await {
@@ -69,22 +80,23 @@ impl PendingRestore {
             }),
             Err(why) => notice(format_args!("the objects could not be checked: {why}")),
         }
-        remove_mirror_cursors(log).await;
+        remove_mirror_cursors(log, self.end).await;
         let retention = policy.read(RetentionState::retention).await;
         let kafka = Frontend::parts(policy.objects()).await;
         if self.keeps_all {
-            // No failure: a restore that has finished cannot be repeated.
-            if let Err(why) = Box::pin(Frontend::keep_old_records(policy.objects())).await {
+            let kept = Box::pin(Frontend::keep_old_records(policy.objects())).await;
+            if let Err(why) = kept {
                 notice(format_args!(
-                    "warning: Kafka's topics may have kept their `retention.ms` ({why}); a front end would delete their old records"
+                    "warning: Kafka's topics may have kept their `retention.ms` ({why}); repeat the command before a front end deletes their old records"
                 ));
             }
-        } else if retention.is_ok_and(Retention::has_limit) || kafka.is_ok_and(|it| !it.is_empty())
+        }
+        if retention.is_ok_and(Retention::has_limit)
+            || !self.keeps_all && kafka.is_ok_and(|it| !it.is_empty())
         {
             notice(format_args!(
                 "the restored retention, of the log or of Kafka's topics, may delete old records within seconds; to keep them, restore to blank servers with --keep-all"
             ));
         }
-        Ok(restored)
     }
 }

@@ -163,14 +163,41 @@ fn a_restore_removes_the_age_limits_of_topics_on_request() {
 
     let has_limits = [&[][..], &["--keep-all"]].map(|flags| {
         let restored = Dev::start(&[&SMALL[..], &["--restore", &backup], flags].concat());
-        // `DescribeConfigs` for all settings of the topic.
-        let request = [&TOPIC[..4], &[2], &TOPIC[4..], &[0xff; 4], &[0]].concat();
-        let settings = Frontend::start(&restored).ask((32, 1), &request);
-        assert!(contains(&settings, b"retention.ms"));
-        contains(&settings, b"604800000")
+        has_age_limit(&restored)
     });
 
     assert_eq!(has_limits, [true, false]);
+}
+
+/// Regression: after an interruption behind the copy, the repeated command was refused, and the topics
+/// kept their limits. A restore without the flag leaves them in the same state.
+#[test]
+fn a_repeated_restore_carries_out_its_last_steps() {
+    let dev = Dev::start(&SMALL);
+    Frontend::start(&dev).ask((3, 1), TOPIC);
+    let backup = dev.file("backup");
+    dev.run(&["cluster", "backup", &backup]).done();
+    let restored = Dev::start(&[&SMALL[..], &["--restore", &backup]].concat());
+    restored
+        .run(&["cursor", "set", "mirror-0123abcd", "0"])
+        .done();
+    let servers = ["--layout", "a:1", "--sequencer", "a:2", "--chain", "a:3"];
+    let repeat =
+        |flag| restored.run(&[&["cluster", "restore", &backup, flag], &servers[..]].concat());
+
+    repeat("--to=1").refused(4, &["expected blank ones"]);
+    repeat("--keep-all").refused(4, &["complete now"]);
+
+    assert!(!has_age_limit(&restored));
+    restored.run(&["cursor", "get", "mirror-0123abcd"]).done();
+}
+
+fn has_age_limit(dev: &Dev) -> bool {
+    // `DescribeConfigs` for all settings of the topic.
+    let request = [&TOPIC[..4], &[2], &TOPIC[4..], &[0xff; 4], &[0]].concat();
+    let settings = Frontend::start(dev).ask((32, 1), &request);
+    assert!(contains(&settings, b"retention.ms"));
+    contains(&settings, b"604800000")
 }
 
 /// Clients print the message, and know nothing else about the refusal.
@@ -208,8 +235,7 @@ fn a_map_is_removed_only_after_its_change_feed() {
         dev.run(&["kv", "put", "k", "v", "--map", map]).done();
     }
     let mut front = Frontend::start(&dev);
-    let feed = b"\0\0\0\x01\0\x01\0\0\0\0\0\0\0\x01\0\x0fmilonga.changes\0\x05map:m";
-    front.ask((19, 1), &[TOPIC, feed, &TIMEOUT_MS, &[0]].concat());
+    create_feed(&mut front);
 
     dev.run(&["object", "remove", "m"])
         .refused(4, &["the Kafka topic `t`"]);
@@ -217,6 +243,50 @@ fn a_map_is_removed_only_after_its_change_feed() {
     dev.run(&["object", "remove", "other"]).done();
     front.ask((20, 1), &[TOPIC, &TIMEOUT_MS].concat());
     dev.run(&["object", "remove", "m"]).done();
+}
+
+/// KAFKA-9. Regression: without it, a restored copy sent its clients to the original cluster.
+#[test]
+fn the_owner_of_a_namespace_is_removed_only_with_it() {
+    let dev = Dev::start(&SMALL);
+    drop(Frontend::start(&dev));
+
+    for action in [&["remove"][..], &["roll-back", "--to=1"]] {
+        let ran = dev.run(&[&["object"], action, &["kafka/cluster"]].concat());
+        ran.refused(4, &["part of the Kafka namespace"]);
+    }
+
+    dev.run(&["object", "remove", "kafka"]).done();
+    assert!(!dev.run(&["object", "list"]).done().out.contains("kafka"));
+}
+
+/// Creates the topic as a change feed of the map `m`.
+fn create_feed(front: &mut Frontend) {
+    let feed = b"\0\0\0\x01\0\x01\0\0\0\0\0\0\0\x01\0\x0fmilonga.changes\0\x05map:m";
+    front.ask((19, 1), &[TOPIC, feed, &TIMEOUT_MS, &[0]].concat());
+}
+
+/// Regression: `log trim` advised to move the cursor, after which the feed skipped changes without notice.
+#[test]
+fn a_trim_tells_the_cost_of_passing_a_change_feed_or_a_mirror() {
+    let dev = Dev::start(&SMALL);
+    create_feed(&mut Frontend::start(&dev));
+    let listed = dev.run(&["cursor", "list"]).done().out;
+    let (cursor, _) = listed.split_once(' ').unwrap();
+    let end = dev.run(&["log", "end"]).done().out;
+    let end = end.trim();
+    let says = |flags: &[&str], words: &str| {
+        let said = dev.run(&[&["log", "trim", end, "--snapshots"], flags].concat());
+        assert!(said.err.contains(words), "{said:?}");
+    };
+
+    says(&[], "until that change feed has caught up");
+    dev.run(&["cursor", "set", cursor, end])
+        .refused(4, &["belongs to a change feed"]);
+    dev.run(&["cursor", "set", "mirror-0123abcd", "0"]).done();
+    says(&["--force"], &format!("also those above {end}"));
+    dev.run(&["cursor", "delete", cursor]).done();
+    says(&[], "give the mirror up");
 }
 
 /// Its servers outlast a front end: a forced trim ends front ends before it has finished.

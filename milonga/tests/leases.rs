@@ -204,3 +204,43 @@ fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
     assert!(said.next().is_none());
     dev.run(&[&job[..], &["--", "true"]].concat()).done();
 }
+
+/// RUN-1. Regression: a worker under `timeout` has its own process group, and ran on under the next holder.
+#[test]
+fn workers_in_other_process_groups_end_with_their_lock() {
+    use rustix::process::{Pid, Signal, kill_process};
+
+    let dev = Dev::start(&SMALL);
+    let worker = "timeout 99 sh -c 'echo started; sleep 60 && echo survived'";
+    let nested = r#""$0" lock run inner -- sh -c "$1 &"; echo started; sleep 99"#;
+    let cases = [
+        (Signal::TERM, r#"echo started; eval "$1"; true"#),
+        (Signal::KILL, r#"echo started; eval "$1"; true"#),
+        (Signal::KILL, nested),
+    ];
+    for (number, (signal, script)) in cases.into_iter().enumerate() {
+        let mut running = milonga()
+            .env("MILONGA_CLUSTER", dev.file("milonga.toml"))
+            .args([
+                "lock",
+                "run",
+                &format!("l{number}"),
+                "--",
+                "sh",
+                "-c",
+                script,
+            ])
+            .args([milonga().get_program(), worker.as_ref()])
+            .stdin(std::process::Stdio::null())
+            .stdout(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut said = BufReader::new(running.stdout.take().unwrap()).lines();
+        assert_eq!(said.nth(1).unwrap().unwrap(), "started");
+
+        kill_process(Pid::from_child(&running), signal).unwrap();
+
+        assert!(said.next().is_none(), "{signal:?}: {script}");
+        running.wait().unwrap();
+    }
+}

@@ -17,6 +17,8 @@ fn slips_are_refused_before_they_do_harm() {
     let run = |line| shell(&dev, "milonga.toml", line);
     let slips = [
         ("milonga log append x --stream directory", 2, "reserved"),
+        ("milonga kv put k v --map milonga/keeper", 2, "reserved"),
+        ("milonga lock acquire milonga/keeper", 2, "reserved"),
         ("milonga log retention --size 20", 2, "expected a unit"),
         ("milonga kv delete k --map defualt", 5, "no map `defualt`"),
         (

@@ -20,9 +20,11 @@ pub const FORMAT_VERSION: u8 = 1;
 
 /// False for a record that no present or future version writes. Format versions end at 7, below the
 /// first byte of any text or protobuf message.
-pub(crate) fn has_format_version(record: &[u8]) -> bool {
+pub(crate) const fn has_format_version(record: &[u8]) -> bool {
     matches!(record, [1..=7, ..])
 }
+
+const _: () = assert!(has_format_version(&[FORMAT_VERSION]), "O3");
 
 /// A record of an object stream, with updates still encoded. The order of the variants is part of
 /// the format. Byte slices follow the rest of the record, without their length.

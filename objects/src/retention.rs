@@ -51,6 +51,7 @@ pub use force::ForcedTrim;
 pub use leases::LeaseWatch;
 pub use needs::{RequiredRange, RetentionError, TrimResult};
 pub(crate) use pin::ReadPin;
+pub use snapshots::SNAPSHOT_LOCK;
 pub use state::{Pin, Retention, RetentionState, RetentionUpdate, SnapshotInterval, TimedEnd};
 pub use task::RetentionTask;
 

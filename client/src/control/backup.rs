@@ -199,6 +199,20 @@ pub fn begin_restore<'a>(
     })
 }
 
+/// True if the cluster began with the positions below `end` of this backup, and has all of them. False,
+/// too, if its layouts cannot be read.
+pub fn is_restored(log: &Log, backup: Identity, end: Position) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let restored = BackupSegment { backup, end };
+        let newest = log.shared.layouts.read().await;
+        if !newest.is_ok_and(|known| !restored.is_awaited(&known.decided.layout)) {
+            return false;
+        }
+        let first = log.layout_of(Term::GENESIS).await;
+        first.is_some_and(|first| restored.is_awaited(&first.layout))
+    })
+}
+
 /// Starts a cluster of blank servers with the entries of `backup` below `end`, and returns the
 /// layout that has all of them. `progress` gets the number of copied positions, and the total.
 ///

@@ -231,6 +231,9 @@ impl MirrorCopier {
                         position: from,
                     });
                 }
+                if from > Position::FIRST {
+                    tracing::warn!(%from, "the source has trimmed uncopied records; the mirror begins anew at its trim point");
+                }
                 self.skip_trimmed().await?;
                 return Ok(vec![]);
             }

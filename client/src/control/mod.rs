@@ -54,7 +54,8 @@ mod trimmed_segments;
 
 pub use apply_request::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use backup::{
-    RestoreError, SavedLog, begin_restore, init_from_backup, is_placeholder, pending_restore,
+    RestoreError, SavedLog, begin_restore, init_from_backup, is_placeholder, is_restored,
+    pending_restore,
 };
 pub use drive::{change, reconfigure};
 pub use error::ChangeError;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use crate::backup::{self, BackupOptions};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::{progress, show_on};
 use crate::restore::PendingRestore;
 use crate::stopped_cluster::StoppedCluster;
@@ -72,6 +72,10 @@ impl RestoreArguments {
         let genesis = self.servers.into();
         let restored = restore.run(&log, &genesis, &show_on(&bar)).await?;
         bar.finish_and_clear();
+        // A success would suggest that the log is back at the state of the backup.
+        let restored = restored.ok_or_else(|| Failure::conflict(
+            "this backup was restored here before, and the restore is complete now; later records were kept; to return to the backup, use blank servers",
+        ))?;
         print_layout(context, &restored.layout, "restored")
     }
 }

@@ -88,6 +88,11 @@ impl CursorCommand {
                 Ok(())
             }
             CursorAction::Set => {
+                if is_feed_cursor(&name) && cursors.objects().look_up(&name).await?.is_some() {
+                    return Err(Failure::conflict(format!(
+                        "`{name}` belongs to a change feed, which would skip changes without notice; nothing was changed; run `milonga kafka` until it has caught up, or delete the cursor to give them up"
+                    )));
+                }
                 let position = Position(self.position.unwrap_or_default());
                 let position = check_start(&log, position).await?;
                 let (version, moved) = cursors.move_to(&name, position, expect).await?;
@@ -104,6 +109,12 @@ impl CursorCommand {
             }
         }
     }
+}
+
+/// True for the form `NAMESPACE/TOPIC/0@POSITION`: a change feed names its cursor after its first partition.
+pub(super) fn is_feed_cursor(name: &str) -> bool {
+    name.rsplit_once("/0@")
+        .is_some_and(|(_, created)| created.parse::<u64>().is_ok())
 }
 
 fn print_cursor(context: &CommandContext, name: &str, cursor: Cursor, text: String) -> Outcome {

@@ -31,10 +31,10 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
             metrics.with_transient(move || scraped.get().map_or((), Frontend::report_lag));
         let ready = move || match started.get().map(Frontend::is_offline) {
             None => Err("starting".to_owned()),
+            Some(_) if checked.is_mirror() => Err("the cluster is a mirror".to_owned()),
             Some(true) => Err(
                 "the log is unreachable, or this front end was replaced or is stopping".to_owned(),
             ),
-            Some(false) if checked.is_mirror() => Err("the cluster is a mirror".to_owned()),
             Some(false) => Ok(()),
         };
         admin = Some(admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?);

@@ -1,9 +1,10 @@
 //! `milonga lock`: exclusive locks with leases and fences.
 
-use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{ChildStdin, Stdio};
+mod processes;
+
+use std::io::Write;
+use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -13,12 +14,15 @@ use milonga_client::{Log, Position};
 use milonga_host::Clock;
 use milonga_objects::lock::{LockGuard, LockOutcome, LockOwner, LockState, LockUpdate};
 use milonga_objects::{Lock, Objects};
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process, kill_process_group};
-use rustix::termios::tcgetpgrp;
-use serde::{Deserialize, Serialize};
+use rustix::process::{Signal, getpgrp};
+use serde::Serialize;
 use tokio::signal::unix;
 
+use self::processes::{
+    LockedCommand, has_terminal, is_running, run_guard, signal_each, start_guard,
+};
 use super::context::CommandContext;
+use crate::cli::object::open_user_object;
 use crate::failure::{Failure, Outcome};
 use crate::output::{json, notice, printed};
 
@@ -66,8 +70,8 @@ pub(super) enum LockCommand {
     /// Waits for a lock and runs a command while holding it. The command finds its fence in
     /// `MILONGA_FENCE`, as `--fence` takes it.
     ///
-    /// Signals are passed on to the command and all processes that it started. After SIGTERM or
-    /// Ctrl-C the lock is held until all of them have ended, or another Ctrl-C kills them. If it
+    /// Signals are passed on to the command's process group. After SIGTERM or
+    /// Ctrl-C the lock is held until all its processes but daemons have ended, or another Ctrl-C kills them. If it
     /// cannot be renewed, they are killed before its lease expires.
     #[command(after_help = "Example:
   milonga lock run backup -- ./backup.sh
@@ -184,7 +188,7 @@ impl LockCommand {
         match self {
             Self::Guard => Ok(()),
             Self::Acquire { name, holder, wait } => {
-                let lock = Lock::open(&objects, &name).await?;
+                let lock: Lock = open_user_object(&objects, &name).await?;
                 let held = match wait {
                     None => lock.try_acquire(holder.owner(&lock), holder.lease).await?,
                     Some(longest) => {
@@ -238,7 +242,7 @@ impl LockCommand {
                 no_wait,
                 command,
             } => {
-                let lock = Lock::open(&objects, &name).await?;
+                let lock: Lock = open_user_object(&objects, &name).await?;
                 let holder = holder.of_this_process(&lock);
                 let held = if no_wait {
                     lock.try_acquire(holder.owner(&lock), holder.lease).await?
@@ -257,7 +261,7 @@ impl LockCommand {
 }
 
 /// Runs a command while the lock is held. All its processes are killed before another owner can
-/// hold the lock.
+/// hold the lock (RUN-1).
 async fn run_locked(
     name: &str,
     held: LockGuard,
@@ -269,11 +273,12 @@ async fn run_locked(
         return Err(Failure::usage("expected a command after --"));
     };
     let mut signals = EndingSignals::listen()?;
+    let mark = format!("MILONGA_LOCK_RUN_{}_{}", std::process::id(), held.fence());
     let mut child = tokio::process::Command::new(program);
     child
         .args(arguments)
         .env("MILONGA_FENCE", format!("{name}@{}", held.fence()))
-        .env(RUNNER_VARIABLE, std::process::id().to_string())
+        .env(&mark, name)
         .stdin(Stdio::inherit())
         .kill_on_drop(true);
     // Only the foreground process group of a terminal may read from it.
@@ -299,14 +304,12 @@ async fn run_locked(
     } else {
         pid
     };
-    let runner = std::process::id();
-    let started = LockedCommand { pid, group, runner };
+    let started = LockedCommand { pid, group, mark };
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
-    let signal_all = |signal| started.signal_all(signal);
     let mut poll = tokio::time::interval(Duration::from_millis(50));
     let (mut is_ending, mut was_asked, mut ended) = (false, false, None);
     // Processes that were asked to end. A shell ends at once, while its worker may still write.
-    let mut stopping = vec![];
+    let (mut stopping, mut are_all_asked) = (vec![], false);
     let status = loop {
         tokio::select! {
             biased;
@@ -318,10 +321,10 @@ async fn run_locked(
                     stopping.extend(started.processes());
                     // The terminal sends the other two to the whole group.
                     if signal == Signal::TERM || !shares_group {
-                        signal_all(signal);
+                        started.signal_group(signal);
                     }
                 }
-                _ => signal_all(signal),
+                _ => started.signal_group(signal),
             },
             status = child.wait(), if ended.is_none() => {
                 let status = ended.insert(status.map_err(Failure::failed)?);
@@ -337,11 +340,11 @@ async fn run_locked(
                 let left = held.remaining();
                 if left.is_zero() {
                     is_ending = true;
-                    signal_all(Signal::KILL);
+                    started.kill();
                 } else if left < GRACE_MAX.min(lease / 4) && !is_ending {
                     is_ending = true;
                     stopping.extend(started.processes());
-                    signal_all(Signal::TERM);
+                    started.signal_group(Signal::TERM);
                 }
             }
         }
@@ -349,11 +352,17 @@ async fn run_locked(
         if let Some(status) = ended.filter(|_| is_ending || stopping.is_empty()) {
             break status;
         }
+        // No parent is left to stop the workers in other process groups.
+        if ended.is_some() && !are_all_asked && !stopping.iter().any(|it| started.is_in_group(*it))
+        {
+            are_all_asked = true;
+            signal_each(&stopping, Signal::TERM);
+        }
     };
     // The guard may have exited already.
     let _ = writeln!(guard, "ended");
     if is_ending {
-        signal_all(Signal::KILL);
+        started.kill();
         signal_each(&stopping, Signal::KILL);
         let text = format!(
             "the lock `{name}` could not be renewed while `{program}` ran; the command was stopped"
@@ -387,126 +396,6 @@ async fn release_after(name: &str, held: LockGuard, program: &str, clock: &Clock
             "the lock `{name}` may have been lost while `{program}` ran"
         ))),
     }
-}
-
-/// Environment variable with the process id of `lock run`. It identifies the command's orphans in a
-/// process group that has other members, too.
-const RUNNER_VARIABLE: &str = "MILONGA_LOCK_RUN";
-
-/// The command that runs under a lock.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct LockedCommand {
-    pid: i32,
-    /// The process group of `lock run`, or one of its own.
-    group: i32,
-    /// Process id of `lock run`.
-    runner: u32,
-}
-
-impl LockedCommand {
-    /// The command and its descendants, except daemons that have left its process group.
-    fn processes(self) -> impl Iterator<Item = Pid> {
-        let first = Pid::from_raw(self.pid);
-        let groups = [Pid::from_raw(self.group), getpgid(first).ok()];
-        let all = self.all_processes().into_iter();
-        all.filter(move |it| getpgid(Some(*it)).is_ok_and(|group| groups.contains(&Some(group))))
-    }
-
-    /// The command, its orphans in its process group, and the descendants of both.
-    fn all_processes(self) -> Vec<Pid> {
-        let mark = format!("{RUNNER_VARIABLE}={}", self.runner);
-        let is_marked = |pid: &i32| {
-            let all = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            all.split(|byte| *byte == 0).any(|it| it == mark.as_bytes())
-        };
-        let is_member = |pid: &i32| process_stat(*pid, 2) == Some(self.group.to_string());
-        let members = numbered_entries("/proc").filter(is_member);
-        let own = members.filter(|pid| self.group == self.pid || is_marked(pid));
-        process_trees(own.chain([self.pid]).collect())
-    }
-
-    /// Sends a signal to the command and its descendants. Some may have exited.
-    fn signal_all(self, signal: Signal) {
-        match Pid::from_raw(self.group) {
-            Some(group) if self.group == self.pid => drop(kill_process_group(group, signal)),
-            Some(_) | None => signal_each(&self.all_processes(), signal),
-        }
-    }
-}
-
-/// Starts the process that kills the command if this one is killed: nothing renews the lock then,
-/// and another `lock run` takes it.
-fn start_guard() -> Outcome<ChildStdin> {
-    let guard = || {
-        // By this path the program is found after an upgrade, too: the wait for a lock may be long.
-        let mut guard = std::process::Command::new("/proc/self/exe");
-        guard.args(["lock", "guard"]).stdin(Stdio::piped());
-        guard.stdout(Stdio::null()).stderr(Stdio::null());
-        guard.process_group(0).spawn()
-    };
-    let guard = guard().map_err(|why| Failure::failed(format!("cannot start a guard: {why}")))?;
-    Ok(guard.stdin.expect("it is piped"))
-}
-
-/// Waits until `lock run` closes the pipe, then kills the command if it is still running.
-fn run_guard() -> Outcome {
-    let mut input = String::new();
-    let read = io::stdin().read_to_string(&mut input);
-    read.map_err(Failure::failed)?;
-    let mut lines = input.lines();
-    let started = lines.next().map(serde_json::from_str::<LockedCommand>);
-    if let (Some(Ok(started)), None) = (started, lines.next()) {
-        started.signal_all(Signal::KILL);
-    }
-    Ok(())
-}
-
-/// Tells whether this process group may read from the terminal.
-fn has_terminal() -> bool {
-    let terminal = std::fs::File::open("/dev/tty").ok();
-    let group = terminal.and_then(|terminal| tcgetpgrp(terminal).ok());
-    group == Some(getpgrp())
-}
-
-fn signal_each(processes: &[Pid], signal: Signal) {
-    for process in processes {
-        let _ = kill_process(*process, signal);
-    }
-}
-
-/// False for a process that has exited, even if it was not waited for: a container may never do that.
-fn is_running(process: Pid) -> bool {
-    process_stat(process.as_raw_pid(), 0).is_some_and(|state| state != "Z")
-}
-
-/// A field of `/proc/PID/stat`, counted from the state: 2 is the process group.
-fn process_stat(pid: i32, field: usize) -> Option<String> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (_, fields) = stat.rsplit_once(") ")?;
-    fields.split(' ').nth(field).map(str::to_owned)
-}
-
-/// The processes or threads in a directory of `/proc`.
-fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten();
-    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-}
-
-/// Processes and their living descendants, each once.
-fn process_trees(mut unvisited: Vec<i32>) -> Vec<Pid> {
-    let mut all = BTreeSet::new();
-    while let Some(pid) = unvisited.pop() {
-        if !all.insert(pid) {
-            continue;
-        }
-        // Each thread has its own children.
-        for thread in numbered_entries(&format!("/proc/{pid}/task")) {
-            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/children"));
-            let children = children.unwrap_or_default();
-            unvisited.extend(children.split_whitespace().flat_map(str::parse::<i32>));
-        }
-    }
-    all.into_iter().filter_map(Pid::from_raw).collect()
 }
 
 /// The signals that ask a command to end.
@@ -620,51 +509,5 @@ fn parse_fence_position(text: &str) -> Result<u64, &'static str> {
 impl LockFence {
     pub(super) async fn open(&self, objects: &Objects) -> Outcome<Lock> {
         find_lock(objects, &self.lock).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::process::{Child, Command};
-
-    use super::*;
-
-    /// Starts a shell in the group of this test, as under a terminal. A `read` ends with the child's stdin.
-    fn shell(script: &str, runner: u32) -> Child {
-        let mut shell = Command::new("bash");
-        shell
-            .args(["-c", script])
-            .env(RUNNER_VARIABLE, runner.to_string());
-        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
-        shell.spawn().unwrap()
-    }
-
-    /// Regression: in a terminal, a worker that outlived its shell ran on under the next holder.
-    #[test]
-    fn orphans_of_the_command_are_found_and_no_other_members_of_its_group() {
-        let (runner, group) = (std::process::id(), getpgrp().as_raw_pid());
-        let mut other = shell("read", 0);
-        let mut command = shell("read <&0 >/dev/null & echo $!", runner);
-        let _stdin = command.stdin.take();
-        let pid = command.id().cast_signed();
-        let printed = String::from_utf8(command.wait_with_output().unwrap().stdout).unwrap();
-
-        let found = LockedCommand { pid, group, runner }.processes();
-
-        let found: Vec<String> = found.map(|it| it.as_raw_pid().to_string()).collect();
-        assert_eq!(found, [printed.trim()]);
-        other.wait().unwrap();
-    }
-
-    /// Programs in Java and Go start their workers from any thread.
-    #[test]
-    fn children_of_all_threads_are_found() {
-        let thread = std::thread::spawn(|| {
-            let mut child = shell("read", 0);
-            let found = process_trees(vec![std::process::id().cast_signed()]);
-            child.wait().unwrap();
-            found.contains(&Pid::from_child(&child))
-        });
-        assert!(thread.join().unwrap());
     }
 }

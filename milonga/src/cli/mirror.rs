@@ -16,7 +16,7 @@ use crate::backup::name_incomplete_objects;
 use crate::connect::ClusterAccess;
 use crate::failure::{Failure, Outcome};
 use crate::history::format_seconds;
-use crate::mirror::{MirrorProcess, cursor_of, mirror_cursors};
+use crate::mirror::{MirrorProcess, copied_mirror_cursors, cursor_of};
 use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
 
@@ -102,7 +102,7 @@ impl PromoteArguments {
             remove_lost_objects(&mirror).await;
         }
         forget_source(&mirror).await;
-        name_other_mirrors(&mirror).await;
+        name_other_mirrors(&mirror, end).await;
         let last = last_time(&mirror, end.0).await?;
         let promoted = printed! {
             term: decided.layout.term,
@@ -114,7 +114,7 @@ impl PromoteArguments {
             let last = promoted.last.as_ref();
             let last = last.map_or(String::new(), |last| format!(", appended {last}"));
             let lacks = if source.is_some() {
-                "nothing is missing; the former source serves old data until it follows this cluster, with `milonga cluster mirror`"
+                "nothing is missing; the former source serves old data until it follows this cluster, with `milonga cluster mirror`; start that before this log is trimmed, or it needs new servers"
             } else {
                 "records that the source had from there on are missing"
             };
@@ -144,9 +144,12 @@ async fn forget_source(promoted: &Log) {
 }
 
 /// Names the copied cursors of the source's other mirrors: those cannot move them here.
-async fn name_other_mirrors(promoted: &Log) {
+async fn name_other_mirrors(promoted: &Log, end: Position) {
     let cursors = Cursors::of(&Objects::new(promoted));
-    for other in mirror_cursors(&cursors).await.unwrap_or_default() {
+    for other in copied_mirror_cursors(&cursors, end)
+        .await
+        .unwrap_or_default()
+    {
         notice(format_args!(
             "the cursor `{other}` of another mirror blocks trims; run its `milonga cluster mirror` with this cluster as the source, or give it up with `milonga cursor delete {other}`"
         ));

@@ -6,10 +6,12 @@ use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::lock::LockState;
 use milonga_objects::map::MapState;
+use milonga_objects::retention::SNAPSHOT_LOCK;
 use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
+use crate::front_ends;
 use crate::output::{notice, printed};
 
 #[derive(Debug, clap::Args)]
@@ -31,7 +33,7 @@ pub(super) struct ObjectCommand {
 enum ObjectAction {
     /// Lists all named objects.
     List,
-    /// Restores the state that objects had at a position, all at once, by a new record.
+    /// Restores the state that objects had at a position, all at once, by a new record. Idempotency keys stay used.
     #[value(alias = "rollback")]
     RollBack,
     /// Removes the names of unused objects.
@@ -68,7 +70,8 @@ impl ObjectCommand {
             }
             (ObjectAction::RollBack, Some(to)) if !names.is_empty() => {
                 for name in &names {
-                    check_existed(&objects, check_user_object(name)?, Position(to)).await?;
+                    check_user_object(&objects, name).await?;
+                    check_existed(&objects, name, Position(to)).await?;
                 }
                 let position = Box::pin(objects.roll_back(&names, Position(to))).await?;
                 context.output.one(&printed! { position, to }, || {
@@ -78,7 +81,8 @@ impl ObjectCommand {
             }
             (ObjectAction::Remove, None) if names.len() == 1 => {
                 let name = &names[0];
-                check_unused(&objects, check_user_object(name)?).await?;
+                check_user_object(&objects, name).await?;
+                check_unused(&objects, name).await?;
                 let mut parts = Frontend::parts(&objects).await?;
                 parts.retain(|_, namespace| namespace == name);
                 let parts: Vec<_> = parts.into_keys().collect();
@@ -113,13 +117,41 @@ impl ObjectCommand {
     }
 }
 
-fn check_user_object(name: &str) -> Outcome<&str> {
+/// Opens an object for a command that writes, and creates it if there is none.
+pub(super) async fn open_user_object<O: Object>(objects: &Objects, name: &str) -> Outcome<View<O>> {
     if name.starts_with("milonga/") {
+        return Err(Failure::usage(
+            "names that begin with `milonga/` are reserved for internal objects; choose another one",
+        ));
+    }
+    Ok(objects.open(name).await?)
+}
+
+/// Refuses the cluster's own objects, and the parts of a Kafka namespace that exists. An object of another
+/// kind under such a name is in their way, and must be removable.
+async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
+    let own = [
+        (SNAPSHOT_LOCK, LockState::KIND),
+        (front_ends::LIST, MapState::KIND),
+    ];
+    if let Some((_, kind)) = own.into_iter().find(|(own, _)| *own == name)
+        && objects
+            .look_up(name)
+            .await?
+            .is_none_or(|it| it.kind == kind)
+    {
         return Err(Failure::failed(format!(
             "`{name}` is an internal object of the cluster; nothing was changed; expected a user object"
         )));
     }
-    Ok(name)
+    if let Some(namespace) = Frontend::parts(objects).await?.get(name)
+        && objects.look_up(namespace).await?.is_some()
+    {
+        return Err(Failure::conflict(format!(
+            "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; delete topics with a Kafka client, or remove `{namespace}` with all its topics"
+        )));
+    }
+    Ok(())
 }
 
 /// Refuses a position before the creation of an object. A roll-back would empty it, even if a removed
@@ -135,7 +167,7 @@ async fn check_existed(objects: &Objects, name: &str, at: Position) -> Outcome {
     }
 }
 
-/// Refuses a lock that is held, a map with a change feed, and a part of a Kafka namespace that exists.
+/// Refuses a lock that is held, and a map with a change feed.
 async fn check_unused(objects: &Objects, name: &str) -> Outcome {
     let Some(listed) = objects.look_up(name).await? else {
         return Ok(());
@@ -173,13 +205,6 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
     {
         return Err(Failure::conflict(format!(
             "the Kafka topic `{topic}` has the changes of `{name}`, and would not learn that its keys are gone; nothing was changed; delete the topic first, or delete the keys instead"
-        )));
-    }
-    if let Some(namespace) = Frontend::parts(objects).await?.get(name)
-        && objects.look_up(namespace).await?.is_some()
-    {
-        return Err(Failure::conflict(format!(
-            "`{name}` is part of the Kafka namespace `{namespace}`; nothing was changed; delete topics with a Kafka client, or remove `{namespace}` with all its topics"
         )));
     }
     Ok(())

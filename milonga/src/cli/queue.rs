@@ -18,7 +18,7 @@ use super::encoding::{ByteEncoding, encode};
 use super::input::given_value;
 use super::lines::read_ahead;
 use super::lock::this_process;
-use super::object::{check_not_removed, unless_removed};
+use super::object::{check_not_removed, open_user_object, unless_removed};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, line, notice, one_line, printed, write_line};
 
@@ -129,7 +129,7 @@ impl QueueCommand {
         let objects = Objects::new(&context.cluster.connect()?);
         match self {
             Self::Push { name, data, lines } => {
-                let queue = Queue::open(&objects, &name).await?;
+                let queue: Queue = open_user_object(&objects, &name).await?;
                 let pushed = match (data, lines) {
                     (_, Some(file)) => unless_removed(&queue, push_lines(&queue, &file)).await?,
                     (data, None) => {
@@ -197,7 +197,7 @@ impl PopArguments {
             name, lease, wait, ..
         } = self;
         let queue = match wait {
-            Some(_) => Queue::open(objects, &name).await?,
+            Some(_) => open_user_object(objects, &name).await?,
             None => find_queue(objects, &name).await?,
         };
         let longest = wait.unwrap_or_default();

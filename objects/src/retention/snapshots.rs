@@ -20,8 +20,9 @@ use crate::map::{MapState, in_log};
 use crate::untyped_view::UntypedView;
 use crate::{Lock, Map, Object, Objects, PlayError, UpdateVolume, snapshot};
 
-/// Lock that a task holds while it writes snapshots, and its lease.
-const LOCK: &str = "milonga/keeper";
+/// Name of the lock that a task holds while it writes snapshots.
+pub const SNAPSHOT_LOCK: &str = "milonga/keeper";
+/// Lease of that lock.
 const LEASE: Duration = Duration::from_secs(15);
 /// Time after which a task lets others have the lock.
 const TURN: Duration = Duration::from_secs(10);
@@ -345,7 +346,7 @@ impl SnapshotWriter {
         if turn.is_none() {
             let lock = match self.lock.take() {
                 Some(lock) => lock,
-                None => Lock::open(self.policy.objects(), LOCK).await?,
+                None => Lock::open(self.policy.objects(), SNAPSHOT_LOCK).await?,
             };
             let owner = self.log().session().to_string();
             let guard = Box::pin(self.lock.insert(lock).acquire(owner, LEASE)).await?;

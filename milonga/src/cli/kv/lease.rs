@@ -13,6 +13,7 @@ use super::failures::{ended_lease, find_map};
 use crate::cli::arguments::parse_position;
 use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, encode};
+use crate::cli::object::open_user_object;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::printed;
 
@@ -71,7 +72,7 @@ impl LeaseCommand {
         match self.action {
             LeaseAction::Grant => {
                 let ttl = self.ttl.unwrap_or_default();
-                let map = Map::open(objects, name).await?;
+                let map: Map = open_user_object(objects, name).await?;
                 let lease = map.grant(ttl).await?;
                 let granted = printed! { lease: lease.id(), ttl_ms: millis(ttl) };
                 context.output.one(&granted, || lease.id().to_string())

@@ -28,6 +28,7 @@ use self::pair::KeyValue;
 use self::read::{ReadOptions, for_each_pair};
 use super::context::CommandContext;
 use super::input::{given_value, read_value};
+use crate::cli::object::open_user_object;
 use crate::entry::check_start;
 use crate::failure::Outcome;
 use crate::output::{json, line, printed};
@@ -256,7 +257,7 @@ impl KvArguments {
                         expect: None,
                     },
                 };
-                let map = Map::open(&objects, name).await?;
+                let map: Map = open_user_object(&objects, name).await?;
                 write_key(context, &map, &update, &retry, &fenced).await
             }
             KvCommand::Delete { key, retry, fenced } => {
@@ -264,14 +265,17 @@ impl KvArguments {
                 let map = find_map(&objects, name).await?;
                 write_key(context, &map, &update, &retry, &fenced).await
             }
-            KvCommand::Cas(cas) => cas.run(context, &Map::open(&objects, name).await?).await,
+            KvCommand::Cas(cas) => {
+                cas.run(context, &open_user_object(&objects, name).await?)
+                    .await
+            }
             KvCommand::Txn {
                 file,
                 retry,
                 fenced,
             } => Box::pin(txn::run(context, &objects, name, &file, &retry, &fenced)).await,
             KvCommand::Import { file } => {
-                import::import(context, &Map::open(&objects, name).await?, &file).await
+                import::import(context, &open_user_object(&objects, name).await?, &file).await
             }
             KvCommand::Values(values) => values.run(context, &objects, name).await,
             KvCommand::Lease(lease) => lease.run(context, &objects, name).await,
@@ -322,7 +326,7 @@ impl KvArguments {
 /// Opens a map to wait for its changes. A writer creates it if needed; a reader cannot.
 async fn open_for_watch(objects: &Objects, name: &str) -> Outcome<Map> {
     if objects.log().caller().role >= Role::Writer {
-        return Ok(Map::open(objects, name).await?);
+        return open_user_object(objects, name).await;
     }
     find_map(objects, name).await
 }

@@ -23,6 +23,7 @@ use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, decode, encode};
 use crate::cli::input::open;
 use crate::cli::lock::LockFence;
+use crate::cli::object::open_user_object;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::kafka::TOPICS;
 
@@ -332,7 +333,7 @@ impl OpenMaps<'_> {
         if let Some(map) = self.open.get(name) {
             return Ok(map.clone());
         }
-        let map = Map::open(self.objects, name).await?;
+        let map: Map = open_user_object(self.objects, name).await?;
         self.open.insert(name.to_owned(), map.clone());
         Ok(map)
     }

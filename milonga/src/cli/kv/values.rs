@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::failures::find_map;
 use crate::cli::context::CommandContext;
+use crate::cli::object::open_user_object;
 use crate::failure::Outcome;
 use crate::size::parse_size;
 
@@ -77,7 +78,7 @@ impl ValueStorage {
         name: &str,
     ) -> Outcome {
         let map = if self.in_log_from.is_some() || self.in_memory {
-            let map = Map::open(objects, name).await?;
+            let map: Map = open_user_object(objects, name).await?;
             map.keep_in_log(self.in_log_from).await?;
             map
         } else {

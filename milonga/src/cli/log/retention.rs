@@ -16,8 +16,10 @@ use milonga_wire::Position;
 
 use crate::cli::arguments::TimeArgument;
 use crate::cli::context::CommandContext;
+use crate::cli::cursor::is_feed_cursor;
 use crate::failure::{Failure, Outcome};
 use crate::front_ends::with_keyspaces;
+use crate::mirror::is_mirror_cursor;
 use crate::output::{notice, printed};
 use crate::size::{parse_size, parse_size_with_unit};
 
@@ -187,6 +189,11 @@ pub(super) async fn trim_by_force(
     for need in forced.lose {
         let (what, from) = (need.what, need.from);
         notice(format_args!("{what} needed positions from {from} on"));
+        if what.strip_prefix("cursor ").is_some_and(is_feed_cursor) {
+            notice(format_args!(
+                "that change feed may lose all changes that it lacks, also those above {to}; its consumers must read the map again"
+            ));
+        }
     }
     report_lost(&forced.lost);
     let (trimmed, held_by) = (forced.trimmed, None);
@@ -225,12 +232,19 @@ pub(crate) fn print_trim(context: &CommandContext, kept: &TrimResult, hint: &str
 
 fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> String {
     let (what, from) = (&need.what, need.from);
+    let hint = match what.strip_prefix("cursor ") {
+        Some(name) if is_mirror_cursor(name) => {
+            "let its `milonga cluster mirror` catch up, or give the mirror up with `milonga cursor delete`"
+        }
+        Some(name) if is_feed_cursor(name) => {
+            "run `milonga kafka` until that change feed has caught up; with --force it may lose all changes that it lacks, also those above the position"
+        }
+        Some(_) => "move it with `milonga cursor set`, or delete it",
+        None => hint,
+    };
     let why = match need.until {
         Some(until) => format!(
             "{what} keeps positions from {from} on for a roll-back, until the log reaches {until}; --snapshots --force passes them, but also deletes the records of Kafka there, and those that cursors have not read"
-        ),
-        None if what.starts_with("cursor ") => format!(
-            "{what} needs positions from {from} on; move it with `milonga cursor set`, or delete it"
         ),
         None if what.starts_with("pin ") => format!(
             "{what} keeps positions from {from} on for a roll-back or a reader of a snapshot; if its process has died, it expires within an hour"

@@ -1,0 +1,221 @@
+//! The processes of a command under `lock run`, and the guard that kills them.
+//!
+//! - RUN-1 No process of the command runs on once its lease has ended, or `lock run` was killed. Two
+//!   kinds of orphans are not found: daemons in another session, and those without the mark outside a
+//!   process group that the command has to itself.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt;
+use std::process::{ChildStdin, Stdio};
+use std::sync::LazyLock;
+
+use rustix::process::{Pid, Signal, getpgrp, kill_process, kill_process_group};
+use rustix::termios::tcgetpgrp;
+use serde::{Deserialize, Serialize};
+
+use crate::failure::{Failure, Outcome};
+
+/// Fields of `/proc/PID/stat`, counted from the first behind the name.
+const STATE: usize = 0;
+const GROUP: usize = 2;
+const SESSION: usize = 3;
+/// Searches for processes to kill. Those of another user survive, and may start ever new ones.
+const SEARCHES_MAX: usize = 16;
+
+/// The command that runs under a lock.
+#[derive(Serialize, Deserialize)]
+pub(super) struct LockedCommand {
+    pub(super) pid: i32,
+    /// The process group of `lock run`, or one of its own.
+    pub(super) group: i32,
+    /// Name of an environment variable that identifies its orphans. Nested runs each add their own.
+    pub(super) mark: String,
+}
+
+impl LockedCommand {
+    /// The command and its descendants, except daemons.
+    pub(super) fn processes(&self) -> impl Iterator<Item = Pid> {
+        let all = self.all_processes().into_iter();
+        all.filter(|it| is_in_this_session(it.as_raw_pid()))
+    }
+
+    /// The command, its orphans, and the descendants of both.
+    fn all_processes(&self) -> Vec<Pid> {
+        let mark = format!("{}=", self.mark);
+        let is_marked = |pid: i32| {
+            let all = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+            all.split(|byte| *byte == 0)
+                .any(|it| it.starts_with(mark.as_bytes()))
+        };
+        let session = numbered_entries("/proc").filter(|pid| is_in_this_session(*pid));
+        let own = session.filter(|pid| group_of(*pid) == Some(self.pid) || is_marked(*pid));
+        process_trees(own.chain([self.pid]).collect())
+    }
+
+    /// True for a process that [`Self::signal_group`] reaches. A command may leave the group of `lock run`.
+    pub(super) fn is_in_group(&self, process: Pid) -> bool {
+        group_of(process.as_raw_pid()).is_some_and(|it| it == self.group || it == self.pid)
+    }
+
+    /// Sends a signal to the command's processes in its group. Others are left to their parents, which
+    /// may stop them in some order.
+    pub(super) fn signal_group(&self, signal: Signal) {
+        if let Some(group) = Pid::from_raw(self.group).filter(|_| self.group == self.pid) {
+            let _ = kill_process_group(group, signal);
+        } else {
+            let mut members = self.all_processes();
+            members.retain(|it| self.is_in_group(*it));
+            signal_each(&members, signal);
+        }
+    }
+
+    /// Kills all its processes, also those that are started meanwhile (RUN-1).
+    pub(super) fn kill(&self) {
+        let mut killed = BTreeSet::new();
+        for _ in 0..SEARCHES_MAX {
+            let mut found = self.all_processes();
+            found.retain(|it| killed.insert(it.as_raw_pid()));
+            if found.is_empty() {
+                return;
+            }
+            if let Some(group) = Pid::from_raw(self.pid) {
+                let _ = kill_process_group(group, Signal::KILL);
+            }
+            signal_each(&found, Signal::KILL);
+        }
+    }
+}
+
+fn group_of(pid: i32) -> Option<i32> {
+    process_stat(pid, GROUP)?.parse().ok()
+}
+
+/// Reads `/proc`, as in a container the leader of a session or group may have the id 0.
+fn is_in_this_session(pid: i32) -> bool {
+    static OWN: LazyLock<Option<String>> =
+        LazyLock::new(|| process_stat(std::process::id().cast_signed(), SESSION));
+    process_stat(pid, SESSION) == *OWN
+}
+
+/// Starts the process that kills the command if this one is killed: nothing renews the lock then,
+/// and another `lock run` takes it.
+pub(super) fn start_guard() -> Outcome<ChildStdin> {
+    let guard = || {
+        // By this path the program is found after an upgrade, too: the wait for a lock may be long.
+        let mut guard = std::process::Command::new("/proc/self/exe");
+        guard.args(["lock", "guard"]).stdin(Stdio::piped());
+        guard.stdout(Stdio::null()).stderr(Stdio::null());
+        guard.process_group(0).spawn()
+    };
+    let guard = guard().map_err(|why| Failure::failed(format!("cannot start a guard: {why}")))?;
+    Ok(guard.stdin.expect("it is piped"))
+}
+
+/// Waits until `lock run` closes the pipe, then kills the command if it is still running.
+pub(super) fn run_guard() -> Outcome {
+    let mut input = String::new();
+    let read = io::stdin().read_to_string(&mut input);
+    read.map_err(Failure::failed)?;
+    let mut lines = input.lines();
+    let started = lines.next().map(serde_json::from_str::<LockedCommand>);
+    if let (Some(Ok(started)), None) = (started, lines.next()) {
+        started.kill();
+    }
+    Ok(())
+}
+
+/// Tells whether this process group may read from the terminal.
+pub(super) fn has_terminal() -> bool {
+    let terminal = std::fs::File::open("/dev/tty").ok();
+    let group = terminal.and_then(|terminal| tcgetpgrp(terminal).ok());
+    group == Some(getpgrp())
+}
+
+pub(super) fn signal_each(processes: &[Pid], signal: Signal) {
+    for process in processes {
+        let _ = kill_process(*process, signal);
+    }
+}
+
+/// False for a process that has exited, even if it was not waited for: a container may never do that.
+pub(super) fn is_running(process: Pid) -> bool {
+    process_stat(process.as_raw_pid(), STATE).is_some_and(|state| state != "Z")
+}
+
+fn process_stat(pid: i32, field: usize) -> Option<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let (_, fields) = stat.rsplit_once(") ")?;
+    fields.split(' ').nth(field).map(str::to_owned)
+}
+
+/// The processes or threads in a directory of `/proc`.
+fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten();
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+}
+
+/// Processes and their living descendants, each once.
+fn process_trees(mut unvisited: Vec<i32>) -> Vec<Pid> {
+    let mut all = BTreeSet::new();
+    while let Some(pid) = unvisited.pop() {
+        if !all.insert(pid) {
+            continue;
+        }
+        // Each thread has its own children.
+        for thread in numbered_entries(&format!("/proc/{pid}/task")) {
+            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/children"));
+            let children = children.unwrap_or_default();
+            unvisited.extend(children.split_whitespace().flat_map(str::parse::<i32>));
+        }
+    }
+    all.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Child, Command};
+
+    use super::*;
+
+    /// Starts a shell in the group of this test, as under a terminal. A `read` ends with the child's stdin.
+    fn shell(script: &str, mark: &str) -> Child {
+        let mut shell = Command::new("bash");
+        shell.args(["-c", script]).env(mark, "");
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        shell.spawn().unwrap()
+    }
+
+    /// Regression: in a terminal, a worker that outlived its shell ran on under the next holder.
+    #[test]
+    fn orphans_of_the_command_are_found_and_no_other_members_of_its_group() {
+        let (mark, group) = (
+            format!("MARK_{}", std::process::id()),
+            getpgrp().as_raw_pid(),
+        );
+        let mut other = shell("read", &format!("{mark}_0"));
+        let mut command = shell("read <&0 >/dev/null & echo $!", &mark);
+        let _stdin = command.stdin.take();
+        let pid = command.id().cast_signed();
+        let printed = String::from_utf8(command.wait_with_output().unwrap().stdout).unwrap();
+
+        let command = LockedCommand { pid, group, mark };
+        let found = command.processes();
+
+        let found: Vec<String> = found.map(|it| it.as_raw_pid().to_string()).collect();
+        assert_eq!(found, [printed.trim()]);
+        other.wait().unwrap();
+    }
+
+    /// Programs in Java and Go start their workers from any thread.
+    #[test]
+    fn children_of_all_threads_are_found() {
+        let thread = std::thread::spawn(|| {
+            let mut child = shell("read", "OTHER");
+            let found = process_trees(vec![std::process::id().cast_signed()]);
+            child.wait().unwrap();
+            found.contains(&Pid::from_child(&child))
+        });
+        assert!(thread.join().unwrap());
+    }
+}
