@@ -244,3 +244,52 @@ fn workers_in_other_process_groups_end_with_their_lock() {
         running.wait().unwrap();
     }
 }
+
+/// RUN-1. Regression: a job that a worker started after the signal ran on under the next holder.
+#[test]
+fn jobs_that_start_while_a_command_stops_end_before_its_lock() {
+    use rustix::process::{Pid, Signal, kill_process};
+
+    let dev = Dev::start(&SMALL);
+    let job = "set -m; (sleep 60 && echo survived) & exit";
+    let script = format!("trap '{job}' TERM; sh -c 'echo started; exec sleep 99' & wait");
+    let mut running = milonga()
+        .env("MILONGA_CLUSTER", dev.file("milonga.toml"))
+        .args(["lock", "run", "l", "--", "bash", "-c", &script])
+        .stdin(std::process::Stdio::null())
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut said = BufReader::new(running.stdout.take().unwrap()).lines();
+    assert_eq!(said.next().unwrap().unwrap(), "started");
+
+    kill_process(Pid::from_child(&running), Signal::TERM).unwrap();
+
+    assert!(said.next().is_none());
+    running.wait().unwrap();
+}
+
+/// RUN-1. Regression: a `lock run` that was killed right after it had started the command left it running.
+#[test]
+fn a_guard_that_knows_only_the_mark_kills_the_command() {
+    use std::io::Write;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Command, Stdio};
+
+    let mark = format!("MARK_{}", std::process::id());
+    let mut command = Command::new("sleep")
+        .arg("60")
+        .env(&mark, "")
+        .spawn()
+        .unwrap();
+    let guard = milonga()
+        .args(["lock", "guard"])
+        .stdin(Stdio::piped())
+        .spawn();
+    let mut guard = guard.unwrap();
+
+    writeln!(guard.stdin.take().unwrap(), "{mark}").unwrap();
+
+    assert_eq!(command.wait().unwrap().signal(), Some(9));
+    guard.wait().unwrap();
+}

@@ -286,7 +286,7 @@ async fn run_locked(
     if !shares_group {
         child.process_group(0);
     }
-    let spawned = start_guard().and_then(|guard| {
+    let spawned = start_guard(&mark).and_then(|guard| {
         let spawned = child.spawn();
         let failed = |why| Failure::failed(format!("cannot run `{program}`: {why}"));
         Ok((guard, spawned.map_err(failed)?))
@@ -318,7 +318,7 @@ async fn run_locked(
                 _ if ended.is_some() && was_asked => signal_each(&stopping, signal),
                 Signal::INT | Signal::QUIT | Signal::TERM => {
                     was_asked = true;
-                    stopping.extend(started.processes());
+                    started.add_new_processes(&mut stopping);
                     // The terminal sends the other two to the whole group.
                     if signal == Signal::TERM || !shares_group {
                         started.signal_group(signal);
@@ -330,7 +330,7 @@ async fn run_locked(
                 let status = ended.insert(status.map_err(Failure::failed)?);
                 // The command may die of a Ctrl-C before that arrives here.
                 if shares_group && status.signal() == Some(Signal::INT.as_raw()) {
-                    stopping.extend(started.processes());
+                    started.add_new_processes(&mut stopping);
                 }
                 if !is_ending && stopping.iter().any(|process| is_running(*process)) {
                     notice("waiting for the command's other processes; Ctrl-C kills them");
@@ -343,20 +343,23 @@ async fn run_locked(
                     started.kill();
                 } else if left < GRACE_MAX.min(lease / 4) && !is_ending {
                     is_ending = true;
-                    stopping.extend(started.processes());
+                    started.add_new_processes(&mut stopping);
                     started.signal_group(Signal::TERM);
                 }
             }
         }
+        let is_stopping = was_asked || !stopping.is_empty();
         stopping.retain(|process| is_running(*process));
-        if let Some(status) = ended.filter(|_| is_ending || stopping.is_empty()) {
-            break status;
-        }
-        // No parent is left to stop the workers in other process groups.
-        if ended.is_some() && !are_all_asked && !stopping.iter().any(|it| started.is_in_group(*it))
-        {
+        let Some(status) = ended else { continue };
+        are_all_asked &= !stopping.is_empty();
+        // No parent is left to stop the workers in other process groups, or those that began after the signal.
+        if is_stopping && !are_all_asked && !stopping.iter().any(|it| started.is_in_group(*it)) {
             are_all_asked = true;
+            started.add_new_processes(&mut stopping);
             signal_each(&stopping, Signal::TERM);
+        }
+        if is_ending || stopping.is_empty() {
+            break status;
         }
     };
     // The guard may have exited already.

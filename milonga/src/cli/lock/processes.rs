@@ -1,11 +1,11 @@
 //! The processes of a command under `lock run`, and the guard that kills them.
 //!
-//! - RUN-1 No process of the command runs on once its lease has ended, or `lock run` was killed. Two
-//!   kinds of orphans are not found: daemons in another session, and those without the mark outside a
-//!   process group that the command has to itself.
+//! - RUN-1 No process of the command runs on once its lease has ended, or `lock run` was stopped or killed.
+//!   Two kinds of orphans are not found: daemons in another session, and those without the mark outside a
+//!   process group that the command has to itself. A command that ends by itself may leave any.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, Stdio};
 use std::sync::LazyLock;
@@ -34,22 +34,18 @@ pub(super) struct LockedCommand {
 }
 
 impl LockedCommand {
-    /// The command and its descendants, except daemons.
-    pub(super) fn processes(&self) -> impl Iterator<Item = Pid> {
-        let all = self.all_processes().into_iter();
-        all.filter(|it| is_in_this_session(it.as_raw_pid()))
+    /// Adds its running processes to `known`, except daemons. Workers may start others while they stop.
+    pub(super) fn add_new_processes(&self, known: &mut Vec<Pid>) {
+        let mut found = self.all_processes();
+        found.retain(|it| is_in_this_session(it.as_raw_pid()) || self.is_in_group(*it));
+        found.retain(|it| is_running(*it) && !known.contains(it));
+        known.extend(found);
     }
 
     /// The command, its orphans, and the descendants of both.
     fn all_processes(&self) -> Vec<Pid> {
-        let mark = format!("{}=", self.mark);
-        let is_marked = |pid: i32| {
-            let all = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            all.split(|byte| *byte == 0)
-                .any(|it| it.starts_with(mark.as_bytes()))
-        };
-        let session = numbered_entries("/proc").filter(|pid| is_in_this_session(*pid));
-        let own = session.filter(|pid| group_of(*pid) == Some(self.pid) || is_marked(*pid));
+        let own = numbered_entries("/proc")
+            .filter(|pid| group_of(*pid) == Some(self.pid) || is_marked(*pid, &self.mark));
         process_trees(own.chain([self.pid]).collect())
     }
 
@@ -87,6 +83,14 @@ impl LockedCommand {
     }
 }
 
+/// True for a process of this session with `mark` in its environment.
+fn is_marked(pid: i32, mark: &str) -> bool {
+    let environment = || std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let is_mark =
+        |variable: &[u8]| matches!(variable.strip_prefix(mark.as_bytes()), Some([b'=', ..]));
+    is_in_this_session(pid) && environment().split(|byte| *byte == 0).any(is_mark)
+}
+
 fn group_of(pid: i32) -> Option<i32> {
     process_stat(pid, GROUP)?.parse().ok()
 }
@@ -99,17 +103,17 @@ fn is_in_this_session(pid: i32) -> bool {
 }
 
 /// Starts the process that kills the command if this one is killed: nothing renews the lock then,
-/// and another `lock run` takes it.
-pub(super) fn start_guard() -> Outcome<ChildStdin> {
+/// and another `lock run` takes it. The guard reads lines: the mark, the started command, and its end.
+pub(super) fn start_guard(mark: &str) -> Outcome<ChildStdin> {
     let guard = || {
         // By this path the program is found after an upgrade, too: the wait for a lock may be long.
         let mut guard = std::process::Command::new("/proc/self/exe");
         guard.args(["lock", "guard"]).stdin(Stdio::piped());
         guard.stdout(Stdio::null()).stderr(Stdio::null());
-        guard.process_group(0).spawn()
+        let mut pipe = guard.process_group(0).spawn()?.stdin.expect("it is piped");
+        writeln!(pipe, "{mark}").map(|()| pipe)
     };
-    let guard = guard().map_err(|why| Failure::failed(format!("cannot start a guard: {why}")))?;
-    Ok(guard.stdin.expect("it is piped"))
+    guard().map_err(|why| Failure::failed(format!("cannot start a guard: {why}")))
 }
 
 /// Waits until `lock run` closes the pipe, then kills the command if it is still running.
@@ -117,11 +121,20 @@ pub(super) fn run_guard() -> Outcome {
     let mut input = String::new();
     let read = io::stdin().read_to_string(&mut input);
     read.map_err(Failure::failed)?;
-    let mut lines = input.lines();
-    let started = lines.next().map(serde_json::from_str::<LockedCommand>);
-    if let (Some(Ok(started)), None) = (started, lines.next()) {
-        started.kill();
-    }
+    let running = match input.lines().collect::<Vec<_>>()[..] {
+        // `lock run` died before it could name the command, which may have started.
+        [mark] => numbered_entries("/proc")
+            .filter(|pid| is_marked(*pid, mark))
+            .map(|pid| LockedCommand {
+                pid,
+                group: pid,
+                mark: mark.to_owned(),
+            })
+            .collect(),
+        [_, started] => Vec::from_iter(serde_json::from_str(started)),
+        _ => vec![],
+    };
+    running.iter().for_each(LockedCommand::kill);
     Ok(())
 }
 
@@ -199,12 +212,34 @@ mod tests {
         let pid = command.id().cast_signed();
         let printed = String::from_utf8(command.wait_with_output().unwrap().stdout).unwrap();
 
-        let command = LockedCommand { pid, group, mark };
-        let found = command.processes();
+        let found = processes(LockedCommand { pid, group, mark });
 
-        let found: Vec<String> = found.map(|it| it.as_raw_pid().to_string()).collect();
         assert_eq!(found, [printed.trim()]);
         other.wait().unwrap();
+    }
+
+    /// Regression: in a terminal, the workers of a command under `setsid` counted as daemons.
+    #[test]
+    fn workers_of_a_command_with_its_own_session_are_found() {
+        let mut command = shell(
+            "exec setsid bash -c 'read <&0 >/dev/null & echo $!'",
+            "OTHER",
+        );
+        let _stdin = command.stdin.take();
+        let (pid, group) = (command.id().cast_signed(), getpgrp().as_raw_pid());
+        let printed = String::from_utf8(command.wait_with_output().unwrap().stdout).unwrap();
+
+        let mark = "ABSENT".to_owned();
+        assert_eq!(
+            processes(LockedCommand { pid, group, mark }),
+            [printed.trim()]
+        );
+    }
+
+    fn processes(command: LockedCommand) -> Vec<String> {
+        let mut found = vec![];
+        command.add_new_processes(&mut found);
+        found.iter().map(|it| it.as_raw_pid().to_string()).collect()
     }
 
     /// Programs in Java and Go start their workers from any thread.
