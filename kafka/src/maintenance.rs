@@ -184,15 +184,36 @@ impl Frontend {
         Ok(())
     }
 
-    /// Sets `retention.ms` of all topics of all namespaces to no limit, without a front end: the first
-    /// one on a restored backup would delete its old records.
+    /// The namespaces that a front end has served in this cluster, not only in one that it was copied from.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn served_namespaces(objects: &Objects) -> Result<Vec<String>, OpenError> {
+        let (own, mut served) = (objects.log().caller().cluster.to_string(), vec![]);
+        for (name, listed) in objects.all().await? {
+            if listed.kind == Catalog::KIND
+                && let Some(owner) = objects
+                    .find::<RegisterState>(&format!("{name}/cluster"))
+                    .await?
+                && owner.get().await?.is_some_and(|it| it.value == own)
+            {
+                served.push(name);
+            }
+        }
+        Ok(served)
+    }
+
+    /// Sets `retention.ms` of all topics to no limit, without a front end: the first one on a restored
+    /// backup would delete its old records. Leaves the namespaces in `except` unchanged.
     ///
     /// # Errors
     /// [`OpenError`]. Some topics may have been changed; call it again.
-    pub async fn keep_old_records(objects: &Objects) -> Result<(), OpenError> {
+    pub async fn keep_old_records(objects: &Objects, except: &[String]) -> Result<(), OpenError> {
         Self::register(objects);
         let all = objects.all().await?.into_iter();
-        for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
+        for (_, listed) in
+            all.filter(|(name, it)| it.kind == Catalog::KIND && !except.contains(name))
+        {
             let catalog: View<Catalog> = objects.host(listed.stream);
             let topics = catalog.read(|it| it.topics.keys().cloned().collect::<Vec<_>>());
             let unlimited = async |name: &String| {

@@ -53,7 +53,14 @@ impl PendingRestore {
             ));
         }
         if control::is_restored(log, saved.identity(), end).await {
-            self.finish(log).await;
+            // Their topics may have new limits, which an operator has set on purpose.
+            let served = Frontend::served_namespaces(&Objects::new(log)).await?;
+            for name in served.iter().filter(|_| self.keeps_all) {
+                notice(format_args!(
+                    "the Kafka namespace `{name}` is in use; its topics keep their `retention.ms`"
+                ));
+            }
+            self.finish(log, &served).await;
             return Ok(None);
         }
         if self.keeps_all && end > Position::FIRST {
@@ -64,12 +71,13 @@ impl PendingRestore {
             log.append_batch(&[record], &[policy.stream()]).await?;
         }
         let restored = control::init_from_backup(log, genesis, saved, end, progress).await?;
-        self.finish(log).await;
+        self.finish(log, &[]).await;
         Ok(Some(restored))
     }
 
-    /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
-    async fn finish(&mut self, log: &Log) {
+    /// The steps after the copy. Each may be repeated, also in a cluster that is in use. Kafka's namespaces in
+    /// `served` stay unchanged.
+    async fn finish(&mut self, log: &Log, served: &[String]) {
         let policy = RetentionPolicy::of(&Objects::new(log));
         // A stream that begins above `end` seems to have had records below the trim point.
         match policy.remove_lost().await {
@@ -84,7 +92,7 @@ impl PendingRestore {
         let retention = policy.read(RetentionState::retention).await;
         let kafka = Frontend::parts(policy.objects()).await;
         if self.keeps_all {
-            let kept = Box::pin(Frontend::keep_old_records(policy.objects())).await;
+            let kept = Box::pin(Frontend::keep_old_records(policy.objects(), served)).await;
             if let Err(why) = kept {
                 notice(format_args!(
                     "warning: Kafka's topics may have kept their `retention.ms` ({why}); repeat the command before a front end deletes their old records"

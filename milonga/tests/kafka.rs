@@ -186,10 +186,17 @@ fn a_repeated_restore_carries_out_its_last_steps() {
         |flag| restored.run(&[&["cluster", "restore", &backup, flag], &servers[..]].concat());
 
     repeat("--to=1").refused(4, &["expected blank ones"]);
-    repeat("--keep-all").refused(4, &["complete now"]);
+    repeat("--keep-all").refused(4, &["last steps"]);
 
     assert!(!has_age_limit(&restored));
     restored.run(&["cursor", "get", "mirror-0123abcd"]).done();
+
+    // Regression: a later repetition removed the limits that were set since.
+    let setting = b"\0\0\0\x01\0\x0cretention.ms\0\x09604800000\0";
+    let alter = [&TOPIC[..4], &[2], &TOPIC[4..], setting].concat();
+    Frontend::start(&restored).ask((33, 1), &alter);
+    repeat("--keep-all").refused(4, &["last steps"]);
+    assert!(has_age_limit(&restored));
 }
 
 fn has_age_limit(dev: &Dev) -> bool {

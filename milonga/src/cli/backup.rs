@@ -74,7 +74,7 @@ impl RestoreArguments {
         bar.finish_and_clear();
         // A success would suggest that the log is back at the state of the backup.
         let restored = restored.ok_or_else(|| Failure::conflict(
-            "this backup was restored here before, and the restore is complete now; later records were kept; to return to the backup, use blank servers",
+            "this backup was restored here before, so only the last steps were repeated; later records were kept; to return to the backup, use blank servers",
         ))?;
         print_layout(context, &restored.layout, "restored")
     }
