@@ -1083,6 +1083,16 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     assert_eq!(created, Err(KafkaError::InvalidPartitions));
 }
 
+/// Regression: the feed created a map under the name of the lock for snapshots, which prevented all of them.
+#[tokio::test(start_paused = true)]
+async fn a_change_feed_of_an_internal_object_is_refused() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+    let source = format!("map:{}", milonga_objects::retention::SNAPSHOT_LOCK);
+    let settings = [(crate::settings::CHANGES.to_owned(), source)];
+    let created = front.create_topic("feed", None, settings.into()).await;
+    assert_eq!(created, Err(KafkaError::InvalidConfig));
+}
+
 /// Regression: one request could create more partitions than any front end had memory to list.
 #[tokio::test(start_paused = true)]
 async fn the_partitions_of_all_topics_are_limited() {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use milonga_objects::directory::INTERNAL_PREFIX;
+
 use crate::error::KafkaError;
 use crate::partition::RetentionLimits;
 
@@ -58,6 +60,16 @@ pub(crate) fn explain_invalid(name: &str, value: Option<&str>) -> Option<String>
         "retention.bytes" | "retention.ms" => (value.parse::<i64>().is_ok(), "a whole number"),
         // Here -1 would not stand for no limit, but for no time at all.
         "delete.retention.ms" => (value.parse::<i64>().is_ok_and(|ms| ms >= 0), "0 or more"),
+        CHANGES
+            if value
+                .strip_prefix("map:")
+                .is_some_and(|it| it.starts_with(INTERNAL_PREFIX)) =>
+        {
+            (
+                false,
+                "a user's map: names that begin with `milonga/` are reserved",
+            )
+        }
         CHANGES => {
             let is_known = matches!(value.split_once(':'), Some(("map" | "etcd", _)));
             (is_known, "`map:NAME` or `etcd:PREFIX`")

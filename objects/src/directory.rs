@@ -15,6 +15,8 @@ use crate::{Object, ObjectPart, Objects, PartVersion, View};
 
 /// Bytes of the longest name.
 pub const NAME_BYTES_MAX: usize = 255;
+/// Prefix of the names of Milonga's own objects. Users' objects must not have it.
+pub const INTERNAL_PREFIX: &str = "milonga/";
 /// Pause between two checks of [`View::removed`].
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 

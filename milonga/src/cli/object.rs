@@ -4,6 +4,7 @@ use clap::ValueEnum;
 use milonga_client::Position;
 use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
+use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::lock::LockState;
 use milonga_objects::map::MapState;
 use milonga_objects::retention::SNAPSHOT_LOCK;
@@ -119,7 +120,7 @@ impl ObjectCommand {
 
 /// Opens an object for a command that writes, and creates it if there is none.
 pub(super) async fn open_user_object<O: Object>(objects: &Objects, name: &str) -> Outcome<View<O>> {
-    if name.starts_with("milonga/") {
+    if name.starts_with(INTERNAL_PREFIX) {
         return Err(Failure::usage(
             "names that begin with `milonga/` are reserved for internal objects; choose another one",
         ));

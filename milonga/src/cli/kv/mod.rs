@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Subcommand;
 use milonga_client::Position;
+use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::map::{ExpectedValue, Keys, MapOutcome, MapUpdate};
 use milonga_objects::{Map, Objects, UpdateOutcome};
 use milonga_wire::Role;
@@ -325,7 +326,7 @@ impl KvArguments {
 
 /// Opens a map to wait for its changes. A writer creates it if needed; a reader cannot.
 async fn open_for_watch(objects: &Objects, name: &str) -> Outcome<Map> {
-    if objects.log().caller().role >= Role::Writer {
+    if objects.log().caller().role >= Role::Writer && !name.starts_with(INTERNAL_PREFIX) {
         return open_user_object(objects, name).await;
     }
     find_map(objects, name).await
