@@ -79,6 +79,8 @@ struct LastExamination {
 #[derive(Clone, Copy)]
 enum SnapshotOutcome {
     NotDue,
+    /// At its present rate of updates, it is not due before the log has grown by so many positions.
+    DueAfter(u64),
     Written {
         /// For a map, the bytes of its values in the log.
         value_bytes: Option<u64>,
@@ -252,7 +254,11 @@ impl SnapshotWriter {
             outcome: Some(SnapshotOutcome::NotDue),
         });
         let then = last.log_size;
-        let has_grown = now.end.since(then.end) >= every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
+        let mut positions = every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
+        if let Some(SnapshotOutcome::DueAfter(expected)) = last.outcome {
+            positions = positions.max(expected);
+        }
+        let has_grown = now.end.since(then.end) >= positions;
         if !has_grown && now.bytes - then.bytes < every.bytes {
             return Ok(false);
         }
@@ -384,7 +390,12 @@ impl SnapshotWriter {
         let every = self.every.for_size(history.snapshot_bytes());
         let is_due = every.is_reached_by(view.unsaved());
         if !candidate.blocks_trim && !is_due {
-            return Ok(SnapshotOutcome::NotDue);
+            // Each examination loads the whole object.
+            let updates = view.unsaved().updates;
+            let positions = self.log_size.end.since(history.as_of());
+            let per_position = updates.div_ceil(positions.max(1)).max(1);
+            let missing = every.updates.saturating_sub(updates);
+            return Ok(SnapshotOutcome::DueAfter(missing / per_position));
         }
         let map =
             (history.object.kind == MapState::KIND).then(|| objects.host(history.object.stream));
@@ -498,6 +509,36 @@ mod tests {
 
         let manifests = snapshot::manifests(&log, counters[0].named()).await;
         assert_eq!(manifests.unwrap().len(), 1);
+    }
+
+    /// Regression: a large object was loaded sixteen times for each of its snapshots.
+    #[tokio::test(start_paused = true)]
+    async fn a_steadily_updated_object_is_loaded_twice_for_a_snapshot() {
+        let cluster = Cluster::new(1, 1, 1);
+        let (log, counters) = many_counters(&cluster, 1).await;
+        let (counter, mut writer) = (&counters[0], caretaker(&cluster));
+        let every = SnapshotInterval {
+            updates: 1_600,
+            ..EVERY
+        };
+        let (mut examinations, mut rounds) = (BTreeSet::new(), 0);
+
+        while snapshot::manifests(&log, counter.named())
+            .await
+            .unwrap()
+            .is_empty()
+        {
+            join_all((0..100).map(|_| counter.add(1))).await;
+            let histories = writer.policy.histories().await.unwrap();
+            writer
+                .write_due(histories, Position::FIRST, every)
+                .await
+                .unwrap();
+            examinations.insert(writer.examined[counter.named()].log_size.end);
+            rounds += 1;
+        }
+
+        assert_eq!((rounds, examinations.len()), (16, 2));
     }
 
     /// The memory of a task is bounded by that of one large object, or of a few small ones.

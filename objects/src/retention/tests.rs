@@ -441,7 +441,7 @@ async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
     assert!(log.trimmed().await.unwrap() > idle);
 }
 
-/// Counters with one update each. A task may examine an object whenever the log has grown by 40.
+/// Counters with one update each. A task examines an object once the log has grown by 40, and again within 640.
 pub(super) async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
     let objects = Objects::new(&cluster.client(Role::Control));
     let every = SnapshotInterval {
@@ -499,9 +499,8 @@ async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
     let mut caretaker = RetentionTask::new(&Objects::new(&cluster.client(Role::Control)));
     let mut owner = RetentionTask::new(counters[0].objects());
     let appended_by = async |task: &mut RetentionTask| {
-        for _ in 0..40 {
-            log.append("unrelated").await.unwrap();
-        }
+        let unrelated = vec!["unrelated".into(); 640];
+        log.append_batch(&unrelated, &[]).await.unwrap();
         let before = log.end().await.unwrap().counter;
         task.work().await.unwrap();
         log.end().await.unwrap().counter.since(before)
