@@ -212,21 +212,19 @@ impl Keyspace {
 
     /// Adds the version that follows on the newest one of `key`, if it exists.
     fn add(&mut self, key: &Bytes, next: impl FnOnce(Option<&KeyVersion>) -> KeyVersion) {
-        let known = self.keys.get_key_value(key);
-        let newest = known.and_then(|(_, versions)| existing(versions));
-        let mut version = next(newest);
-        let lease_before = newest.map_or(0, |newest| newest.lease);
         // A part of a record would keep all of it in memory.
-        let key = known.map_or_else(|| Bytes::copy_from_slice(key), |(known, _)| known.clone());
+        let entry = self.keys.entry(Bytes::copy_from_slice(key));
+        let key = entry.key().clone();
+        // Most keys are written once, and the first push would make room for four versions.
+        let versions = entry.or_insert_with(|| Vec::with_capacity(1));
+        let mut version = next(existing(versions));
         version.value = version.value.map(|value| Bytes::copy_from_slice(&value));
-        self.bind(&key, lease_before, version.lease);
+        let lease_before = existing(versions).map_or(0, |newest| newest.lease);
+        let lease = version.lease;
         self.bytes += version.bytes(&key);
         self.changes.push_back((version.revision, key.clone()));
-        // Most keys are written once, and the first push would make room for four versions.
-        let versions = self.keys.entry(key);
-        versions
-            .or_insert_with(|| Vec::with_capacity(1))
-            .push(version);
+        versions.push(version);
+        self.bind(&key, lease_before, lease);
     }
 
     /// Makes the changes since the last revision visible as one.
