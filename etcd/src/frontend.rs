@@ -24,6 +24,7 @@ use crate::keyspace::{
 };
 use crate::leases::{LeaseClocks, MEMBER_TTL};
 use crate::proto::{Done, Member, ResponseHeader};
+use crate::request_memory::RequestMemory;
 use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
@@ -130,6 +131,7 @@ pub(crate) struct FrontendState {
     pub(crate) leases: Mutex<LeaseClocks>,
     pub(crate) compacted_bytes: Mutex<CompactedBytes>,
     pub(crate) snapshots: Semaphore,
+    request_memory: RequestMemory,
     /// Cancelled by [`Frontend::end_waiting_calls`].
     pub(crate) stopping: CancellationToken,
 }
@@ -161,6 +163,7 @@ impl Frontend {
             leases: Mutex::default(),
             compacted_bytes: Mutex::default(),
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
+            request_memory: RequestMemory::default(),
             stopping: CancellationToken::new(),
             view,
             info,
@@ -221,6 +224,11 @@ impl Frontend {
             shared: self.shared.clone(),
             caller: caller.cloned(),
         }
+    }
+
+    /// The memory for its requests, which other routes on its listener should share.
+    pub fn request_memory(&self) -> &RequestMemory {
+        &self.shared.request_memory
     }
 
     pub(crate) fn host(&self) -> &Host {

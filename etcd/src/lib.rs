@@ -21,6 +21,7 @@ mod locks;
 mod members;
 mod proto;
 mod quota;
+mod request_memory;
 mod routes;
 mod snapshot;
 mod unary;
@@ -30,6 +31,7 @@ mod watch;
 pub use bolt::BoltError;
 pub use changes::{EtcdChange, KeyChanges, KeyChangesError};
 pub use frontend::{Frontend, FrontendInfo, FrontendLimits};
+pub use request_memory::{BodyError, MemoryShare, RequestMemory};
 pub use routes::EtcdRoutes;
 pub use snapshot::{EtcdSnapshot, ImportError, ImportedKeys};
 

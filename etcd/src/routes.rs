@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Router;
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderName, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
@@ -34,6 +34,7 @@ use crate::frontend::{Answer, Frontend, Messages};
 use crate::json::with_schema_names;
 use crate::large_range::LargeRange;
 use crate::proto::Empty;
+use crate::request_memory::{BodyError, MemoryShare};
 use crate::unary;
 
 /// Largest message that is read at all; smaller ones that are too large get etcd's answer.
@@ -106,8 +107,9 @@ impl Methods {
             // Hundreds of requests wait at a time, so each keeps as little as possible.
             let (durations, body) = (Arc::clone(&grpc_durations), request.into_body());
             Box::pin(async move {
-                let request = match unary::read_message(body, MESSAGE_BYTES_MAX).await {
-                    Ok(request) => request,
+                let read = unary::read_message(front.request_memory(), body, MESSAGE_BYTES_MAX);
+                let (request, _share) = match read.await {
+                    Ok(read) => read,
                     Err(refused) => return Ok(refused.into_http()),
                 };
                 let begun = durations.clock.now();
@@ -124,8 +126,8 @@ impl Methods {
         let json = post(move |request: Request| async move {
             let front = front.called_by(request.extensions().get());
             let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && front.is_cut_off();
-            let request = match read_json(request.into_body()).await {
-                Ok(requests) => requests.into_iter().next().unwrap_or_default(),
+            let (request, _share) = match read_json(&front, request.into_body()).await {
+                Ok((requests, share)) => (requests.into_iter().next().unwrap_or_default(), share),
                 Err(why) => return failure(&why),
             };
             let begun = durations.clock.now();
@@ -173,8 +175,8 @@ impl Methods {
         let json = post(move |request: Request| async move {
             let front = front.called_by(request.extensions().get());
             let needs_log = is_set(&request, REQUIRE_LEADER_JSON);
-            let requests = match read_json::<Q>(request.into_body()).await {
-                Ok(requests) => requests,
+            let (requests, _share) = match read_json::<Q>(&front, request.into_body()).await {
+                Ok(read) => read,
                 Err(why) => return failure(&why),
             };
             let mut answers = call(front.clone(), iter(requests.into_iter().map(Ok)).boxed());
@@ -388,14 +390,23 @@ fn refuse(request: &Request, status: &Status) -> Response {
 }
 
 /// Reads a sequence of JSON objects.
-async fn read_json<M: ApiMessage>(body: Body) -> Result<Vec<M>, Status> {
-    let body: Bytes = to_bytes(body, 2 * MESSAGE_BYTES_MAX)
-        .await
-        .map_err(|why| Status::invalid_argument(why.to_string()))?;
+async fn read_json<M: ApiMessage>(
+    front: &Frontend,
+    body: Body,
+) -> Result<(Vec<M>, MemoryShare), Status> {
+    let body = front
+        .request_memory()
+        .read(body, 2 * MESSAGE_BYTES_MAX)
+        .await;
+    let (body, share) = body.map_err(|why| match why {
+        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
+        BodyError::TooLarge(_) | BodyError::Incomplete => Status::invalid_argument(why.to_string()),
+    })?;
     let values = serde_json::Deserializer::from_slice(&body).into_iter::<Value>();
     let messages = values.map(|value| serde_json::from_value(with_schema_names(value?)));
     let messages: Result<Vec<M>, serde_json::Error> = messages.collect();
-    messages.map_err(|why| Status::invalid_argument(why.to_string()))
+    let messages = messages.map_err(|why| Status::invalid_argument(why.to_string()))?;
+    Ok((messages, share))
 }
 
 fn json_response<P: ApiMessage>(mut answer: P) -> Response {
@@ -457,7 +468,7 @@ fn http_status(code: Code) -> StatusCode {
 mod tests {
     use std::time::Duration;
 
-    use axum::body::BodyDataStream;
+    use axum::body::{BodyDataStream, Bytes, to_bytes};
     use miniature::{Cluster, Fault};
 
     use super::*;
@@ -549,8 +560,9 @@ mod tests {
         let grpc = joined(grpc.into_data_stream()).await;
 
         assert!(serde_json::from_slice::<Value>(&json).unwrap() == json!(expected));
-        let read = unary::read_message::<RangeResponse>(grpc.into(), MESSAGE_BYTES_MAX);
-        assert!(read.await.unwrap() == expected);
+        let memory = front.request_memory();
+        let read = unary::read_message::<RangeResponse>(memory, grpc.into(), MESSAGE_BYTES_MAX);
+        assert!(read.await.unwrap().0 == expected);
     }
 
     /// A front end that lost its log a minute ago.
@@ -619,6 +631,39 @@ mod tests {
             let answer = answer(&front, Request::post("/v3/kv/txn"), txn).await;
             assert_eq!(answer.get("header").is_some(), is_answered, "{answer}");
         }
+    }
+
+    /// ETCD-13. Regression: large puts filled the memory while they waited for the log.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_put_holds_its_memory_until_it_is_answered() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        let _others = front.request_memory().fill(50_000);
+        let json = async |letters: usize| {
+            let put = json!({"key": "YQ==", "value": "A".repeat(letters)});
+            answer(&front, Request::post("/v3/kv/put"), put).await["error"].take()
+        };
+        let grpc = async || {
+            let put = PutRequest {
+                key: "a".into(),
+                value: vec![0; 40_000].into(),
+                ..PutRequest::default()
+            };
+            let length = (put.encoded_len() as u32).to_be_bytes();
+            let body = [&[0], &length[..], &put.encode_to_vec()].concat();
+            let request = Request::post("/etcdserverpb.KV/Put").version(Version::HTTP_2);
+            let request = request.body(Body::from(body)).unwrap();
+            let response = front.routes(Router::new()).call(request).await.unwrap();
+            Status::from_header_map(response.headers()).map(|it| it.code())
+        };
+
+        let after_grpc = tokio::join!(biased; grpc(), json(40_000), json(4));
+        let after_json = tokio::join!(biased; json(40_000), grpc());
+
+        let busy = json!("etcdserver: too many requests");
+        assert_eq!(after_grpc, (None, busy, Value::Null));
+        assert_eq!(after_json, (Value::Null, Some(Code::ResourceExhausted)));
+        assert_eq!(front.read(crate::keyspace::Keyspace::revision).await, Ok(4));
     }
 
     /// Regression: a script that misspelt the field was told that it had resigned.

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::io::Read;
 use std::iter::once;
 
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, BytesMut};
@@ -18,20 +18,27 @@ use http_body_util::StreamBody;
 use prost::Message;
 use tonic::Status;
 
+use crate::error::EtcdError;
 use crate::large_range::LargeRange;
+use crate::request_memory::{BodyError, MemoryShare, RequestMemory};
 
 const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Reads the only message of a request.
 pub(crate) async fn read_message<M: Message + Default>(
+    memory: &RequestMemory,
     body: Body,
     bytes_max: usize,
-) -> Result<M, Status> {
+) -> Result<(M, MemoryShare), Status> {
     let too_large = || Status::resource_exhausted("grpc: received message larger than max");
-    // No client reads the answer to a request that was broken off.
-    let body = to_bytes(body, PREFIX_BYTES + bytes_max).await;
-    let mut body: Bytes = body.map_err(|_| too_large())?;
+    let refused = |why| match why {
+        BodyError::TooLarge(_) => too_large(),
+        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
+        BodyError::Incomplete => Status::cancelled(why.to_string()),
+    };
+    let body = memory.read(body, PREFIX_BYTES + bytes_max).await;
+    let (mut body, mut share) = body.map_err(refused)?;
     let Some((&[compressed, ref length @ ..], _)) = body.split_first_chunk::<PREFIX_BYTES>() else {
         return Err(Status::internal("the request has no message"));
     };
@@ -49,9 +56,11 @@ pub(crate) async fn read_message<M: Message + Default>(
         if bounded.read_to_end(&mut plain).map_err(unknown)? > bytes_max {
             return Err(too_large());
         }
+        memory.grow(&mut share, plain.len()).map_err(refused)?;
         message = plain.into();
     }
-    M::decode(message).map_err(|why| Status::internal(why.to_string()))
+    let message = M::decode(message).map_err(|why| Status::internal(why.to_string()))?;
+    Ok((message, share))
 }
 
 /// An answer with a message, or with the reason why there is none.
@@ -94,7 +103,8 @@ mod tests {
     const BYTES_MAX: usize = 64;
 
     async fn read(request: impl Into<Body>) -> Result<RangeRequest, Status> {
-        read_message(request.into(), BYTES_MAX).await
+        let memory = RequestMemory::default();
+        Ok(read_message(&memory, request.into(), BYTES_MAX).await?.0)
     }
 
     /// A message behind the five bytes that say how it is sent, and how long it is.

@@ -188,7 +188,8 @@ impl EtcdServer {
         let metrics = self.metrics.clone();
         let upkeep = metrics.clone().upkeep(self.log.host().clock.clone());
         let metrics = get(|| async move { metrics.response() });
-        let others = LogApi::new(&self.log).routes().route("/metrics", metrics);
+        let log_api = LogApi::new(&self.log, self.frontend.request_memory());
+        let others = log_api.routes().route("/metrics", metrics);
         let routes = self.frontend.routes(others);
         let stop = async {
             stop.await;

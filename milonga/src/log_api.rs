@@ -18,6 +18,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::{StreamExt, stream};
 use milonga_client::{AppendError, Entry, EntryKind, Log, RecordOutcome, SavedAppend, control};
+use milonga_etcd::{BodyError, RequestMemory};
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::cursors::{Cursor, CursorCondition, CursorOutcome};
@@ -60,6 +61,7 @@ pub(crate) struct LogApi {
     cursors: Cursors,
     names: Arc<Mutex<KnownNames>>,
     tail: Arc<SharedTail>,
+    memory: RequestMemory,
 }
 
 /// Names of streams, as the layout servers know them.
@@ -89,12 +91,13 @@ struct CursorMove {
 }
 
 impl LogApi {
-    pub(crate) fn new(log: &Log) -> Self {
+    pub(crate) fn new(log: &Log, memory: &RequestMemory) -> Self {
         Self {
             log: log.clone(),
             cursors: Cursors::of(&Objects::new(log)),
             names: Arc::default(),
             tail: Arc::default(),
+            memory: memory.clone(),
         }
     }
 
@@ -262,8 +265,12 @@ async fn append(
     let streams = parameters.streams()?;
     check_writer(&client, &streams)?;
     check_not_internal(&streams).map_err(|why| ApiError::new(StatusCode::FORBIDDEN, why))?;
-    let body = to_bytes(body, BODY_BYTES_MAX).await;
-    let body = body.map_err(|why| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why))?;
+    let body = api.memory.read(body, BODY_BYTES_MAX).await;
+    let (body, _share) = body.map_err(|why| match why {
+        BodyError::TooLarge(_) => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why),
+        BodyError::Busy => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why),
+        BodyError::Incomplete => ApiError::bad_request(why),
+    })?;
     let records = match parameters.all("lines").last() {
         None | Some("false") => vec![body],
         Some("true") => lines(&body, LINES_MAX / streams.len().max(1))?,

@@ -1,0 +1,143 @@
+//! Reads the bodies of requests, within a limit for all of them together.
+//!
+//! - ETCD-13 Large requests in flight have [`BYTES_MAX`] together. One that does not fit is refused without
+//!   effect. Small ones, such as those of leases and locks, are not counted.
+//!
+//! Requests do not wait for memory: their unread parts would fill the window of their connection, and
+//! block those that have been admitted.
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use http_body_util::BodyExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Each byte has several copies on its way to the log.
+const BYTES_MAX: usize = 256 << 20;
+/// Largest request that is not counted: a frame of HTTP/2.
+const SMALL_BYTES: usize = 16 << 10;
+
+/// Memory for the requests of one front end. Clones share it.
+#[derive(Clone, Debug)]
+pub struct RequestMemory(Arc<Semaphore>);
+
+/// The share of one request in a [`RequestMemory`]. Keep it until the request is answered.
+#[derive(Debug, Default)]
+pub struct MemoryShare(Option<OwnedSemaphorePermit>);
+
+/// Reason why a body was not read.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum BodyError {
+    /// It exceeds this number of bytes.
+    #[error("the body has more than {0} bytes; send less")]
+    TooLarge(usize),
+    /// Other requests hold the memory. A later attempt may succeed.
+    #[error("too many large requests are in flight; try again")]
+    Busy,
+    /// Its sender stopped before its end.
+    #[error("the body is incomplete")]
+    Incomplete,
+}
+
+impl Default for RequestMemory {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(BYTES_MAX)))
+    }
+}
+
+impl RequestMemory {
+    /// Reads a body of up to `bytes_max`. It is counted as it arrives, so a slow sender holds little.
+    ///
+    /// # Errors
+    /// [`BodyError`].
+    pub async fn read(
+        &self,
+        mut body: Body,
+        bytes_max: usize,
+    ) -> Result<(Bytes, MemoryShare), BodyError> {
+        let (mut length, mut kept) = (0, Ok((vec![], MemoryShare::default())));
+        while let Some(frame) = body.frame().await {
+            let frame = frame.or(Err(BodyError::Incomplete))?;
+            let part = frame.into_data().unwrap_or_default();
+            length += part.len();
+            if length > bytes_max {
+                return Err(BodyError::TooLarge(bytes_max));
+            }
+            // A refused body is read to its end: HTTP/2 closes a connection after many interrupted ones.
+            kept = kept.and_then(|(mut parts, mut share)| {
+                self.grow(&mut share, length)?;
+                parts.extend(Some(part).filter(|part| !part.is_empty()));
+                Ok((parts, share))
+            });
+        }
+        let (parts, share) = kept?;
+        let whole = <[Bytes; 1]>::try_from(parts);
+        let whole = whole.map_or_else(|parts| parts.concat().into(), |[only]| only);
+        Ok((whole, share))
+    }
+
+    /// Makes `share` cover a request of `bytes`.
+    pub(crate) fn grow(&self, share: &mut MemoryShare, bytes: usize) -> Result<(), BodyError> {
+        if bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        let held = share
+            .0
+            .as_ref()
+            .map_or(0, OwnedSemaphorePermit::num_permits);
+        let missing = u32::try_from(bytes.saturating_sub(held)).unwrap_or(u32::MAX);
+        let more = Arc::clone(&self.0).try_acquire_many_owned(missing);
+        let more = more.or(Err(BodyError::Busy))?;
+        match &mut share.0 {
+            Some(held) => held.merge(more),
+            None => share.0 = Some(more),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+impl RequestMemory {
+    /// Takes all but `left_bytes`.
+    pub(crate) fn fill(&self, left_bytes: usize) -> MemoryShare {
+        let mut share = MemoryShare::default();
+        self.grow(&mut share, BYTES_MAX - left_bytes).unwrap();
+        share
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    /// ETCD-13.
+    #[tokio::test]
+    async fn a_body_that_does_not_fit_is_read_to_its_end_and_holds_nothing() {
+        let (memory, sent) = (RequestMemory::default(), Arc::new(AtomicUsize::new(0)));
+        let _others = memory.fill(3 * SMALL_BYTES);
+        let read = |count: u8| {
+            let sent = Arc::clone(&sent);
+            let parts = (0..count).map(move |number| {
+                sent.fetch_add(1, Ordering::Relaxed);
+                Ok::<_, Infallible>(vec![number; SMALL_BYTES])
+            });
+            memory.read(
+                Body::from_stream(futures_util::stream::iter(parts)),
+                1 << 20,
+            )
+        };
+
+        assert_eq!(read(9).await.unwrap_err(), BodyError::Busy);
+        assert_eq!(sent.load(Ordering::Relaxed), 9);
+
+        let (whole, share) = read(3).await.unwrap();
+        assert_eq!(whole, [0, 1, 2].map(|it| [it; SMALL_BYTES]).concat());
+        assert_eq!(read(2).await.unwrap_err(), BodyError::Busy);
+        read(1).await.unwrap();
+        drop(share);
+        read(2).await.unwrap();
+    }
+}
