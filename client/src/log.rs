@@ -10,6 +10,7 @@ use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{
     Address, Caller, Chain, ConfirmedEnd, DecidedLayout, HealthReport, Layout, LayoutRequest,
     Refusal, Role, SequencerReply, SequencerRequest, ServerName, Session, Span, Term, TraceId,
+    truncate,
 };
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -20,7 +21,7 @@ use crate::chain::ChainClient;
 use crate::chain::full::FullUnits;
 use crate::chain::nearest::RoundTrips;
 use crate::chain::watermark::Watermarks;
-use crate::cluster::calls::{Calls, ServerFailure, truncate};
+use crate::cluster::calls::{Calls, ServerFailure};
 use crate::cluster::layouts::{Layouts, LayoutsError};
 use crate::cluster::metrics::ClientMetrics;
 use crate::cluster::options::Options;

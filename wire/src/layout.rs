@@ -273,6 +273,7 @@ pub struct LayoutOrigin {
 
 /// Layout of a term: all servers, and the chain of each position.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[doc(alias = "projection")]
 pub struct Layout {
     /// The cluster.
     pub cluster: ClusterId,
@@ -528,6 +529,7 @@ impl<'a> Iterator for ChainSpans<'a> {
 
 /// Orders proposers within a term: a higher number wins, and the proposer's random id breaks ties.
 #[derive(Copy, Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
+#[doc(alias = "ballot")]
 pub struct Rank {
     /// Higher than every rank the proposer has seen.
     pub number: u64,

@@ -48,7 +48,7 @@ pub use message::{
 };
 pub use place::{Place, Spread};
 pub use position::{Position, Span, Stripes, Term};
-pub use refusal::Refusal;
+pub use refusal::{Refusal, truncate};
 pub use role::Role;
 pub use stream::{Backpointers, StreamId, StreamLink};
 pub use testing::Frame;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(
     Copy, Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
+#[doc(alias("lsn", "offset"))]
 pub struct Position(pub u64);
 
 impl Position {
@@ -40,6 +41,7 @@ impl fmt::Display for Position {
 #[derive(
     Copy, Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
+#[doc(alias = "epoch")]
 pub struct Term(pub u64);
 
 impl Term {
@@ -98,6 +100,16 @@ impl Span {
     /// Positions in both spans; empty if there are none.
     pub fn intersect(self, other: Self) -> Self {
         Self::new(self.start.max(other.start), self.end.min(other.end))
+    }
+
+    /// Adds it at the end of `spans`. If it starts within the last one or at its end, both are merged.
+    pub fn add_to(self, spans: &mut Vec<Self>) {
+        match spans.last_mut() {
+            Some(last) if (last.start..=last.end).contains(&self.start) => {
+                last.end = last.end.max(self.end);
+            }
+            Some(_) | None => spans.push(self),
+        }
     }
 
     /// Its positions, in order.

@@ -362,8 +362,8 @@ impl Refusal {
     }
 }
 
-/// Truncates `text` to what a message may carry.
-pub(crate) fn truncate(mut text: String) -> String {
+/// Truncates `text` to what a message or a layout may carry.
+pub fn truncate(mut text: String) -> String {
     while text.len() > TEXT_BYTES_MAX {
         text.pop();
     }

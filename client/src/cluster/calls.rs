@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use milonga_host::net::probe_timeout;
 use milonga_host::{CallError, Host, Peer};
-use milonga_wire::limits::TEXT_BYTES_MAX;
 use milonga_wire::{
     Address, ClusterId, LayoutReply, LayoutRequest, Payload, Refusal, Reply, Request, RequestHead,
     RequestTarget, SequencerReply, SequencerRequest, ServerDescription, ServerEntry, ServerKind,
@@ -328,14 +327,6 @@ impl Calls {
             }
         }
     }
-}
-
-/// Truncates `text` to the space that layouts and reports have for it.
-pub(crate) fn truncate(mut text: String) -> String {
-    while text.len() > TEXT_BYTES_MAX {
-        text.pop();
-    }
-    text
 }
 
 /// The error for a reply to another kind of request. Its effect is unknown.

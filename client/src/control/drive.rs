@@ -14,10 +14,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use milonga_host::{BoxFuture, Host, Moment, join_all};
 use milonga_wire::{
     Acceptance, DecidedLayout, Layout, LayoutOrigin, LayoutReply, LayoutRequest, Rank, Refusal,
-    ServerEntry, ServerName, Term,
+    ServerEntry, ServerName, Term, truncate,
 };
 
-use crate::cluster::calls::{ServerFailure, truncate};
+use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
 use crate::control::copies::{add_partial_copies, find_full_copies};

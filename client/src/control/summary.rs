@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use milonga_wire::{Identity, Layout, ServerEntry};
+use milonga_wire::{Identity, Layout, ServerEntry, truncate};
 
-use crate::cluster::calls::truncate;
 use crate::control::lookup::names;
 
 /// Note in a layout that declares positions lost without a request: every unit of a chain had lost

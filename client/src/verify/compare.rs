@@ -322,12 +322,8 @@ fn difference(one: UnitAnswer, other: UnitAnswer) -> String {
 
 /// Adds `span` at the end of the list, merged with the last one if they touch.
 fn add(spans: &mut Vec<Span>, span: Span) {
-    let has_room = spans.len() < SPANS_MAX;
-    match spans.last_mut() {
-        Some(last) if last.end == span.start => last.end = span.end,
-        Some(_) | None if has_room => spans.push(span),
-        Some(_) | None => {}
-    }
+    span.add_to(spans);
+    spans.truncate(SPANS_MAX);
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use milonga_wire::{
 };
 
 use super::batch::PositionContent;
-use super::write::{check_spans, push_span};
+use super::write::check_spans;
 use super::{Unit, WATERMARKS_MAX, stale};
 use crate::storage::Storage;
 
@@ -213,7 +213,7 @@ impl Unit {
                     | PositionContent::Damaged
                     | PositionContent::Waiting(_) => {}
                     PositionContent::Absent | PositionContent::Unknown => {
-                        push_span(&mut missing, run);
+                        run.add_to(&mut missing);
                     }
                 }
                 rest.start = run.end;

@@ -270,7 +270,7 @@ impl Unit {
             while !rest.is_empty() {
                 let (view, run) = batch.look(rest);
                 match view {
-                    PositionContent::Absent => push_span(&mut missing, run),
+                    PositionContent::Absent => run.add_to(&mut missing),
                     PositionContent::Unknown => return Err(Refusal::Unknown { span: run }),
                     PositionContent::Data
                     | PositionContent::Junk(_)
@@ -307,14 +307,6 @@ impl Unit {
         let fenced = self.fences.around(state.term, run.start);
         let fenced = fenced.map(|fenced| fenced.intersect(run));
         fenced.ok_or_else(|| Refusal::malformed(format!("position {} is not fenced", run.start)))
-    }
-}
-
-/// Adds `span` to ascending spans.
-pub(super) fn push_span(spans: &mut Vec<Span>, span: Span) {
-    match spans.last_mut() {
-        Some(last) if last.end == span.start => last.end = span.end,
-        Some(_) | None => spans.push(span),
     }
 }
 

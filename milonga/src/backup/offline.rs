@@ -142,10 +142,7 @@ impl StoppedCluster {
                 found => {
                     batch.push_junk(position);
                     if found.is_none() && !self.is_hole(position, &recent) {
-                        match missing.last_mut() {
-                            Some(last) if last.end == position => last.end = position.next(),
-                            Some(_) | None => missing.push(Span::one(position)),
-                        }
+                        Span::one(position).add_to(&mut missing);
                     }
                 }
             }
