@@ -311,25 +311,16 @@ impl TransactionBuilder {
                 }) => {
                     let limit = self.objects.log().options().deadline;
                     let is_over = !skips_sync && host.clock.now().since(began) >= limit;
-                    let is_final = attempt
-                        .expected
-                        .iter()
-                        .any(|(named, other)| (named, other) == (&object, &part));
-                    if is_final || attempts >= self.attempts || is_over {
-                        // Expected parts were not read, so the conflicting write may be much older.
-                        let start = if is_final {
-                            Position::FIRST
-                        } else {
-                            attempt.as_of
-                        };
-                        let between = Span::new(start, position);
-                        metrics.aborted.increment(1);
-                        let abort =
-                            Box::pin(self.explain_conflict(object, part, found, between, attempts))
-                                .await;
-                        return Err(TransactError::Conflict(Box::new(abort)));
-                    }
-                    metrics.retried.increment(1);
+                    let conflict = LostAttempt {
+                        object,
+                        part,
+                        found,
+                        position,
+                        attempts,
+                    };
+                    self.retry_or_abort(&attempt, conflict, is_over)
+                        .await
+                        .map_err(TransactError::Conflict)?;
                     if skips_sync {
                         self.objects.note_conflict();
                     }
@@ -396,15 +387,41 @@ impl TransactionBuilder {
         Ok((value, Some(attempt)))
     }
 
-    /// Finds the conflicting write and its author.
-    async fn explain_conflict(
+    /// Decides the fate of a transaction that has lost to another write: `Ok` if it runs again. It is
+    /// aborted if an expected part has changed, or its attempts or its time (`is_over`) are used up.
+    async fn retry_or_abort(
         &self,
-        object: ObjectId,
-        part: ObjectPart,
-        found: PartVersion,
-        between: Span,
-        attempts: u32,
-    ) -> ConflictReport {
+        attempt: &PreparedTransaction,
+        lost: LostAttempt,
+        is_over: bool,
+    ) -> Result<(), Box<ConflictReport>> {
+        let mut expected = attempt.expected.iter();
+        let is_final = expected.any(|(object, part)| (object, part) == (&lost.object, &lost.part));
+        let metrics = self.objects.metrics();
+        if !is_final && lost.attempts < self.attempts && !is_over {
+            metrics.retried.increment(1);
+            return Ok(());
+        }
+        metrics.aborted.increment(1);
+        // Expected parts were not read, so the conflicting write may be much older.
+        let start = if is_final {
+            Position::FIRST
+        } else {
+            attempt.as_of
+        };
+        Err(Box::new(Box::pin(self.explain_conflict(lost, start)).await))
+    }
+
+    /// Finds the conflicting write, from `start` on, and its author.
+    async fn explain_conflict(&self, lost: LostAttempt, start: Position) -> ConflictReport {
+        let LostAttempt {
+            object,
+            part,
+            found,
+            position,
+            attempts,
+        } = lost;
+        let between = Span::new(start, position);
         let newer = found.newest.filter(|newest| *newest >= between.start);
         let written = match newer {
             // The end of a lease leaves no trace.
@@ -476,6 +493,17 @@ struct PreparedTransaction {
     expected: Vec<(ObjectId, ObjectPart)>,
     /// True if checks protect all that it read.
     is_checked: bool,
+}
+
+/// An attempt that did not take place, since a part that it checked had changed.
+struct LostAttempt {
+    object: ObjectId,
+    part: ObjectPart,
+    found: PartVersion,
+    /// Position of its record.
+    position: Position,
+    /// Number of attempts so far.
+    attempts: u32,
 }
 
 /// Values stored in the log: those fetched for a transaction, and those still requested.
