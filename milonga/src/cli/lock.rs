@@ -4,7 +4,7 @@ mod processes;
 
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
-use std::process::Stdio;
+use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -34,8 +34,10 @@ pub(super) enum LockCommand {
     #[command(after_help = "Example:
   milonga lock acquire backup --lease 60s --owner host-1 -o json
   milonga lock acquire backup --wait=2m
-  milonga kv put last-backup today --fence backup@4711")]
+  milonga kv put last-backup today --fence backup@4711
+  milonga lock renew backup 4711")]
     Acquire {
+        /// Name of the lock.
         name: String,
         #[command(flatten)]
         holder: HolderOptions,
@@ -51,7 +53,9 @@ pub(super) enum LockCommand {
   milonga lock renew backup 4711"
     )]
     Renew {
+        /// Name of the lock.
         name: String,
+        /// Fence that `lock acquire` has printed.
         #[arg(value_parser = parse_fence_position)]
         fence: u64,
     },
@@ -59,7 +63,9 @@ pub(super) enum LockCommand {
     #[command(after_help = "Example:
   milonga lock release backup 4711")]
     Release {
+        /// Name of the lock.
         name: String,
+        /// Fence that `lock acquire` has printed.
         #[arg(value_parser = parse_fence_position)]
         fence: u64,
     },
@@ -77,6 +83,7 @@ pub(super) enum LockCommand {
   milonga lock run backup -- ./backup.sh
   milonga lock run backup --no-wait -- ./backup.sh     # exits 4 if the lock is held")]
     Run {
+        /// Name of the lock.
         name: String,
         #[command(flatten)]
         holder: HolderOptions,
@@ -273,39 +280,15 @@ async fn run_locked(
         return Err(Failure::usage("expected a command after --"));
     };
     let mut signals = EndingSignals::listen()?;
-    let mark = format!("MILONGA_LOCK_RUN_{}_{}", std::process::id(), held.fence());
-    let mut child = tokio::process::Command::new(program);
-    child
-        .args(arguments)
-        .env("MILONGA_FENCE", format!("{name}@{}", held.fence()))
-        .env(&mark, name)
-        .stdin(Stdio::inherit())
-        .kill_on_drop(true);
-    // Only the foreground process group of a terminal may read from it.
-    let shares_group = has_terminal();
-    if !shares_group {
-        child.process_group(0);
-    }
-    let spawned = start_guard(&mark).and_then(|guard| {
-        let spawned = child.spawn();
-        let failed = |why| Failure::failed(format!("cannot run `{program}`: {why}"));
-        Ok((guard, spawned.map_err(failed)?))
-    });
-    let (mut guard, mut child) = match spawned {
+    let (mut guard, mut child, started) = match spawn_guarded(name, &held, program, arguments) {
         Ok(spawned) => spawned,
         Err(failure) => {
             held.release().await?;
             return Err(failure);
         }
     };
-    let pid = child.id().expect("it was not waited for yet").cast_signed();
-    let group = if shares_group {
-        getpgrp().as_raw_pid()
-    } else {
-        pid
-    };
-    let started = LockedCommand { pid, group, mark };
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
+    let shares_group = started.group != started.pid;
     let mut poll = tokio::time::interval(Duration::from_millis(50));
     let (mut is_ending, mut was_asked, mut ended) = (false, false, None);
     // Processes that were asked to end. A shell ends at once, while its worker may still write.
@@ -379,6 +362,34 @@ async fn run_locked(
     let ended = Failure::failed(format!("`{program}` ended with {status}"));
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     Err(ended.as_command(code))
+}
+
+/// Starts the guard, then the command. Returns the guard's input, too.
+fn spawn_guarded(
+    name: &str,
+    held: &LockGuard,
+    program: &str,
+    arguments: &[String],
+) -> Outcome<(ChildStdin, tokio::process::Child, LockedCommand)> {
+    let mark = format!("MILONGA_LOCK_RUN_{}_{}", std::process::id(), held.fence());
+    let mut child = tokio::process::Command::new(program);
+    child
+        .args(arguments)
+        .env("MILONGA_FENCE", format!("{name}@{}", held.fence()))
+        .env(&mark, name)
+        .stdin(Stdio::inherit())
+        .kill_on_drop(true);
+    // Only the foreground process group of a terminal may read from it.
+    let shared_group = has_terminal().then(|| getpgrp().as_raw_pid());
+    if shared_group.is_none() {
+        child.process_group(0);
+    }
+    let guard = start_guard(&mark)?;
+    let failed = |why| Failure::failed(format!("cannot run `{program}`: {why}"));
+    let child = child.spawn().map_err(failed)?;
+    let pid = child.id().expect("it was not waited for yet").cast_signed();
+    let group = shared_group.unwrap_or(pid);
+    Ok((guard, child, LockedCommand { pid, group, mark }))
 }
 
 /// Releases the lock once `program` has ended. Fails only if the lock may not have covered its whole run.
