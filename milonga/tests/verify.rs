@@ -275,9 +275,16 @@ fn lost_roll_backs_and_removals_are_not_appended_again() {
 fn lost_records_are_appended_again_from_a_newer_directory() {
     let mut dev = with_old_copies();
     let address = lose_and_find(&mut dev);
+    let plan = |flag| {
+        dev.run(&["cluster", "reset-unit", &address, "--plan", flag])
+            .done()
+            .out
+    };
+    assert!(plan("--force-lose-data").contains("the log lacks, at 300..301"));
     dev.run(&["cluster", "reset-unit", &address, "--append"])
         .done();
 
+    assert!(plan("--append").contains("without a loss"));
     let read = dev.run(&["log", "read", "301..", "--raw"]).done();
     assert_eq!(read.out, "the last\n");
 }

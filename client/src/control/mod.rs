@@ -67,7 +67,7 @@ pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, pro
 pub use plan::{LayoutEdit, PlanError, SealAnswers, next};
 pub use relocate::relocate;
 pub use repair::{RepairError, RepairResult, repair};
-pub use reset::{EmptyUnit, ResetError, reset_removed_unit};
+pub use reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};
 pub use servers::catch_up;
 pub use sole_copies::{ReappendError, find_sole_copies, reappend_records};
 pub use stream_names::{name_streams, stream_names};

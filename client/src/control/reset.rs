@@ -9,8 +9,8 @@
 use std::time::Duration;
 
 use milonga_wire::{
-    Address, Identity, Layout, Role, ServerDescription, ServerEntry, ServerKind, ServerName, Term,
-    UnitReply, UnitRequest,
+    Address, DecidedLayout, Identity, Layout, Role, ServerDescription, ServerEntry, ServerKind,
+    ServerName, Term, UnitReply, UnitRequest,
 };
 
 use milonga_host::BoxFuture;
@@ -93,6 +93,28 @@ pub fn reset_removed_unit<'a>(
     })
 }
 
+/// Makes the checks of [`reset_removed_unit`], and leaves the unit as it is. Returns its name, and the
+/// positions of the records that only it holds, as text.
+///
+/// # Errors
+/// [`ResetError`].
+pub fn plan_reset<'a>(
+    log: &'a Log,
+    address: &'a Address,
+) -> BoxFuture<'a, Result<(ServerName, Option<String>), ResetError>> {
+    Box::pin(async move {
+        let (decided, found) = find_removed(log, address).await?;
+        if found.blank || is_empty(&found) {
+            return Ok((found.name, None));
+        }
+        let unit = described_server(&found, address);
+        match check_copies(log, &decided.layout, &unit, SearchDepth::Whole).await {
+            Err(ResetError::HasSoleCopies(name, positions)) => Ok((name, Some(positions))),
+            checked => checked.map(|()| (found.name, None)),
+        }
+    })
+}
+
 /// [`reset_removed_unit`], but only for the unit with identity `only`, if one is given, or for an
 /// empty one.
 pub(super) fn reset_unit<'a>(
@@ -102,21 +124,8 @@ pub(super) fn reset_unit<'a>(
     give_up: bool,
 ) -> BoxFuture<'a, Result<EmptyUnit, ResetError>> {
     Box::pin(async move {
-        let known = log.shared.layouts.read().await?;
-        let layout = &known.decided.layout;
-        if known.progress.iter().any(|next| next.accepted.is_some()) {
-            return Err(ResetError::TermInProgress(layout.term.next()));
-        }
-        let found = log
-            .calls
-            .describe_at(address, Some(ServerKind::LogUnit))
-            .await?;
-        if found.kind != ServerKind::LogUnit {
-            return Err(ResetError::WrongKind(found.name));
-        }
-        if is_listed(layout, found.identity) {
-            return Err(ResetError::Listed(found.name, layout.term));
-        }
+        let (decided, found) = find_removed(log, address).await?;
+        let layout = &decided.layout;
         let unit = described_server(&found, address);
         // A removed unit returns under a new identity, even if it is blank (P7).
         if found.blank && only != Some(found.identity) {
@@ -161,6 +170,29 @@ pub(super) fn reset_unit<'a>(
             Err(failure) => Err(failure.into()),
         }
     })
+}
+
+/// The newest layout, and the unit at `address`, which no layout lists or may come to list.
+async fn find_removed(
+    log: &Log,
+    address: &Address,
+) -> Result<(DecidedLayout, ServerDescription), ResetError> {
+    let known = log.shared.layouts.read().await?;
+    let layout = &known.decided.layout;
+    if known.progress.iter().any(|next| next.accepted.is_some()) {
+        return Err(ResetError::TermInProgress(layout.term.next()));
+    }
+    let found = log
+        .calls
+        .describe_at(address, Some(ServerKind::LogUnit))
+        .await?;
+    if found.kind != ServerKind::LogUnit {
+        return Err(ResetError::WrongKind(found.name));
+    }
+    if is_listed(layout, found.identity) {
+        return Err(ResetError::Listed(found.name, layout.term));
+    }
+    Ok((known.decided, found))
 }
 
 /// Checks that the listed units have all records of `unit`.

@@ -87,8 +87,8 @@ pub(super) enum ClusterCommand {
   milonga cluster relocate 10.0.0.9:7021                                # one moved server
   milonga cluster relocate 10.1.0.1:7001 10.1.0.1:7011 10.1.0.1:7021    # all servers at once
 
-Each server proves its identity. If layout servers were moved, also update `layout` in the cluster files of clients and the
-configuration of servers. A log unit that was down for long has been removed, and comes back as a spare.")]
+Each server proves its identity. If layout servers were moved, also update `layout` in the cluster \
+files of clients and the configuration of servers. A log unit that was down for long has been removed, and comes back as a spare.")]
     Relocate {
         /// New addresses of the servers.
         #[arg(required = true, value_name = "ADDRESS")]
@@ -112,6 +112,9 @@ configuration of servers. A log unit that was down for long has been removed, an
         /// Discards the records that only this unit holds (admin).
         #[arg(long)]
         force_lose_data: bool,
+        /// Prints the positions of the records that only this unit holds, and changes nothing.
+        #[arg(long)]
+        plan: bool,
     },
 }
 
@@ -141,8 +144,14 @@ impl ClusterCommand {
             Self::Repair(repair) => repair.run(context).await,
             Self::ResetUnit {
                 address,
+                plan: true,
+                ..
+            } => plan_reset(context, &address).await,
+            Self::ResetUnit {
+                address,
                 append,
                 force_lose_data,
+                plan: false,
             } => reset_unit(context, &address, append, force_lose_data).await,
             Self::Relocate { addresses, options } => {
                 let (log, request) = relocate(&connect_for_change(context)?, &addresses).await?;
@@ -227,6 +236,20 @@ async fn reset_unit(
         } else {
             format!("{name} was already blank")
         }
+    })
+}
+
+async fn plan_reset(context: &CommandContext, address: &Address) -> Outcome {
+    let log = connect_for_change(context)?;
+    log.layout().await?;
+    let (name, sole_copies) = control::plan_reset(&log, address).await?;
+    let plan = printed! { name, sole_copies };
+    context.output.one(&plan, || match &plan.sole_copies {
+        Some(at) => format!(
+            "{} holds records that the log lacks, at {at}; `--append` would append them again, `--force-lose-data` discard them; nothing was changed",
+            plan.name
+        ),
+        None => format!("{} can be emptied without a loss; nothing was changed", plan.name),
     })
 }
 
