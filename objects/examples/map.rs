@@ -1,7 +1,7 @@
 //! Counts its own starts in a replicated map, whichever machine it is started on, and shows what the map holds.
 //!
 //! ```text
-//! cargo run -p milonga-client --example map -- milonga.toml
+//! cargo run -p milonga-objects --example map -- milonga.toml
 //! ```
 #![allow(clippy::print_stdout, reason = "an example prints")]
 

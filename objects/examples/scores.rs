@@ -1,7 +1,7 @@
 //! An object of one's own: the best score of each player, and who leads.
 //!
 //! ```text
-//! cargo run -p milonga-client --example scores -- milonga.toml ada 17
+//! cargo run -p milonga-objects --example scores -- milonga.toml ada 17
 //! ```
 #![allow(clippy::print_stdout, reason = "an example prints")]
 

@@ -1,7 +1,7 @@
 //! Sells what is in stock: two maps in one transaction, so that nothing is sold twice, however many shops there are.
 //!
 //! ```text
-//! cargo run -p milonga-client --example shop -- milonga.toml tango-shoes ada
+//! cargo run -p milonga-objects --example shop -- milonga.toml tango-shoes ada
 //! ```
 #![allow(clippy::print_stdout, reason = "an example prints")]
 

@@ -15,7 +15,8 @@
 //! }
 //! ```
 //! [`Objects::transact`] changes several objects together, or none. The folder `objects/examples`
-//! has complete programs, one of them with an [`Object`] of its own.
+//! has complete programs: `types.rs` uses a [`Counter`], a [`Register`], a [`Set`] and a [`Queue`],
+//! and another defines an [`Object`] of its own.
 //!
 //! # How it works
 //! An object is a deterministic state machine, fed by a stream of the log.
