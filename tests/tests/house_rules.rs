@@ -138,7 +138,7 @@ const TIME_AND_CHANCE: [&str; 3] = [
 /// Words that hide the subject of a sentence, or stand for a term of the field.
 const BANNED: &str = "whoever, nobody, somebody, everybody, mend, mends, mended, mending, attend, attends, \
     attending, wish, wishes, wished, patience, opinion, opinions, settle, settles, settled, unsettled, \
-    settling, piece, pieces, figure, figures, keeper, keepers, lamed, by hand, in good order, \
+    settling, piece, pieces, figure, figures, keeper, keepers, lamed, anew, by hand, in good order, \
     in good earnest, process start, for ever, for good";
 
 /// Texts with a banned word that stay: former names, stored ones, and those of others.
@@ -619,6 +619,26 @@ fn listed_places_exist(files: &[File]) -> Vec<String> {
         .collect()
 }
 
+/// The walks of `ARCHITECTURE.md` have lines such as `└ chain.rs: write, read   comment`.
+fn walks_name_functions_that_exist(files: &[File]) -> Vec<String> {
+    let map = files.iter().find(|file| file.path == "ARCHITECTURE.md");
+    let lines = map.map_or("", |file| &file.text).lines();
+    let steps = lines.filter_map(|line| line.split_once(".rs: "));
+    let steps = steps.flat_map(|(before, after)| {
+        let path = before.rsplit(' ').next().unwrap_or_default();
+        let names = after.split("  ").next().unwrap_or_default();
+        names.split(", ").map(move |name| (path, name))
+    });
+    let missing = steps.filter(|(path, name)| {
+        let places = [&*format!("{path}.rs"), &*format!("client/src/{path}.rs")];
+        let mut found = files.iter().filter(|file| file.lies_in(&places));
+        !found.any(|file| contains_word(&file.code_without_tests(), &format!("fn {name}")))
+    });
+    missing
+        .map(|(path, name)| format!("ARCHITECTURE.md: {path}.rs has no function `{name}`"))
+        .collect()
+}
+
 /// The profile of simulations names the packages that keep their debug assertions.
 fn simulations_run_every_assertion(files: &[File]) -> Vec<String> {
     let manifest = files.iter().find(|file| file.path == "Cargo.toml");
@@ -1042,6 +1062,20 @@ fn a_listed_place_that_is_missing_is_found() {
 
     assert!(missing.iter().any(|place| place.starts_with("client/src/")));
     assert!(!missing.iter().any(|place| place.starts_with("wire/src/")));
+}
+
+#[test]
+fn the_walks_through_the_code_are_current() {
+    holds_for_all(walks_name_functions_that_exist);
+}
+
+#[test]
+fn a_function_that_has_left_its_walk_is_found() {
+    let found = walks_name_functions_that_exist(&[
+        File::new("ARCHITECTURE.md", "└ log.rs: read, end   a, b\n"),
+        File::new("client/src/log.rs", "fn read() {} fn end_of() {}"),
+    ]);
+    assert_eq!(found, ["ARCHITECTURE.md: log.rs has no function `end`"]);
 }
 
 #[test]
