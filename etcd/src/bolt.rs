@@ -36,7 +36,9 @@ pub(crate) type Pairs = Box<dyn Iterator<Item = Pair> + Send>;
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
     /// The file is of another kind.
-    #[error("it is no database of etcd; use a file that `etcdctl snapshot save` has written")]
+    #[error(
+        "the file is not an etcd database; use a file that `etcdctl snapshot save` has written"
+    )]
     OtherKind,
     /// The file contradicts itself.
     #[error("it is damaged: {0}")]

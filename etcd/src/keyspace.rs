@@ -48,8 +48,8 @@ pub(crate) struct Keyspace {
     revision: i64,
     /// Lowest revision that can be read; -1 at first.
     pub(crate) compacted: i64,
-    /// History below this revision is gone: the `Compact` record before, or less if `retained` needs more. What
-    /// lies between is for watchers that have not got it yet.
+    /// History below this revision was removed: that of the last `Compact` record but one, or less if
+    /// `retained` needs more. The history up to `compacted` is for watchers that lack it.
     pub(crate) dropped: i64,
     /// Objects that get all changes, and the first revision that each may not have.
     pub(crate) retained: BTreeMap<String, i64>,

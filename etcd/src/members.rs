@@ -1,4 +1,4 @@
-//! What tools ask about the cluster and its state.
+//! The member list, status and alarms, as tools request them.
 
 use crate::API_VERSION;
 use crate::error::EtcdError;

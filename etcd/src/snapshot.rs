@@ -432,7 +432,7 @@ impl Frontend {
     /// It must be new. Until this ends, clients get an error.
     ///
     /// # Errors
-    /// [`ImportError::Refused`]. Import again: that begins anew.
+    /// [`ImportError::Refused`]. Import again: that starts over.
     pub async fn import(&self, snapshot: EtcdSnapshot) -> Result<ImportedKeys, ImportError> {
         let id = self.host().random.next();
         for step in snapshot.steps {

@@ -1,7 +1,7 @@
 //! Answers are those of etcd, field by field, for random sequences of requests.
 //!
 //! `answers.jsonl` holds what etcd 3.5.1 answered. With `MILONGA_ETCD=127.0.0.1:2379`, the address
-//! of an etcd without keys, both are asked instead; `MILONGA_ETCD_RECORD=1` writes the file anew.
+//! of an etcd without keys, both are asked instead; `MILONGA_ETCD_RECORD=1` writes the file again.
 //! `tests/clients/answers.sh` starts such an etcd.
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]

@@ -167,7 +167,7 @@ async fn last_changes(partitions: &[Arc<PartitionHandle>]) -> Result<Vec<ChangeI
     Ok(try_join_all(all).await?)
 }
 
-/// Returns the last change that a topic has got. A partition that was lost and began anew skips to
+/// Returns the last change that a topic has got. A partition that was lost and started over skips to
 /// there, or it would ignore all later ones.
 async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<ChangeId, KafkaError> {
     let all = last_changes(partitions).await?;

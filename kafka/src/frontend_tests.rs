@@ -172,7 +172,7 @@ async fn a_full_disk_is_a_storage_error_for_producers_that_know_it() {
 
 /// Regression: it acknowledged batches that no other front end had.
 #[tokio::test(start_paused = true)]
-async fn a_removed_partition_begins_anew_at_all_front_ends() {
+async fn a_removed_partition_begins_again_at_all_front_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
     create(&one, "t").await;
@@ -568,7 +568,7 @@ async fn a_change_feed_has_the_changes_of_a_map() {
     assert_eq!(bounds(&other, "changes").await, (0, 3));
 }
 
-/// KAFKA-7. Regression: a partition that began anew ignored all later changes, or the others did.
+/// KAFKA-7. Regression: a partition that started over ignored all later changes, or the others did.
 #[tokio::test(start_paused = true)]
 async fn a_change_feed_goes_on_after_the_loss_of_a_partition() {
     for lost in 0..2 {

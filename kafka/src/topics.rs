@@ -135,7 +135,7 @@ impl Frontend {
         Ok(())
     }
 
-    /// A partition that is in use at this front end. One that was removed begins anew, as it does at
+    /// A partition that is in use at this front end. One that was removed starts over, as it does at
     /// the other front ends.
     fn opened(&self, topic: &str, number: i32) -> Option<Arc<PartitionHandle>> {
         let created = self.topic(topic, |topic| topic.created)?;

@@ -238,7 +238,7 @@ fn a_decided_term_is_not_voted_on_again() {
     assert_eq!(
         prepares(&mut acceptor, 2, 1),
         Ok(promised(1, None)),
-        "the next term begins anew"
+        "the next term starts over"
     );
 }
 

@@ -463,7 +463,7 @@ impl Unit {
         let before = storage.damaged();
         let more = self.failure.is_none() && storage.housekeep();
         self.note_scrubbed(storage.damaged().saturating_sub(before));
-        // The search for a watermark starts anew only after damage: it may pass millions of ranges.
+        // The search for a watermark starts over only after damage: it may pass millions of ranges.
         let damaged = storage.damaged();
         if std::mem::replace(&mut self.damaged, damaged) != damaged {
             self.watermarks.clear();

@@ -112,7 +112,7 @@ impl ClientListener {
     ) -> Outcome<Self> {
         if !log.caller().may(Role::Writer) {
             return Err(Failure::usage(
-                "a front end writes for its clients; give it a certificate from \
+                "a front end needs a writer certificate; try \
                  `milonga certs issue --role writer`",
             ));
         }

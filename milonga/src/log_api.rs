@@ -360,7 +360,7 @@ impl LogApi {
             && let Ok(Ok(watermark)) = clock.within(WATERMARK_TIMEOUT, self.log.watermark()).await
             && watermark >= far
         {
-            // Again: a later term may have issued positions below the end anew, but none below this.
+            // Again: a later term may have reissued positions below the end, but none below this.
             (entries, _) = read().await?;
             if entries.is_none() {
                 return Ok((vec![], watermark.min(stop)));

@@ -321,7 +321,7 @@ fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     fs::remove_file(home.path().join("log/streams")).unwrap();
     assert_eq!(old(&restored(backup, &[])), old(&dev));
 
-    // Without its store, a backup begins anew.
+    // Without its store, a backup starts over.
     fs::remove_dir_all(home.path().join("log")).unwrap();
     dev.run(&["log", "trim", "60", "--snapshots"]).done();
     assert_eq!(dev.run(&take[..5]).done().json()["from"], 60);

@@ -47,7 +47,7 @@ fn two_thousand_lines_survive_kill_9_of_every_process() {
 }
 
 /// H54: after a full stop, a unit without its data files started first and vouched for its chain.
-/// The log began anew, and the units that held the records were emptied.
+/// The log started over, and the units that held the records were emptied.
 #[test]
 fn a_unit_that_lost_its_data_and_starts_first_takes_nothing_from_the_others() {
     let shape = ["--chains", "1", "--standbys", "0", "--spares", "0"];

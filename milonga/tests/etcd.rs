@@ -306,7 +306,7 @@ fn a_front_end_refuses_what_it_cannot_protect_or_serve() {
     assert!(why.contains("--host HOST"), "{why}");
     let (code, why) = run(&["127.0.0.1:0", "--import", &file]);
     assert_eq!(code, Some(1), "{why}");
-    assert!(why.contains("no database of etcd"), "{why}");
+    assert!(why.contains("not an etcd database"), "{why}");
     let (code, why) = run(&["0.0.0.0:0", "--plaintext"]);
     assert_eq!(code, Some(2), "{why}");
     assert!(why.contains("--advertise"), "{why}");

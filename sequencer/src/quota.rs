@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::{Refusal, ServerName, StreamId};
 
 /// Remembered clients. Beyond that, the client idle for longest is forgotten, and its quota starts
-/// anew.
+/// again.
 const ACCOUNTS_MAX: usize = 65_536;
 
 /// Microseconds in a second.

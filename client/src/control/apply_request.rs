@@ -1,7 +1,7 @@
 //! Carries out change requests: previews the change, makes it, and checks that it took effect.
 //!
 //! Another proposer may come first, and a client that dies half way leaves a layout that shows how
-//! far it got. So the change is built anew from the newest layout until it holds there, and every
+//! far it got. So the change is built again from the newest layout until it holds there, and every
 //! command can be repeated.
 
 use std::collections::BTreeSet;
@@ -155,8 +155,8 @@ fn check_start(
     match request {
         ChangeRequest::Beyond { end, .. } if start < *end => {
             Err(ChangeRequestError::Precondition(format!(
-                "another change came first, and gave up the same data: new positions begin at {start}, not at {end}; records that are appended below {end} may \
-             have positions at which others were read before; stop the writers, and begin a new cluster with `milonga cluster backup` and `restore`"
+                "a concurrent change has already given up this data: new positions begin at {start}, not at {end}, so those below {end} may \
+             be reused for other records; stop the writers, and begin a new cluster with `milonga cluster backup` and `restore`"
             )))
         }
         _ => Ok(decided),
@@ -321,7 +321,7 @@ async fn preview_change(
     if let (Some(unit), false) = (closed_only, matches!(request, ChangeRequest::Drain { .. })) {
         let name = &unit.name;
         return Err(ChangeRequestError::Precondition(format!(
-            "{name} cannot leave: it does not answer, and no other unit is sure to hold the closed positions that it is listed for; \
+            "{name} cannot leave: it does not answer, and may hold the only copy of older records; \
              start it; or, if it never comes back, as an admin run `milonga cluster remove unit {name} --now --force-lose-data`"
         )));
     }
@@ -442,7 +442,7 @@ fn next_step(
         let spare = layout.settings.spread.choose(&held, spares);
         let spare = spare.ok_or_else(|| {
             ChangeRequestError::Precondition(format!(
-                "chain {number} would be left with fewer copies than it has, and no spare answers; expected one; \
+                "chain {number} would lose a replica, and no spare answers; \
                  try `milonga cluster add spare ADDRESS`"
             ))
         })?;
@@ -466,8 +466,8 @@ fn next_step(
         if others < chain.units.len().min(replicas) {
             let span = stripes.span;
             return Err(ChangeRequestError::Precondition(format!(
-                "positions {span} would be left with {others} copies, and no unit can take another; \
-                 expected a unit that holds nothing of them; try `milonga cluster add spare ADDRESS`, or wait until they are trimmed"
+                "positions {span} would have only {others} replicas, and no other unit is available; \
+                 try `milonga cluster add spare ADDRESS`, or wait until they are trimmed"
             )));
         }
     }

@@ -33,7 +33,7 @@ pub enum ChangeError {
     #[error("{0} lacks position {1} after it was copied; check its log")]
     Stuck(String, Position),
     /// No sequencer of the layout answered.
-    #[error("no sequencer answered: {}; start one, anew if need be, with its listed name and address, and check that its `layout` names the current layout servers; or add a new one with `milonga cluster add standby ADDRESS`", .0.join(", "))]
+    #[error("no sequencer answered: {}; start one with its listed name and address, and check that its `layout` names the current layout servers; or add a new one with `milonga cluster add standby ADDRESS`", .0.join(", "))]
     NoSequencer(Vec<String>),
     /// This client cannot reach a server, and the layout servers do not confirm that it failed: it
     /// stays in the layout (H29). If most of them reach it and nothing else is wrong, no term is
@@ -57,7 +57,7 @@ pub enum ChangeError {
         why: Vec<String>,
     },
     /// Too few layout servers promised or accepted.
-    #[error("{got} of {needed} layout servers agreed: {}", why.join("; "))]
+    #[error("{got} layout servers agreed, {needed} are needed: {}", why.join("; "))]
     NoMajority {
         /// Layout servers that agreed.
         got: usize,

@@ -166,7 +166,7 @@ async fn new_units_take_the_place_of_the_only_chain() {
 
 /// P7; I1: if all entries were on the lost chain, the log only looks empty.
 #[tokio::test(start_paused = true)]
-async fn a_log_of_which_nothing_is_left_does_not_begin_anew() {
+async fn a_log_of_which_nothing_is_left_does_not_begin_again() {
     let cluster = Cluster::new(1, 2, 4);
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;

@@ -13,7 +13,7 @@
 //!   is junk in the source. So readers may fill holes, as in any log.
 //! - MIRROR-3 A mirror repeats a trim of records that it holds only once it has everything that the
 //!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that the
-//!   trim has overtaken begins anew at the trim point.
+//!   trim has overtaken starts over at the trim point.
 //! - MIRROR-4 A source hands over to one mirror, once. The term that ends its appends names that
 //!   cluster, and the term since which that has been a mirror. A promotion fails if its cluster was
 //!   promoted meanwhile and is a mirror again. It fails, or is undone, if its source was promoted.
@@ -82,8 +82,8 @@ pub enum MirrorError {
     Promoted,
     /// The source is a mirror, and did not become one for this promotion (MIRROR-4).
     #[error(
-        "the source is a mirror itself, so another cluster may take appends; make this one a mirror of that, and name it as the source; \
-         if none takes appends, repeat an interrupted promotion, or promote the longest with `--force-lose-data`"
+        "the source is a mirror itself, so another cluster may take appends; mirror that cluster, and pass it as `--source`; \
+         if none takes appends, repeat an interrupted promotion, or promote the mirror with the highest end with `--force-lose-data`"
     )]
     SourceIsMirror,
     /// Another client promoted one of the clusters during this call (MIRROR-4).
@@ -232,7 +232,7 @@ impl MirrorCopier {
                     });
                 }
                 if from > Position::FIRST {
-                    tracing::warn!(%from, "the source has trimmed uncopied records; the mirror begins anew at its trim point");
+                    tracing::warn!(%from, "the source has trimmed uncopied records; the mirror starts over at its trim point");
                 }
                 self.skip_trimmed().await?;
                 return Ok(vec![]);

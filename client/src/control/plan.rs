@@ -179,7 +179,7 @@ pub enum PlanError {
     EndUnknown(Position),
     /// No unit of a chain is sure to hold what the chain acknowledged.
     #[error(
-        "no unit of the chain {} can vouch for its entries; bring back {}; if that is impossible, an admin \
+        "no unit of the chain {} is known to hold all acknowledged records; bring back {}; if that is impossible, an admin \
          gives up what only one unit holds with `milonga cluster remove unit NAME --now --force-lose-data`, or whole chains \
          with `remove chain N,M --force-lose-data`",
         chain.join(" "),

@@ -104,7 +104,7 @@ fn find_listed<'a>(
     match named {
         Some(server) if server.identity == description.identity => Ok(server),
         Some(server) => Err(ChangeRequestError::Precondition(format!(
-            "{address} is {}, on another directory than the layout lists; expected the one that it had at {}; \
+            "the server at {address} is {}, but has another data directory than it had at {}; \
              restore it, or replace the server: a log unit with `milonga cluster replace {} {address}`, \
              a layout server with `milonga cluster set layout-servers=A,B,{address}`",
             description.name, server.address, description.name

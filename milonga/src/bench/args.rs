@@ -143,7 +143,7 @@ pub(crate) struct ReadArgs {
     /// Number of newest records to read among. Missing ones are written first.
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub(crate) among: u64,
-    /// Also measures bare answers of that size.
+    /// Also measures the baseline: replies of the same size from a server without a log.
     #[arg(long, value_name = "YES", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
 }

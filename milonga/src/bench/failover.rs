@@ -197,8 +197,8 @@ async fn round(
     let _ = killed.set(moment);
     let cluster = if victim == KilledProcess::Everything {
         // The restart blocks until the cluster is ready, while the clients continue.
-        let anew = tokio::task::spawn_blocking(move || cluster.start_anew()).await;
-        anew.map_err(|error| Failure::failed(format!("the restart failed: {error}")))??
+        let again = tokio::task::spawn_blocking(move || cluster.restart_all()).await;
+        again.map_err(|error| Failure::failed(format!("the restart failed: {error}")))??
     } else {
         cluster.kill(&name)?;
         cluster

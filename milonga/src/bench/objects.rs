@@ -117,7 +117,9 @@ pub(super) async fn playback(log: &Log, args: &PlaybackArgs) -> Outcome<BenchRep
         samples.push(measure_once(&log.host().clock, played, view.sync()).await?);
         let held = view.read_stale(MapState::len) as u64;
         if held != args.keys.min(args.updates) {
-            return Err(Failure::failed(format!("a map: {held} keys were played")));
+            return Err(Failure::failed(format!(
+                "the replayed map has {held} keys, not as many as were put"
+            )));
         }
     }
     let report = combine(log, samples, &[], 1.0).await?;

@@ -16,12 +16,11 @@ pub(super) struct BackupArguments {
     dir: PathBuf,
     #[command(flatten)]
     options: BackupOptions,
-    /// Reads these directories instead of a running cluster, for one that has lost most of its layout
-    /// servers: of at least one log unit of each chain, and of the layout servers that are left. Stop
-    /// their servers first. Older directories cannot be detected: check the times that are printed.
+    /// Reads the directories of stopped servers, for a cluster that has lost its layout quorum. Name
+    /// at least one log unit of each chain, and all surviving layout servers. Older directories cannot be detected: check the times that are printed.
     #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions")]
     dirs: Vec<PathBuf>,
-    /// Gives up positions that may have had records, and that none of those directories holds. Appends
+    /// Treats positions that are missing from all `--dirs` as lost. Appends
     /// in flight during a failover can leave a few.
     #[arg(long, requires = "dirs")]
     force_lose_data: bool,

@@ -60,8 +60,8 @@ pub(super) enum CertsCommand {
         force: bool,
     },
     /// Replaces the certificate authority without downtime, in three steps. After each step, copy
-    /// the files to all servers and clients. They are reloaded within a minute; by servers, and for the
-    /// clients of front ends with TLS, also on SIGHUP.
+    /// the files to all servers and clients. They are reloaded within a minute. Servers, and the
+    /// TLS listeners of front ends, also reload them on SIGHUP.
     #[command(after_help = "Example:
   milonga certs rotate begin      # then copy ca.pem to all servers and clients
   milonga certs rotate reissue    # then copy ca.pem, and to each its certificate and key

@@ -98,9 +98,9 @@ on its units, which become spares once those are trimmed; new ones go to the oth
   milonga cluster set sequencer=sequencer-2          # a standby
   milonga cluster set layout-servers=layout-1,layout-2,10.0.0.9:7001    # replaces layout-3
 
-The new layout servers take over once a majority of them has the history. Then update `layout` in the
-cluster files of clients and the configuration of servers. Removed layout servers refer clients to
-their successors while they run.")]
+The new layout servers take over once a majority of them has the history. Then update `layout` in \
+the cluster files of clients and the configuration of servers. Removed layout servers refer clients \
+to their successors while they run.")]
     Set {
         /// `replicas=N`, `min-replicas=N`, `stripe-width=N`, `writes=parallel|chain`,
         /// `trust-restarted=always|never`, `spread=region=N,zone=M`, `sequencer=STANDBY`, or `layout-servers=A,B,C` with all names or addresses.
@@ -338,15 +338,20 @@ fn remove(
     force: bool,
     instead: Vec<String>,
 ) -> Outcome<ChangeRequest> {
+    if !instead.is_empty() && !matches!(part, ClusterPart::Chain) {
+        return Err(Failure::usage(
+            "--instead applies only to `remove chain`; for a unit, try `milonga cluster replace OLD NEW`",
+        ));
+    }
     let [unit] = names.as_slice() else {
         return match part {
             ClusterPart::Chain => remove_chains(&names, force, instead),
-            ClusterPart::Unit if now && force && instead.is_empty() => {
+            ClusterPart::Unit if now && force => {
                 let unit = names.join(",");
                 Ok(ChangeRequest::Evict { unit, force })
             }
             ClusterPart::Unit | ClusterPart::Spare | ClusterPart::Standby => Err(Failure::usage(
-                "expected one name; several only of chains, or of units with --now --force-lose-data",
+                "expected one name; several are allowed for chains, and for units with --now --force-lose-data",
             )),
         };
     };
@@ -357,9 +362,7 @@ fn remove(
         (ClusterPart::Unit | ClusterPart::Spare, _) if no_spare => {
             ChangeRequest::RemoveUnit { unit }
         }
-        (ClusterPart::Unit | ClusterPart::Spare, _) if now && instead.is_empty() => {
-            ChangeRequest::Evict { unit, force }
-        }
+        (ClusterPart::Unit | ClusterPart::Spare, _) if now => ChangeRequest::Evict { unit, force },
         (ClusterPart::Unit | ClusterPart::Spare, false) => ChangeRequest::Drain { unit },
         _ => {
             return Err(Failure::usage(

@@ -29,8 +29,8 @@ pub(super) struct MirrorArguments {
     /// records, or one that follows this cluster already.
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// Accepts a target with records that this cluster also has, and stops its appends: the former
-    /// source after a forced promotion.
+    /// Makes the former source a mirror after a forced promotion, and stops its appends. Refused if
+    /// it has records that this cluster lacks.
     #[arg(long)]
     demote: bool,
     /// Maximum bytes copied per second.

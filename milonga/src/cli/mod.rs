@@ -166,7 +166,9 @@ enum Command {
         after_help = "Example:
   milonga cluster status
   milonga cluster remove unit unit-2 --plan
-  milonga cluster layouts -o json"
+  milonga cluster layouts -o json
+
+To give up records that no unit holds any more, see `milonga cluster declare-lost --help`."
     )]
     Cluster(cluster::ClusterCommand),
     /// Appends to and reads the log.

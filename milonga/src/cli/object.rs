@@ -205,7 +205,7 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
             .first()
     {
         return Err(Failure::conflict(format!(
-            "the Kafka topic `{topic}` has the changes of `{name}`, and would not learn that its keys are gone; nothing was changed; delete the topic first, or delete the keys instead"
+            "the Kafka topic `{topic}` has the changes of `{name}`, and would not learn that its keys were removed; nothing was changed; delete the topic first, or delete the keys instead"
         )));
     }
     Ok(())

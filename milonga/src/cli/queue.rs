@@ -43,6 +43,7 @@ pub(super) enum QueueCommand {
     /// first, another worker gets the element.
     #[command(after_help = "Example:
   milonga queue pop mails --lease 5m --wait -o json    # prints the claim, too
+  milonga queue renew mails 4711                       # for work that takes longer
   milonga queue done mails 4711
   milonga queue pop mails --take                       # removes it at once")]
     Pop(PopArguments),

@@ -59,7 +59,7 @@ impl ClusterChild {
     }
 
     /// Kills all processes, the supervisor first, and starts them again on the same data.
-    pub(crate) fn start_anew(mut self) -> Outcome<Self> {
+    pub(crate) fn restart_all(mut self) -> Outcome<Self> {
         let all = ListedServer::read(&self.dir)?;
         let _ = self.child.kill();
         for pid in all.iter().filter_map(|listed| listed.pid) {

@@ -759,10 +759,10 @@ async fn objects_are_opened_by_name_and_only_as_what_they_are() {
 
     // A name that is reused after a removal belongs to a new object.
     objects[0].remove("users").await.unwrap();
-    let anew = Counter::open(&Objects::new(&cluster.client(Role::Writer)), "users")
+    let again = Counter::open(&Objects::new(&cluster.client(Role::Writer)), "users")
         .await
         .unwrap();
-    assert_eq!(anew.add_and_get(2).await.unwrap(), 2);
+    assert_eq!(again.add_and_get(2).await.unwrap(), 2);
     let long = Map::open(&objects[0], &"x".repeat(300))
         .await
         .err()

@@ -129,7 +129,7 @@ impl MapClient {
                 40..42 => self.at().await,
                 42 => self.snapshot().await,
                 43 => self.read_tape().await,
-                44 if flip(&self.random) => self.begin_anew(),
+                44 if flip(&self.random) => self.begin_again(),
                 45 => self.keep_in_log().await,
                 _ => self.watch(&mut watch).await,
             }
@@ -143,8 +143,8 @@ impl MapClient {
     }
 
     /// Loads other maps instead, from their snapshots if there are any.
-    fn begin_anew(&mut self) {
-        self.count("hosted anew");
+    fn begin_again(&mut self) {
+        self.count("hosted again");
         self.replica = Replica::draw(self.log(), &self.random);
         let replica = self.replica.clone();
         self.shared.replicas().insert(self.place.clone(), replica);

@@ -556,7 +556,7 @@ pub(super) fn trace(
 pub const ENTRY_BYTES_MAX: u64 = 16 << 10;
 
 /// Units here take smaller records than the protocol. Clients learn that from the refusal, and write
-/// the parts of a snapshot anew.
+/// the parts of a snapshot again.
 fn is_own_limit(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::TooLarge { limit, .. } if *limit == ENTRY_BYTES_MAX)
 }

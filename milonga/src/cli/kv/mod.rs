@@ -141,9 +141,11 @@ enum KvCommand {
     \"then\": [{\"put\": {\"key\": \"stock\", \"value\": \"0\"}}, {\"put\": {\"key\": \"order\", \"value\": \"7\", \"map\": \"orders\"}}],
     \"else\": [{\"get\": {\"key\": \"stock\"}}]}'
 
-A condition is {\"key\": K} with \"value\": V, \"version\": P, \"absent\": true or \"exists\": true. A put may name a \"lease\". A send
-has the \"topic\" of a record for Kafka's clients, its \"key\" and \"value\". Every condition and step may name
-another \"map\"; bytes that are not text are in base64, with \"key_encoding\" or \"encoding\": \"base64\".")]
+A condition is {\"key\": K} with \"value\": V, \"version\": P, \"absent\": true or \"exists\": true.
+A put may name a \"lease\".
+A send has the \"topic\", \"key\" and \"value\" of a record for Kafka's clients.
+Every condition and step may name another \"map\".
+Bytes that are not text are in base64, with \"key_encoding\" or \"encoding\": \"base64\".")]
     Txn {
         /// File with the transaction; `-` is stdin.
         #[arg(short, long, value_name = "FILE")]

@@ -59,7 +59,7 @@ pub(super) enum LogCommand {
         /// Position of the hole.
         position: u64,
     },
-    /// Trims the log below a position, as far as no object, cursor or reader needs it.
+    /// Trims the log below a position, but keeps records that objects, cursors or readers need.
     #[command(after_help = "Example:
   milonga log retention           # shows what holds the log back
   milonga log trim 100000

@@ -59,8 +59,8 @@ pub(crate) struct FollowArguments {
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "from")]
     since: Option<TimeArgument>,
     /// Starts at this cursor and moves it past printed entries. Each entry is printed once, or
-    /// again after a crash. The reader of a pipe may die with unread ones: if it must handle all,
-    /// let it move the cursor itself (`milonga cursor set`).
+    /// again after a crash. Entries in a pipe are skipped if its reader crashes; to avoid
+    /// that, let the reader move the cursor (`milonga cursor set`).
     #[arg(long, value_name = "NAME", value_parser = parse_cursor_name)]
     cursor: Option<String>,
     /// Only entries of this stream.
