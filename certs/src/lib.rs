@@ -9,9 +9,10 @@
 //!
 //! - CERT-2 Every authority has a unique subject, so that a foreign one is reported as foreign, not
 //!   as forged.
-//! - CERT-3 An authority that is made in a directory, and its members, have keys on the curve P-256: Java 11
-//!   and gRPC libraries based on `BoringSSL` fail with Ed25519. Members of an Ed25519 authority, as in
-//!   simulations and older clusters, have such keys, too, except front ends.
+//! - CERT-3 An authority that is made in a directory, and its members, have keys on the curve
+//!   P-256: Java 11 and gRPC libraries based on `BoringSSL` fail with Ed25519. Members of an
+//!   Ed25519 authority, as in simulations and older clusters, have such keys, too, except front
+//!   ends.
 //!
 //! `rotation.rs` replaces an authority.
 
@@ -217,8 +218,8 @@ pub struct IssuedFiles {
     pub not_after: String,
 }
 
-/// Makes an authority for tests, with an Ed25519 key: its signatures have one length, so simulated runs
-/// repeat with the same packet sizes.
+/// Makes an authority for tests, with an Ed25519 key: its signatures have one length, so simulated
+/// runs repeat with the same packet sizes.
 ///
 /// # Errors
 /// [`IssueError::BadDays`].
@@ -392,8 +393,8 @@ pub fn issue(
     })
 }
 
-/// `member`, with the streams and hosts of its certificate in `dir` where it has none: a renewal must
-/// not grant more.
+/// `member`, with the streams and hosts of its certificate in `dir` where it has none: a renewal
+/// must not grant more.
 fn with_earlier_limits(dir: &Path, member: &ClusterMember) -> ClusterMember {
     let mut member = member.clone();
     let pem = read(&dir.join(format!("{}.pem", member.name)), HINT);
@@ -575,8 +576,9 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Waits for other commands in `dir`, and excludes them until the file is dropped: a key of one would end
-/// up beside a certificate of another. `None` if the directory is missing, or its file system has no locks.
+/// Waits for other commands in `dir`, and excludes them until the file is dropped: a key of one
+/// would end up beside a certificate of another. `None` if the directory is missing, or its file
+/// system has no locks.
 fn lock_directory(dir: &Path) -> Option<fs::File> {
     let directory = fs::File::open(dir).ok()?;
     let locked = retry_on_intr(|| flock(&directory, FlockOperation::LockExclusive));

@@ -157,7 +157,8 @@ struct MemberCertificate {
     issuer: String,
 }
 
-/// All certificates in `dir` that have their key beside them, and those of members whose key was moved away.
+/// All certificates in `dir` that have their key beside them, and those of members whose key was
+/// moved away.
 fn leaves(dir: &Path) -> Result<Vec<MemberCertificate>, CertificateError> {
     let failed = |why| CertificateError::File {
         path: dir.to_path_buf(),

@@ -19,7 +19,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let log = ClusterConfig::load(&PathBuf::from(file))?.connect()?;
     let records: Vec<_> = arguments.map(Into::into).collect();
 
-    // A producer keeps the order of what it is given. Where order does not matter, `Log::append` may run many times at once.
+    // A producer keeps the order of what it is given. Where order does not matter, `Log::append`
+    // may run many times at once.
     match log.producer(&[]).append(&records).await {
         Ok(positions) => {
             for position in positions {

@@ -1,4 +1,5 @@
-//! Prints the records of the log, or of one of its streams, from a position on, and then each new one as it comes.
+//! Prints the records of the log, or of one of its streams, from a position on, and then each new
+//! one as it comes.
 //!
 //! ```text
 //! cargo run -p milonga-client --example follow -- milonga.toml 0 [STREAM]

@@ -65,8 +65,8 @@ impl Log {
         Ok(appended)
     }
 
-    /// [`Log::append_batch`]. The first of several appends that shared a batch also gets all of it, if
-    /// all of it is in the log.
+    /// [`Log::append_batch`]. The first of several appends that shared a batch also gets all of it,
+    /// if all of it is in the log.
     ///
     /// # Errors
     /// [`AppendError`].

@@ -504,8 +504,8 @@ impl<'a> ChainClient<'a> {
         Ok(())
     }
 
-    /// Asks `unit` in the term of the layout. Positions that it does not know need a recovery, not a
-    /// retry.
+    /// Asks `unit` in the term of the layout. Positions that it does not know need a recovery, not
+    /// a retry.
     async fn ask(
         &self,
         unit: &ServerEntry,

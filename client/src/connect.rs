@@ -34,10 +34,12 @@ impl Log {
 }
 
 impl ClusterConfig {
-    /// Connects to the cluster that this file names. The first operation that needs a server contacts it.
+    /// Connects to the cluster that this file names. The first operation that needs a server
+    /// contacts it.
     ///
-    /// Must be called inside a tokio runtime, and the client must be used on that runtime only: it starts
-    /// tasks there, and operations wait forever once those have ended. So connect once per test.
+    /// Must be called inside a tokio runtime, and the client must be used on that runtime only: it
+    /// starts tasks there, and operations wait forever once those have ended. So connect once per
+    /// test.
     ///
     /// # Errors
     /// [`ConnectError`].

@@ -40,7 +40,8 @@ pub(crate) enum ClusterTrouble {
     NewLayout,
 }
 
-/// Handles trouble, as far as the client's role allows. Operations then retry under the newest layout.
+/// Handles trouble, as far as the client's role allows. Operations then retry under the newest
+/// layout.
 pub(crate) type Supervisor = fn(Log, ClusterTrouble) -> BoxFuture<'static, ()>;
 
 /// A client of one cluster. Clones share all state; dropping the last one ends its background work.
@@ -144,7 +145,8 @@ impl Log {
         }
     }
 
-    /// The same client with other options. A shared batch uses the options of one of its appends; each keeps its deadline.
+    /// The same client with other options. A shared batch uses the options of one of its appends;
+    /// each keeps its deadline.
     pub fn with_options(&self, options: Options) -> Self {
         let mut log = self.clone();
         if options.call != self.options.call {
@@ -281,8 +283,8 @@ impl Log {
         })
     }
 
-    /// The decided layout of `term`, if a majority of the layout servers answers and one of those knows
-    /// it.
+    /// The decided layout of `term`, if a majority of the layout servers answers and one of those
+    /// knows it.
     #[doc(hidden)] // For the crates beside this one.
     pub fn layout_of(&self, term: Term) -> BoxFuture<'_, Option<DecidedLayout>> {
         Box::pin(async move { self.shared.layouts.decided_at(term).await.ok()? })

@@ -207,8 +207,8 @@ impl Log {
                         };
                         self.on_error(backoff, layout.term, unknown).await?;
                     }
-                    // H32: a read of possibly lost data ends by its deadline. Only the first position
-                    // may be answered so, since a gap is never skipped.
+                    // H32: a read of possibly lost data ends by its deadline. Only the first
+                    // position may be answered so, since a gap is never skipped.
                     Err(Interruption::Unknown { span: unknown, .. })
                         if backoff.is_over() && unknown.contains(span.start) =>
                     {
@@ -217,8 +217,8 @@ impl Log {
                         return Ok(ReadRound::Entries(entries.collect()));
                     }
                     Err(unknown @ Interruption::Unknown { .. }) if !backoff.is_over() => {
-                        // This pause may end at the deadline, and the answer above is better than an
-                        // error.
+                        // This pause may end at the deadline, and the answer above is better than
+                        // an error.
                         let _ = self.on_error(backoff, layout.term, unknown).await;
                     }
                     Err(trouble) => self.on_error(backoff, layout.term, trouble).await?,
@@ -317,9 +317,9 @@ impl Log {
         Ok(None)
     }
 
-    /// Reads `wanted` from the units, in order, and tells whether all answers are final: from tails,
-    /// or from all units of a chain. With `spread`, a near unit answers below the watermark; its
-    /// "unwritten" and "unknown" do not count.
+    /// Reads `wanted` from the units, in order, and tells whether all answers are final: from
+    /// tails, or from all units of a chain. With `spread`, a near unit answers below the watermark;
+    /// its "unwritten" and "unknown" do not count.
     fn read_units<'a>(
         &'a self,
         layout: &'a Layout,
@@ -346,8 +346,8 @@ impl Log {
                 } else {
                     unit.identity == chain_of.tail().identity
                 };
-                // Another unit may hold entries that the chain lacks, so it is read below the watermark
-                // only.
+                // Another unit may hold entries that the chain lacks, so it is read below the
+                // watermark only.
                 let limit = if is_final { Position(u64::MAX) } else { bound };
                 let asked = spans
                     .iter()

@@ -1,6 +1,7 @@
 //! Changes of keys, for programs that pass them on to another object.
 //!
-//! - ETCD-10 Compactions spare the changes that such an object has not got, for as long as it exists.
+//! - ETCD-10 Compactions spare the changes that such an object has not got, for as long as it
+//!   exists.
 
 use std::time::Duration;
 
@@ -53,8 +54,8 @@ pub struct KeyChanges {
 }
 
 impl KeyChanges {
-    /// Opens the keyspace `name` for the changes that go to `object`. They begin at revision `from`, or
-    /// at the oldest one that is not compacted.
+    /// Opens the keyspace `name` for the changes that go to `object`. They begin at revision
+    /// `from`, or at the oldest one that is not compacted.
     ///
     /// # Errors
     /// [`KeyChangesError`].
@@ -224,7 +225,8 @@ mod tests {
         assert_eq!(write().await, 7);
     }
 
-    /// Regression: it waited at the old keyspace, and then skipped as many revisions of the new one.
+    /// Regression: it waited at the old keyspace, and then skipped as many revisions of the new
+    /// one.
     #[tokio::test(start_paused = true)]
     async fn changes_of_a_removed_keyspace_do_not_go_on_in_the_next_one() {
         let cluster = Cluster::new(1, 2, 8, 1);

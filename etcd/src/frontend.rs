@@ -31,14 +31,15 @@ use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 /// Pause between two syncs without watchers, and between two checks of the leases.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Age of its copy above which a serializable read syncs first, if the log is near: about the lag of a
-/// follower in etcd.
+/// Age of its copy above which a serializable read syncs first, if the log is near: about the lag
+/// of a follower in etcd.
 const FOLLOWER_LAG: Duration = Duration::from_millis(2);
 /// Longest sync with a log that counts as near, and the timeout of such a read's sync.
 const NEAR_SYNC: Duration = Duration::from_millis(20);
 const NEAR_SYNC_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Time without the log after which health checks fail, and streams end for clients that require a leader.
+/// Time without the log after which health checks fail, and streams end for clients that require a
+/// leader.
 pub(crate) const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Pause between two renewals in the list of members.
 const JOIN_EVERY: Duration = Duration::from_secs(MEMBER_TTL as u64 / 3);
@@ -77,8 +78,9 @@ pub struct FrontendInfo {
     /// URLs under which its clients reach it. Some clients leave the address that they were given
     /// for these.
     pub client_urls: Vec<String>,
-    /// Longest age of what serializable reads return: with everything that was acknowledged earlier, or
-    /// an error. `None`: a few milliseconds while the log is near and answers, otherwise any age.
+    /// Longest age of what serializable reads return: with everything that was acknowledged
+    /// earlier, or an error. `None`: a few milliseconds while the log is near and answers,
+    /// otherwise any age.
     pub stale_max: Option<Duration>,
     /// Age at which revisions are compacted. `None`: only clients compact.
     pub history_max: Option<Duration>,
@@ -241,9 +243,9 @@ impl Frontend {
         caller.is_none_or(|caller| caller.may(Role::Writer) && caller.may_write_to(stream))
     }
 
-    /// The background work that writes snapshots of the keyspace `name`, so that the log can be trimmed
-    /// and the next front end starts soon. It has its own copy of the keys, and is busy for seconds if
-    /// they are many: run it on another thread, with a client of its own.
+    /// The background work that writes snapshots of the keyspace `name`, so that the log can be
+    /// trimmed and the next front end starts soon. It has its own copy of the keys, and is busy for
+    /// seconds if they are many: run it on another thread, with a client of its own.
     pub fn retention(log: &Log, name: &str) -> RetentionTask {
         let task = RetentionTask::new(&Objects::new(log)).named(name);
         // With a limit, one large snapshot would be the last, and block all trims.
@@ -279,8 +281,8 @@ impl Frontend {
         }
         *shared.sync_time.lock() = took;
         if shared.subscriptions.is_empty() {
-            // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
-            // long as this one.
+            // Reads of a copy with a longest age need not wait for a newer one: the next sync takes
+            // as long as this one.
             let due = |age: Duration| (age / 2).saturating_sub(took).max(WATCHED_PAUSES.0);
             PAUSE.min(shared.info.stale_max.map_or(PAUSE, due))
         } else if shared.view.read_stale(Keyspace::revision) > before {
@@ -318,8 +320,8 @@ impl Frontend {
         age.is_none_or(|age| age >= LOST_AFTER) || view.read_local(|_| ()).is_err()
     }
 
-    /// Ends `answers` with an error once this front end has lost the log, so that the client goes to
-    /// another one.
+    /// Ends `answers` with an error once this front end has lost the log, so that the client goes
+    /// to another one.
     pub(crate) fn while_synced<P: Send + 'static>(self, answers: Messages<P>) -> Messages<P> {
         let lost = async move {
             let clock = self.host().clock.clone();
@@ -330,9 +332,9 @@ impl Frontend {
         fail_after(answers, lost, EtcdError::LogLost)
     }
 
-    /// Ends gRPC streams and waits for locks with `UNAVAILABLE`, also later ones, so that their clients
-    /// go to another front end. Call it before a graceful shutdown: etcd's client for Go gives up a watch
-    /// whose connection is closed after a `GOAWAY`.
+    /// Ends gRPC streams and waits for locks with `UNAVAILABLE`, also later ones, so that their
+    /// clients go to another front end. Call it before a graceful shutdown: etcd's client for Go
+    /// gives up a watch whose connection is closed after a `GOAWAY`.
     pub fn end_waiting_calls(&self) {
         self.shared.stopping.cancel();
     }
@@ -362,8 +364,8 @@ impl Frontend {
         }
     }
 
-    /// False for a front end of the cluster that this log was restored or mirrored from: clients that
-    /// follow the list of members would go on to write there.
+    /// False for a front end of the cluster that this log was restored or mirrored from: clients
+    /// that follow the list of members would go on to write there.
     pub(crate) fn is_of_this_cluster(&self, member: &Member) -> bool {
         // The ids of earlier versions do not depend on the cluster.
         let ids = [self.shared.cluster_id, 0].map(|id| member_id(id, &member.client_urls));

@@ -1,10 +1,10 @@
 //! The keys of etcd's API, with their revisions, leases and history: one replicated object. Pure.
 //!
-//! Every change takes place at one record of the log. All front ends replay the same records, so they agree on
-//! every revision and every outcome.
+//! Every change takes place at one record of the log. All front ends replay the same records, so
+//! they agree on every revision and every outcome.
 //!
-//! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position. They
-//!   jump only on an operator's request.
+//! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position.
+//!   They jump only on an operator's request.
 //! - ETCD-2 A transaction takes place as a whole or not at all.
 //! - ETCD-3 At a revision that is not compacted, a range always gives the same keys.
 //! - ETCD-4 A lease ends by a record, never by a clock; all its keys are removed at one revision.
@@ -48,8 +48,8 @@ pub(crate) struct Keyspace {
     revision: i64,
     /// Lowest revision that can be read; -1 at first.
     pub(crate) compacted: i64,
-    /// History below this revision was removed: that of the last `Compact` record but one, or less if
-    /// `retained` needs more. The history up to `compacted` is for watchers that lack it.
+    /// History below this revision was removed: that of the last `Compact` record but one, or less
+    /// if `retained` needs more. The history up to `compacted` is for watchers that lack it.
     pub(crate) dropped: i64,
     /// Objects that get all changes, and the first revision that each may not have.
     pub(crate) retained: BTreeMap<String, i64>,
@@ -398,7 +398,8 @@ impl Object for Keyspace {
         }
         // Within a revision, the order of changes is that of the transaction.
         self.changes.iter().for_each(|change| to.write(change));
-        // First halves follow as changes of revision -1, so that earlier snapshots have the same form.
+        // First halves follow as changes of revision -1, so that earlier snapshots have the same
+        // form.
         for half in &self.halves {
             let half = postcard::to_stdvec(half).expect("plain data");
             to.write(&(-1_i64, Bytes::from(half)));

@@ -12,7 +12,8 @@ use crate::proto::{
     ResponseHeader, TxnRequest, TxnResponse,
 };
 
-/// Changes that one record of a compaction removes. Every front end stops for about a microsecond for each.
+/// Changes that one record of a compaction removes. Every front end stops for about a microsecond
+/// for each.
 const COMPACTION_STEP_CHANGES: usize = 16 << 10;
 
 impl Frontend {
@@ -28,8 +29,8 @@ impl Frontend {
         Ok(response)
     }
 
-    /// Reads the local copy, unless that lacks the wanted revision: clients learn one at another front
-    /// end, and do not retry that error.
+    /// Reads the local copy, unless that lacks the wanted revision: clients learn one at another
+    /// front end, and do not retry that error.
     async fn read_serializable<T>(&self, read: impl Fn(&Keyspace) -> Answer<T>) -> Answer<T> {
         match self.read_copy(&read).await? {
             Err(EtcdError::FutureRevision) if !self.is_cut_off() => {
@@ -117,8 +118,8 @@ impl Frontend {
         }
     }
 
-    /// Compacts in steps, between which other requests are served. After an error, some steps may have
-    /// taken place.
+    /// Compacts in steps, between which other requests are served. After an error, some steps may
+    /// have taken place.
     pub(crate) async fn compact(self, request: CompactionRequest) -> Answer<Done> {
         let revision = request.revision;
         let next_step = |keys: &Keyspace| keys.compaction_step(revision, COMPACTION_STEP_CHANGES);
@@ -134,9 +135,9 @@ impl Frontend {
         Ok(self.done(revision))
     }
 
-    /// Raises the revision to `revision`, and compacts all below it. For a log that has lost its last records,
-    /// as after a restore: clients that know their revisions then read all keys again. Returns false,
-    /// and writes nothing, if that revision has been reached.
+    /// Raises the revision to `revision`, and compacts all below it. For a log that has lost its
+    /// last records, as after a restore: clients that know their revisions then read all keys
+    /// again. Returns false, and writes nothing, if that revision has been reached.
     ///
     /// # Errors
     /// The reason why the log could not be read or written. Call it again.
@@ -152,8 +153,8 @@ impl Frontend {
         raise.await.map_err(|error: EtcdError| error.to_string())
     }
 
-    /// One round of automatic compaction: notes the present revision among the `revisions` of earlier
-    /// rounds, and compacts up to that of [`COMPACTIONS_PER_AGE`] rounds ago.
+    /// One round of automatic compaction: notes the present revision among the `revisions` of
+    /// earlier rounds, and compacts up to that of [`COMPACTIONS_PER_AGE`] rounds ago.
     pub(crate) async fn compact_oldest(self, revisions: &mut VecDeque<i64>) {
         let known = |keys: &Keyspace| (keys.revision(), keys.compacted);
         let (present, compacted) = self.shared.view.read_stale(known);
@@ -182,8 +183,8 @@ fn only_result(mut response: TxnResponse) -> Option<OperationResult> {
     response.responses.pop()?.response
 }
 
-/// Drops the fields of conditions that are not compared: front ends of other versions would take one
-/// of them for the number.
+/// Drops the fields of conditions that are not compared: front ends of other versions would take
+/// one of them for the number.
 fn keep_compared(request: &mut TxnRequest) {
     for compare in &mut request.compare {
         let given = std::mem::take(compare);
@@ -319,7 +320,8 @@ mod tests {
         revision_of(front.clone().put(request).await.unwrap().header)
     }
 
-    /// Regression: most transactions of Go's `concurrency.NewSTM` could fail with several endpoints.
+    /// Regression: most transactions of Go's `concurrency.NewSTM` could fail with several
+    /// endpoints.
     #[tokio::test(start_paused = true)]
     async fn a_serializable_read_finds_the_revision_that_another_front_end_has_named() {
         let cluster = Cluster::new(1, 1, 8, 1);

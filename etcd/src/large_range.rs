@@ -1,7 +1,7 @@
 //! Large answers to `Range`, encoded in parts as the client reads them. Pure.
 //!
-//! The keys of an answer share their bytes with the keyspace. Encoded at once, they would take a copy
-//! of the range for each client, and clients tend to list at the same moment.
+//! The keys of an answer share their bytes with the keyspace. Encoded at once, they would take a
+//! copy of the range for each client, and clients tend to list at the same moment.
 
 use std::any::Any;
 use std::iter::{from_fn, once};
@@ -26,7 +26,8 @@ impl LargeRange {
         (first_part_len(kvs) < kvs.len()).then(|| Self(std::mem::take(kvs)))
     }
 
-    /// The bytes that follow the rest of the answer. Protobuf joins the lists of consecutive messages.
+    /// The bytes that follow the rest of the answer. Protobuf joins the lists of consecutive
+    /// messages.
     pub(crate) fn into_protobuf(self) -> impl Iterator<Item = Bytes> {
         self.into_parts().map(|kvs| {
             let part = RangeResponse {

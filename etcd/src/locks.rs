@@ -155,8 +155,8 @@ impl Frontend {
         })
     }
 
-    /// Writes the caller's key in the queue `name`. One that was there keeps its place, and without `value`
-    /// its value.
+    /// Writes the caller's key in the queue `name`. One that was there keeps its place, and without
+    /// `value` its value.
     async fn enter(&self, name: &Bytes, lease: i64, value: Option<Bytes>) -> Answer<QueuedKey> {
         if name.is_empty() {
             return Err(EtcdError::EmptyKey);
@@ -220,8 +220,8 @@ impl Frontend {
         })
     }
 
-    /// Deletes a key that was last written at `written`. If an earlier call created it, that one may
-    /// have been granted the lock: then it is deleted only while another key is before it.
+    /// Deletes a key that was last written at `written`. If an earlier call created it, that one
+    /// may have been granted the lock: then it is deleted only while another key is before it.
     async fn leave(&self, queue: &KeyRange, own: QueuePlace, written: i64) -> Answer<()> {
         for _ in 0..LEAVING_TRIES {
             let mut conditions = vec![Compare {
@@ -264,7 +264,8 @@ impl Frontend {
                 queued.is_kept = true;
                 return Ok((own.1, revision));
             };
-            // If each waiter searched the queue at each of its changes, a long one would slow all writes.
+            // If each waiter searched the queue at each of its changes, a long one would slow all
+            // writes.
             let waits = |keyspace: &Keyspace| {
                 (exists(keyspace, &own) && exists(keyspace, &before)).then(|| keyspace.revision())
             };
@@ -347,7 +348,8 @@ mod tests {
     use crate::leases::tests::frontend;
     use crate::proto::LeaseId;
 
-    /// Regression: a front end that resumed took locks again that their callers had released elsewhere.
+    /// Regression: a front end that resumed took locks again that their callers had released
+    /// elsewhere.
     #[tokio::test(start_paused = true)]
     async fn a_call_that_is_cancelled_as_it_arrives_writes_nothing() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;

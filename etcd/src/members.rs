@@ -37,7 +37,8 @@ impl Frontend {
         }
     }
 
-    /// There is no leader among front ends; each does all that etcd's leader does, unless it is cut off.
+    /// There is no leader among front ends; each does all that etcd's leader does, unless it is cut
+    /// off.
     pub(crate) async fn status(self, _: Empty) -> Answer<StatusResponse> {
         let read = |keys: &Keyspace| (keys.revision(), keys.bytes as u64, self.bytes_in_use(keys));
         let lost = self.is_cut_off().then(|| EtcdError::LogLost.to_string());

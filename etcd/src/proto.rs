@@ -1,7 +1,7 @@
 //! The messages of etcd's API, version 3.5, as protobuf and as JSON.
 //!
-//! Each field has its number, name and type as in etcd's schema; `[T]` is a list. Messages of the same
-//! form are one.
+//! Each field has its number, name and type as in etcd's schema; `[T]` is a list. Messages of the
+//! same form are one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::json::{is_default, read_name, write_name};
 
-/// Declares messages. Every field becomes a field for prost and serde; one of a rare kind brings its
-/// attributes.
+/// Declares messages. Every field becomes a field for prost and serde; one of a rare kind brings
+/// its attributes.
 macro_rules! messages {
     ($($name:ident { $($fields:tt)* })*) => { $( messages! { @field $name [] $($fields)* } )* };
     (@field $name:ident [$($done:tt)*]) => {
@@ -93,7 +93,8 @@ macro_rules! choices {
         )* }
 
         impl $name {
-            /// Reads it from the fields of its message. Derived code takes a malformed choice for none.
+            /// Reads it from the fields of its message. Derived code takes a malformed choice for
+            /// none.
             fn read<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
                 let mut fields = serde_json::Map::deserialize(from)?;
                 $( if let Some(value) = fields.remove($json) {

@@ -1,7 +1,8 @@
-//! The quota: a front end refuses puts and new leases while the keys and their history are too large.
+//! The quota: a front end refuses puts and new leases while the keys and their history are too
+//! large.
 //!
-//! It decides before it appends, so front ends with different quotas still have the same keys. Requests in
-//! flight may exceed it.
+//! It decides before it appends, so front ends with different quotas still have the same keys.
+//! Requests in flight may exceed it.
 
 use crate::error::EtcdError;
 use crate::frontend::Frontend;

@@ -1,10 +1,10 @@
 //! Reads the bodies of requests, within a limit for all of them together.
 //!
-//! - ETCD-13 Large requests in flight have [`BYTES_MAX`] together. One that does not fit is refused without
-//!   effect. Small ones, such as those of leases and locks, are not counted.
+//! - ETCD-13 Large requests in flight have [`BYTES_MAX`] together. One that does not fit is refused
+//!   without effect. Small ones, such as those of leases and locks, are not counted.
 //!
-//! Requests do not wait for memory: their unread parts would fill the window of their connection, and
-//! block those that have been admitted.
+//! Requests do not wait for memory: their unread parts would fill the window of their connection,
+//! and block those that have been admitted.
 
 use std::sync::Arc;
 
@@ -46,7 +46,8 @@ impl Default for RequestMemory {
 }
 
 impl RequestMemory {
-    /// Reads a body of up to `bytes_max`. It is counted as it arrives, so a slow sender holds little.
+    /// Reads a body of up to `bytes_max`. It is counted as it arrives, so a slow sender holds
+    /// little.
     ///
     /// # Errors
     /// [`BodyError`].
@@ -63,7 +64,8 @@ impl RequestMemory {
             if length > bytes_max {
                 return Err(BodyError::TooLarge(bytes_max));
             }
-            // A refused body is read to its end: HTTP/2 closes a connection after many interrupted ones.
+            // A refused body is read to its end: HTTP/2 closes a connection after many interrupted
+            // ones.
             kept = kept.and_then(|(mut parts, mut share)| {
                 self.grow(&mut share, length)?;
                 parts.extend(Some(part).filter(|part| !part.is_empty()));

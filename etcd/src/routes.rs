@@ -39,7 +39,8 @@ use crate::unary;
 
 /// Largest message that is read at all; smaller ones that are too large get etcd's answer.
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
-/// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that is cut off.
+/// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
+/// is cut off.
 const REQUIRE_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const REQUIRE_LEADER_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 /// Prefixes of the JSON paths.
@@ -221,8 +222,8 @@ macro_rules! add_methods {
 
 impl Frontend {
     /// All methods that this front end offers, for HTTP/1.1 and HTTP/2. A listener that knows a
-    /// client's certificate adds it to each request as an `Arc<Caller>`; without it, a client may do
-    /// what the front end may.
+    /// client's certificate adds it to each request as an `Arc<Caller>`; without it, a client may
+    /// do what the front end may.
     ///
     /// `others` are served beside them, to the same clients.
     pub fn routes(&self, others: Router) -> EtcdRoutes {
@@ -320,9 +321,9 @@ fn is_set(request: &Request, flag: HeaderName) -> bool {
     request.headers().get(flag).is_some_and(|it| it == "true")
 }
 
-/// Refuses pages in a browser, which name their origin as no other client does: any page that a user
-/// of this machine opens could write keys, though it could not read the answer. Refuses certificates
-/// of servers, too: they are for the log.
+/// Refuses pages in a browser, which name their origin as no other client does: any page that a
+/// user of this machine opens could write keys, though it could not read the answer. Refuses
+/// certificates of servers, too: they are for the log.
 fn refused_client(request: &Request) -> Option<Response> {
     let caller: Option<&Arc<Caller>> = request.extensions().get();
     let why = if request.headers().contains_key(header::ORIGIN) {

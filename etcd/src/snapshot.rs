@@ -207,8 +207,8 @@ impl StoredKeyspace {
         Ok(stored)
     }
 
-    /// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client granted that
-    /// id again, only replicas that start from a later snapshot would attach them.
+    /// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client
+    /// granted that id again, only replicas that start from a later snapshot would attach them.
     fn detach_missing_leases(&mut self) {
         let leases: BTreeSet<_> = self.leases.iter().map(|(id, _)| *id).collect();
         let mut seen = BTreeSet::new();
@@ -562,8 +562,8 @@ mod tests {
         assert!(after.versions.len() < before.versions.len());
     }
 
-    /// Regression: the watch began at revision 1, and got the whole history. The message for keys that
-    /// another client had written first advised to go on without the import.
+    /// Regression: the watch began at revision 1, and got the whole history. The message for keys
+    /// that another client had written first advised to go on without the import.
     #[tokio::test(start_paused = true)]
     async fn clients_that_come_before_the_end_of_an_import_do_no_silent_harm() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;

@@ -1,7 +1,7 @@
 //! gRPC's framing of one message: a byte for compression, the length, and the message.
 //!
-//! tonic serves the methods with streams. For a single message it would take a buffer of 8 KiB in each
-//! direction.
+//! tonic serves the methods with streams. For a single message it would take a buffer of 8 KiB in
+//! each direction.
 
 use std::convert::Infallible;
 use std::io::Read;

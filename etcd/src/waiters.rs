@@ -1,7 +1,7 @@
 //! Waiting for changes of some keys, for streams of watches, locks and elections.
 //!
-//! One task compares the changed keys with what each waiter wants. Waking thousands of waiters at each
-//! revision would take longer than the write.
+//! One task compares the changed keys with what each waiter wants. Waking thousands of waiters at
+//! each revision would take longer than the write.
 //!
 //! - ETCD-12 None of a waiter's keys has changed up to [`KeyWaiter::unchanged_upto`].
 
@@ -38,7 +38,8 @@ impl KeyWaiter {
 pub(crate) struct KeyWaiters(Vec<Weak<KeyWaiter>>);
 
 impl KeyWaiters {
-    /// Adds a waiter for wanted changes after `revision`. It is woken at once if the keyspace is newer.
+    /// Adds a waiter for wanted changes after `revision`. It is woken at once if the keyspace is
+    /// newer.
     pub(crate) fn add(
         &mut self,
         keyspace: &Keyspace,
@@ -63,7 +64,8 @@ impl KeyWaiters {
         waiter
     }
 
-    /// Wakes and removes the waiters whose keys have changed. The others move on to the newest revision.
+    /// Wakes and removes the waiters whose keys have changed. The others move on to the newest
+    /// revision.
     fn wake(&mut self, keyspace: &Keyspace) {
         let waiters = self.0.iter().filter_map(Weak::upgrade);
         let Some(unchanged) = waiters.map(|waiter| waiter.unchanged_upto()).min() else {

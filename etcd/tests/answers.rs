@@ -178,7 +178,8 @@ impl Requests {
     }
 
     fn delete(&self, prefix: &str) -> Value {
-        // An end behind all keys would take those of others, and etcd does not compare it with puts.
+        // An end behind all keys would take those of others, and etcd does not compare it with
+        // puts.
         let end = match self.end(prefix) {
             end if end == base64("\0") => base64(&format!("{prefix}~")),
             end => end,
@@ -269,7 +270,8 @@ fn comparable(value: Value) -> Value {
     }
 }
 
-/// An answer of etcd with an intended difference: a new watch's header lies below its start (ETCD-11).
+/// An answer of etcd with an intended difference: a new watch's header lies below its start
+/// (ETCD-11).
 fn with_own_header(request: &Value, answer: &Value) -> Value {
     let mut answer = answer.clone();
     let start = request["create_request"]["start_revision"].as_i64();
@@ -353,8 +355,8 @@ impl Server {
         }
     }
 
-    /// Reads the watch up to its event of that revision. Servers divide events between answers as they
-    /// like.
+    /// Reads the watch up to its event of that revision. Servers divide events between answers as
+    /// they like.
     async fn events(&mut self, until: i64) -> Value {
         let Some(watch) = &mut self.watch else {
             return Value::Null;

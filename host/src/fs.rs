@@ -50,7 +50,8 @@ impl FsDisk {
         })
     }
 
-    /// Like [`FsDisk::existing`], for files that are only read: they may be on a read-only file system.
+    /// Like [`FsDisk::existing`], for files that are only read: they may be on a read-only file
+    /// system.
     ///
     /// # Errors
     /// Errors of the operating system.

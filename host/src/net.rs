@@ -55,8 +55,8 @@ pub struct Peer {
     pub name: Option<ServerName>,
     /// Address it listens at.
     pub address: Address,
-    /// Kind that its certificate must permit; none: any. `cluster init` and `describe` do not know it
-    /// in advance.
+    /// Kind that its certificate must permit; none: any. `cluster init` and `describe` do not know
+    /// it in advance.
     pub kind: Option<ServerKind>,
 }
 
@@ -99,7 +99,8 @@ pub enum CallError {
         /// The reason, with instructions if known.
         why: String,
     },
-    /// Definite: the request did not reach the server, since one of the two certificates was refused.
+    /// Definite: the request did not reach the server, since one of the two certificates was
+    /// refused.
     #[error("{peer} cannot be reached: {why}")]
     Untrusted {
         /// The called server.
@@ -287,7 +288,8 @@ impl Responder {
         self
     }
 
-    /// True if too many answers wait for the client to read them: a large one should be refused (FLOW-2).
+    /// True if too many answers wait for the client to read them: a large one should be refused
+    /// (FLOW-2).
     pub fn is_congested(&self) -> bool {
         self.to.is_congested()
     }

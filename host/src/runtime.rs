@@ -1,8 +1,8 @@
 //! Threads of a process: one runs all tasks; in a log unit, a second runs the tasks that write to
 //! disk.
 //!
-//! A thread in `fdatasync` answers no requests, so with a single one, a server with a slow disk would
-//! look dead. Threads that share all tasks would wake each other for every request.
+//! A thread in `fdatasync` answers no requests, so with a single one, a server with a slow disk
+//! would look dead. Threads that share all tasks would wake each other for every request.
 
 use std::future::Future;
 use std::{io, thread};
@@ -68,7 +68,8 @@ mod tests {
 
     use super::*;
 
-    /// Tasks go on while one on the disk's thread blocks it, and that one ends before the thread does.
+    /// Tasks go on while one on the disk's thread blocks it, and that one ends before the thread
+    /// does.
     #[test]
     fn a_task_that_waits_for_the_disk_blocks_no_other() {
         let runtime = Runtime::new().unwrap();

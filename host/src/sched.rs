@@ -55,7 +55,8 @@ fn set_slice(_nanos: u64) -> bool {
 mod tests {
     use super::*;
 
-    /// No privilege is needed. The effect is up to the kernel. Regression: the request undid `nice`.
+    /// No privilege is needed. The effect is up to the kernel. Regression: the request undid
+    /// `nice`.
     #[cfg(target_os = "linux")]
     #[test]
     fn the_kernel_takes_the_request_and_keeps_the_nice_value() {

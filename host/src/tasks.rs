@@ -52,9 +52,9 @@ pub async fn run_blocking(clock: &Clock, work: impl FnOnce() + Send + 'static) {
     let _ = tokio::task::spawn_blocking(work).await;
 }
 
-/// Runs `work` so that it goes on while the returned future is not polled, and ends when that is dropped.
-/// For work that waits for or holds a lock: the caller's future may pause for any time, as in a buffered
-/// stream. Work that does not wait needs no task.
+/// Runs `work` so that it goes on while the returned future is not polled, and ends when that is
+/// dropped. For work that waits for or holds a lock: the caller's future may pause for any time, as
+/// in a buffered stream. Work that does not wait needs no task.
 pub async fn run_unpaused<T: Send + 'static>(mut work: BoxFuture<'static, T>) -> T {
     if let Poll::Ready(result) = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
         return result;

@@ -259,8 +259,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// Reloads the files every minute, and after [`Credentials::request_reload`], for as long as it is
-    /// polled. Faulty ones leave the old credentials in use.
+    /// Reloads the files every minute, and after [`Credentials::request_reload`], for as long as it
+    /// is polled. Faulty ones leave the old credentials in use.
     pub async fn run_reloads(self, files: CredentialFiles) {
         let CredentialState { clock, wake, .. } = &*self.0;
         let mut reported = None;

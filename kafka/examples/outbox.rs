@@ -1,5 +1,5 @@
-//! Sells an article and tells of it: the stock and the record in the topic change together, or not at
-//! all.
+//! Sells an article and tells of it: the stock and the record in the topic change together, or not
+//! at all.
 //!
 //! ```text
 //! cargo run -p milonga-kafka --example outbox -- milonga.toml tango-shoes

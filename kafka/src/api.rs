@@ -132,7 +132,8 @@ impl<'a> ClientRequest<'a> {
         }
         let mut body = self.body.clone();
         let software = (body.set_compact(), body.string(), body.string());
-        // Clients that embed it have a name of their own, and a version such as `2.16.2-rdkafka-2.16.0`.
+        // Clients that embed it have a name of their own, and a version such as
+        // `2.16.2-rdkafka-2.16.0`.
         matches!(software, (Ok(()), Ok(name), Ok(version))
             if name.contains("rdkafka") || version.contains("rdkafka"))
     }

@@ -113,8 +113,9 @@ impl BatchRules {
         })
     }
 
-    /// Checks a batch, and returns it as it is to be written: with the latest time of its records in
-    /// its header. Retention deletes by that time, and several clients leave it out or get it wrong.
+    /// Checks a batch, and returns it as it is to be written: with the latest time of its records
+    /// in its header. Retention deletes by that time, and several clients leave it out or get it
+    /// wrong.
     ///
     /// # Errors
     /// [`KafkaError::CorruptBatch`]; [`KafkaError::InvalidRequest`] for a batch that clients do not
@@ -329,7 +330,8 @@ impl TopicRecord {
     }
 }
 
-/// Encodes a batch, uncompressed. `sent_by` has the producer, its epoch and the first sequence number.
+/// Encodes a batch, uncompressed. `sent_by` has the producer, its epoch and the first sequence
+/// number.
 fn encode(sent_by: (i64, i16, i32), attributes: i16, records: &[TopicRecord]) -> Bytes {
     let times = || records.iter().map(|record| record.time_ms);
     let first_ms = records.first().map_or(0, |first| first.time_ms);
@@ -481,8 +483,8 @@ pub(crate) mod tests {
         assert_eq!(checked, Err(KafkaError::CorruptBatch));
     }
 
-    /// Regression: sarama sends -1, kafkajs and kafka-go the time of an old record. Retention deleted
-    /// the new ones with it.
+    /// Regression: sarama sends -1, kafkajs and kafka-go the time of an old record. Retention
+    /// deleted the new ones with it.
     #[test]
     fn the_latest_time_of_a_batch_is_taken_from_its_records() {
         let plain = batch((-1, -1, -1), 50, &["a", "b"]);

@@ -2,8 +2,8 @@
 //! Pure.
 //!
 //! - KAFKA-4 The generations of a group only rise. Its members and offsets are those that the
-//!   coordinator of the newest generation has written. A commit does not count if its front end timed
-//!   out after receiving it: the client may have committed later offsets elsewhere.
+//!   coordinator of the newest generation has written. A commit does not count if its front end
+//!   timed out after receiving it: the client may have committed later offsets elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -214,8 +214,8 @@ pub(crate) enum CatalogUpdate {
         group: String,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     },
-    /// Commits offsets of a group, unless the front end `broker` has stopped at or after `received`.
-    /// `generation` is `None` for consumers with manual assignment.
+    /// Commits offsets of a group, unless the front end `broker` has stopped at or after
+    /// `received`. `generation` is `None` for consumers with manual assignment.
     CommitAt {
         broker: i32,
         received: Position,

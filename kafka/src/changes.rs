@@ -47,8 +47,9 @@ fn record(change: KeyChange) -> (u64, TopicRecord) {
 ///  … snapshot … changes that the topic has … those that it will get …
 ///    ^ cursor
 /// ```
-/// A watch of later changes starts from a snapshot below them. So the cursor moves to the lowest position
-/// that the map itself needs, once the topic has all changes made before that position was polled.
+/// A watch of later changes starts from a snapshot below them. So the cursor moves to the lowest
+/// position that the map itself needs, once the topic has all changes made before that position was
+/// polled.
 struct MapChanges {
     name: String,
     map: Map,
@@ -94,8 +95,8 @@ impl MapChanges {
         }
     }
 
-    /// Looks up the lowest position that the map needs. The end is read after it: all that is in the
-    /// snapshot lies below.
+    /// Looks up the lowest position that the map needs. The end is read after it: all that is in
+    /// the snapshot lies below.
     async fn find_need(&self) -> Result<Option<(Position, Position)>, String> {
         let objects = self.map.objects();
         let end = objects.log().end().await.map_err(text)?.counter;
@@ -144,8 +145,8 @@ async fn set_cursor(
     }
 }
 
-/// Opens the changes of a map: all of them, or from the oldest one on that the log still has. From then
-/// on, a cursor with the name of the object that gets them keeps the log for them.
+/// Opens the changes of a map: all of them, or from the oldest one on that the log still has. From
+/// then on, a cursor with the name of the object that gets them keeps the log for them.
 pub(crate) fn open_map(
     objects: Objects,
     name: String,

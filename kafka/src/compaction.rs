@@ -53,8 +53,8 @@ impl Compaction {
         self.is_complete
     }
 
-    /// After the oldest batch: the offset below which batches have to be read again, for the keys that
-    /// could not be remembered.
+    /// After the oldest batch: the offset below which batches have to be read again, for the keys
+    /// that could not be remembered.
     pub(crate) fn go_back(&mut self) -> Option<u64> {
         self.seen.clear();
         Some(self.overflow.take()? + 1)

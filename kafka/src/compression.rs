@@ -1,11 +1,12 @@
-//! Compressed batches. They are stored as produced, and decompressed only to check their keys or times,
-//! or to compact them. Pure.
+//! Compressed batches. They are stored as produced, and decompressed only to check their keys or
+//! times, or to compact them. Pure.
 
 use std::io::{Read, Write};
 
 /// Decompressed bytes of one batch. A larger one stays as it is.
 const BYTES_MAX: u64 = 16 << 20;
-/// Frames of one batch. Clients write one; each takes up to 4 MiB of memory for a while, however small it is.
+/// Frames of one batch. Clients write one; each takes up to 4 MiB of memory for a while, however
+/// small it is.
 const FRAMES_MAX: usize = 16;
 /// Magic of the snappy framing of Java's clients: blocks, each prefixed with its length.
 const SNAPPY_BLOCKS: &[u8] = b"\x82SNAPPY\0";
@@ -78,7 +79,8 @@ fn frames<'a>(
     None
 }
 
-/// The bytes that the decoder of a zstd frame keeps before it gives any of them out: a window, or all.
+/// The bytes that the decoder of a zstd frame keeps before it gives any of them out: a window, or
+/// all.
 ///
 /// Source: RFC 8878, 3.1.1.1.
 fn zstd_window(frame: &[u8]) -> Option<u64> {

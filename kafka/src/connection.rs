@@ -39,7 +39,8 @@ pub enum ConnectionError {
     /// Server certificates are valid only within the cluster.
     #[error("a server's certificate is not for clients; issue one with `--role reader`")]
     ServerCertificate,
-    /// The front end has lost or regained the log since the connection began. Clients connect again.
+    /// The front end has lost or regained the log since the connection began. Clients connect
+    /// again.
     #[error("the front end lost or regained contact with the log")]
     Outage,
     /// A write without acknowledgement failed, with this error code of Kafka.
@@ -120,8 +121,8 @@ impl Frontend {
             let Ok(Some(frame)) = frame else {
                 return Ok(());
             };
-            // The request may have waited in the socket while this process was suspended. Without the
-            // log, answers would name this front end as a leader.
+            // The request may have waited in the socket while this process was suspended. Without
+            // the log, answers would name this front end as a leader.
             if period.is_none() || self.online_period() != period {
                 while let Some((_, answer)) = writes.next().await {
                     clock.within(SEND_MAX, send(&mut writer, answer)).await??;

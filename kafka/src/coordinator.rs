@@ -192,7 +192,8 @@ impl Frontend {
         })
     }
 
-    /// Removes members, each given by its id and its `group.instance.id`. Returns the result for each.
+    /// Removes members, each given by its id and its `group.instance.id`. Returns the result for
+    /// each.
     pub(crate) async fn leave_group(
         &self,
         name: &str,

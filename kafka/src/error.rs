@@ -97,7 +97,8 @@ impl KafkaError {
         }
     }
 
-    /// The code of a result for reads of committed offsets, which clients retry on even fewer codes.
+    /// The code of a result for reads of committed offsets, which clients retry on even fewer
+    /// codes.
     pub(crate) fn offsets_code_of<T>(result: &Result<T, Self>) -> i16 {
         match result {
             Err(Self::NotReadable) => 14,

@@ -3,8 +3,9 @@
 //! The front end that owns such a topic copies the changes into it. Another one may do so at the
 //! same time: the partitions take each change once.
 //!
-//! - KAFKA-7 A change feed has every change of its source once, in their order. Each partition knows
-//!   the last one, and all learn of new ones by the same record. The source keeps changes until then.
+//! - KAFKA-7 A change feed has every change of its source once, in their order. Each partition
+//!   knows the last one, and all learn of new ones by the same record. The source keeps changes
+//!   until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -92,8 +93,8 @@ impl Frontend {
         }
     }
 
-    /// Opens the source of a topic, whose last change is `known`. Changes are kept for as long as its
-    /// `first` partition exists.
+    /// Opens the source of a topic, whose last change is `known`. Changes are kept for as long as
+    /// its `first` partition exists.
     async fn open_source(
         &self,
         name: &str,
@@ -144,7 +145,8 @@ impl Frontend {
     }
 }
 
-/// Empties the value of a change that is too large, or even its key. A header counts the omitted bytes.
+/// Empties the value of a change that is too large, or even its key. A header counts the omitted
+/// bytes.
 fn shorten(mut record: TopicRecord) -> TopicRecord {
     let whole = record.bytes();
     if whole > CHANGE_BYTES_MAX {
@@ -167,8 +169,8 @@ async fn last_changes(partitions: &[Arc<PartitionHandle>]) -> Result<Vec<ChangeI
     Ok(try_join_all(all).await?)
 }
 
-/// Returns the last change that a topic has got. A partition that was lost and started over skips to
-/// there, or it would ignore all later ones.
+/// Returns the last change that a topic has got. A partition that was lost and started over skips
+/// to there, or it would ignore all later ones.
 async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<ChangeId, KafkaError> {
     let all = last_changes(partitions).await?;
     let upto = all.iter().copied().max().unwrap_or_default();

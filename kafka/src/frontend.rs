@@ -49,8 +49,8 @@ const REMOVED_TOGETHER: usize = 256;
 /// Bytes of batches in all responses that are being read or sent. Beyond that, responses are small.
 const RESPONSE_BUDGET_BYTES: usize = 256 << 20;
 
-/// Charges a client, by the name in its certificate or its address, for bytes that it has written. If
-/// it has to wait, returns for how long, and charges nothing.
+/// Charges a client, by the name in its certificate or its address, for bytes that it has written.
+/// If it has to wait, returns for how long, and charges nothing.
 pub type ChargeClient = Arc<dyn Fn(&str, u64) -> Option<Duration> + Send + Sync>;
 
 /// Settings of a front end.
@@ -90,8 +90,9 @@ fn is_local(host: &str) -> bool {
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Removes the front ends and group members of another cluster from the catalogue of a restored backup or a
-/// promoted mirror: clients would go on to write there, or commit its offsets here. Returns the position since which it is this cluster's.
+/// Removes the front ends and group members of another cluster from the catalogue of a restored
+/// backup or a promoted mirror: clients would go on to write there, or commit its offsets here.
+/// Returns the position since which it is this cluster's.
 async fn adopt(catalog: &View<Catalog>, name: &str) -> Result<Position, OpenError> {
     let own = catalog.log().caller().cluster.to_string();
     // Read first: front ends of this cluster join only after the owner has changed.
@@ -142,7 +143,8 @@ async fn check_reach(catalog: &View<Catalog>, options: &FrontendOptions) -> Resu
     Err(StartError::Unreachable { local })
 }
 
-/// Serves Kafka's protocol. Clones share everything. Any number of front ends serve the same topics.
+/// Serves Kafka's protocol. Clones share everything. Any number of front ends serve the same
+/// topics.
 #[derive(Clone)]
 pub struct Frontend {
     pub(crate) shared: Arc<FrontendState>,
@@ -161,7 +163,8 @@ pub(crate) struct FrontendState {
     pub(crate) groups: Mutex<BTreeMap<String, Arc<GroupHandle>>>,
     /// Distinguishes this front end from others at the same address.
     incarnation: u64,
-    /// Position since which the catalogue is this cluster's; `None` once the cluster has been a mirror.
+    /// Position since which the catalogue is this cluster's; `None` once the cluster has been a
+    /// mirror.
     pub(crate) adopted: Mutex<Option<Position>>,
     /// Another front end has taken over its address.
     is_replaced: AtomicBool,
@@ -188,8 +191,8 @@ pub(crate) struct FrontendState {
 }
 
 impl Frontend {
-    /// Opens the topics of that name, and creates the catalogue if there is none. Follows the log in
-    /// the background until the last clone is dropped.
+    /// Opens the topics of that name, and creates the catalogue if there is none. Follows the log
+    /// in the background until the last clone is dropped.
     ///
     /// # Errors
     /// [`StartError`].
@@ -202,7 +205,8 @@ impl Frontend {
         check_reach(&catalog, &options).await?;
         let transactions = format!("{}/transactions", options.name);
         let transactions = objects.open::<Transactions>(&transactions).await?;
-        // Loaded from the start: it decides what partitions hold, and when transactions take too long.
+        // Loaded from the start: it decides what partitions hold, and when transactions take too
+        // long.
         transactions.sync().await.map_err(OpenError::from)?;
         let incarnation = log.host().random.next();
         let join = CatalogUpdate::Join {
@@ -285,16 +289,17 @@ impl Frontend {
         self.online_period().is_none() || self.is_replaced() || self.shared.shutdown.is_cancelled()
     }
 
-    /// Number of the present period between outages; `None` during one. A request of an earlier period
-    /// must not be carried out: its client may have repeated it at another front end, and gone on.
+    /// Number of the present period between outages; `None` during one. A request of an earlier
+    /// period must not be carried out: its client may have repeated it at another front end, and
+    /// gone on.
     pub(crate) fn online_period(&self) -> Option<u64> {
         let now = self.log().host().clock.now();
         let is_online = now.since(*self.shared.synced.lock()) < OFFLINE_AFTER;
         is_online.then(|| *self.shared.outages.borrow())
     }
 
-    /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front ends
-    /// that start later serve others, so this one must stop.
+    /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front
+    /// ends that start later serve others, so this one must stop.
     pub async fn removed(&self) {
         tokio::select! {
             biased;
@@ -358,8 +363,8 @@ impl Frontend {
         })
     }
 
-    /// Charges the client for the bytes that it has written. Returns the time that it has to wait if it
-    /// cannot be charged yet.
+    /// Charges the client for the bytes that it has written. Returns the time that it has to wait
+    /// if it cannot be charged yet.
     pub(crate) fn charge(&self, host: &str, uncharged: &mut u64) -> Option<Duration> {
         let client = self.caller.as_ref();
         let client = client.map_or(host, |caller| caller.name.as_str());
@@ -394,8 +399,8 @@ impl Frontend {
             }
             return PAUSE;
         }
-        // Producers would keep trying here. Once the former source follows the new one, its catalogue
-        // lists the front ends there, and leads clients to them.
+        // Producers would keep trying here. Once the former source follows the new one, its
+        // catalogue lists the front ends there, and leads clients to them.
         let own = &self.shared.options.address;
         let lists_own = |catalog: &Catalog| catalog.brokers().any(|(_, address, _)| address == own);
         if self.log().is_mirror() && self.read_stale(lists_own) {

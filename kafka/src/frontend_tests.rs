@@ -188,7 +188,8 @@ async fn a_removed_partition_begins_again_at_all_front_ends() {
     assert_eq!(bounds(&other, "t").await, (0, 1));
 }
 
-/// Regression: it went on, and took the partitions of the next catalogue for those of deleted topics.
+/// Regression: it went on, and took the partitions of the next catalogue for those of deleted
+/// topics.
 #[tokio::test(start_paused = true)]
 async fn a_front_end_with_a_removed_catalogue_changes_nothing() {
     let cluster = Cluster::new(1, 2, 8, 1);
@@ -230,8 +231,8 @@ async fn a_partition_begins_above_what_a_forced_trim_deleted() {
     assert_eq!(bounds(&front, "t").await, (2, 4));
 }
 
-/// Regression: consumers stopped at the first lost batch that a snapshot listed, and then never got past
-/// a lost last one.
+/// Regression: consumers stopped at the first lost batch that a snapshot listed, and then never got
+/// past a lost last one.
 #[tokio::test(start_paused = true)]
 async fn consumers_skip_batches_that_were_declared_lost() {
     let cluster = Cluster::new(1, 1, 8, 1);
@@ -1083,7 +1084,8 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     assert_eq!(created, Err(KafkaError::InvalidPartitions));
 }
 
-/// Regression: the feed created a map under the name of the lock for snapshots, which prevented all of them.
+/// Regression: the feed created a map under the name of the lock for snapshots, which prevented all
+/// of them.
 #[tokio::test(start_paused = true)]
 async fn a_change_feed_of_an_internal_object_is_refused() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;

@@ -92,8 +92,8 @@ fn find_due(
     (is_due, ended)
 }
 
-/// Raises the log start offset of a partition above all batches below `position`. Returns that offset
-/// if there were any.
+/// Raises the log start offset of a partition above all batches below `position`. Returns that
+/// offset if there were any.
 async fn delete_below(
     partition: &View<Partition>,
     position: Position,
@@ -107,15 +107,16 @@ async fn delete_below(
 }
 
 impl Frontend {
-    /// Makes the types of catalogues and transactions known to `objects`, for snapshots without a front
-    /// end, and to decide a commit whose front end has died. Snapshots of partitions would release nothing.
+    /// Makes the types of catalogues and transactions known to `objects`, for snapshots without a
+    /// front end, and to decide a commit whose front end has died. Snapshots of partitions would
+    /// release nothing.
     pub fn register(objects: &Objects) {
         objects.register::<Catalog>();
         objects.register::<Transactions>();
     }
 
-    /// The names of the objects with partitions, transactions or the owning cluster, each with its namespace. That is
-    /// absent if its removal was interrupted.
+    /// The names of the objects with partitions, transactions or the owning cluster, each with its
+    /// namespace. That is absent if its removal was interrupted.
     ///
     /// # Errors
     /// [`PlayError`]: the directory could not be read.
@@ -138,8 +139,8 @@ impl Frontend {
         Ok(parts.collect())
     }
 
-    /// The topics of all namespaces that are change feeds of `source`, such as `map:stock`. A catalogue
-    /// that has stopped runs no feeds, and is left out.
+    /// The topics of all namespaces that are change feeds of `source`, such as `map:stock`. A
+    /// catalogue that has stopped runs no feeds, and is left out.
     ///
     /// # Errors
     /// [`PlayError`]: the log could not be read.
@@ -166,8 +167,8 @@ impl Frontend {
         Ok(feeds)
     }
 
-    /// Removes parts of a namespace whose catalogue was removed, with the cursors of their change feeds.
-    /// Without a front end they would block all trims.
+    /// Removes parts of a namespace whose catalogue was removed, with the cursors of their change
+    /// feeds. Without a front end they would block all trims.
     ///
     /// # Errors
     /// [`OpenError`]. Some of them may have been removed.
@@ -184,7 +185,8 @@ impl Frontend {
         Ok(())
     }
 
-    /// The namespaces that a front end has served in this cluster, not only in one that it was copied from.
+    /// The namespaces that a front end has served in this cluster, not only in one that it was
+    /// copied from.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -203,8 +205,8 @@ impl Frontend {
         Ok(served)
     }
 
-    /// Sets `retention.ms` of all topics to no limit, without a front end: the first one on a restored
-    /// backup would delete its old records. Leaves the namespaces in `except` unchanged.
+    /// Sets `retention.ms` of all topics to no limit, without a front end: the first one on a
+    /// restored backup would delete its old records. Leaves the namespaces in `except` unchanged.
     ///
     /// # Errors
     /// [`OpenError`]. Some topics may have been changed; call it again.
@@ -231,9 +233,9 @@ impl Frontend {
     }
 
     /// Prepares a forced trim up to `position`, without a front end: deletes the records of all
-    /// partitions up to the last one below it, and makes the types of all objects known to `objects`,
-    /// for snapshots. Topics, groups and offsets stay. Returns the partitions that lost records, with
-    /// their new start offsets.
+    /// partitions up to the last one below it, and makes the types of all objects known to
+    /// `objects`, for snapshots. Topics, groups and offsets stay. Returns the partitions that lost
+    /// records, with their new start offsets.
     ///
     /// # Errors
     /// [`OpenError`]. Some partitions may have lost their records; call it again.
@@ -386,7 +388,8 @@ impl Frontend {
         Ok(())
     }
 
-    /// Warns if the copies of this front end's batches would fill the log's size limit by themselves.
+    /// Warns if the copies of this front end's batches would fill the log's size limit by
+    /// themselves.
     fn check_size_limit(&self, limit_bytes: Option<u64>) {
         let open = self.shared.partitions.lock().clone();
         let bytes = open.values().map(|it| it.view.read_stale(Partition::bytes));
@@ -647,7 +650,8 @@ mod tests {
 
     use super::*;
 
-    /// Regression: after a trim without a retention, no group expired. Here a record's time is its position.
+    /// Regression: after a trim without a retention, no group expired. Here a record's time is its
+    /// position.
     #[tokio::test(start_paused = true)]
     async fn old_records_are_found_after_a_trim() {
         let cluster = miniature::Cluster::new(1, 1, 1, 1);

@@ -33,7 +33,8 @@ impl Frontend {
         total
     }
 
-    /// Sets the gauge `milonga_kafka_group_lag`. Groups come and go, so use a new recorder each time.
+    /// Sets the gauge `milonga_kafka_group_lag`. Groups come and go, so use a new recorder each
+    /// time.
     pub fn report_lag(&self) {
         metrics::describe_gauge!(
             "milonga_kafka_group_lag",

@@ -192,7 +192,8 @@ async fn only_writes_may_exceed_16_mib() {
     assert!(matches!(ended, Err(ConnectionError::Malformed(_))));
 }
 
-/// Regression: the group skipped the first records of the new topic, and the producer failed fatally.
+/// Regression: the group skipped the first records of the new topic, and the producer failed
+/// fatally.
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;

@@ -25,7 +25,8 @@ const COPIED_BYTES_MAX: usize = 6 << 20;
 /// Batches in one item of a snapshot.
 const BATCHES_PER_ITEM: usize = 4_096;
 
-/// Id of a change, in the order of its source: its position or revision, and its number there, from 1.
+/// Id of a change, in the order of its source: its position or revision, and its number there,
+/// from 1.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct ChangeId {
     /// A position of the log, or a revision.
@@ -72,8 +73,8 @@ pub(crate) enum PartitionUpdate {
     },
     /// Removes batches, with their positions.
     Remove { batches: Vec<(u64, Position)> },
-    /// A compaction has seen everything below `upto`. `unique` has an offset below which every key has
-    /// one record, and the time, in milliseconds since 1970, at which that was so.
+    /// A compaction has seen everything below `upto`. `unique` has an offset below which every key
+    /// has one record, and the time, in milliseconds since 1970, at which that was so.
     Compacted {
         upto: u64,
         unique: Option<(u64, i64)>,
@@ -231,8 +232,8 @@ impl Partition {
             .collect()
     }
 
-    /// Batches from the one with `offset` on and below `end`, with their bytes if they are in memory:
-    /// at least one if there is any, then as many as have at most `bytes_max` together.
+    /// Batches from the one with `offset` on and below `end`, with their bytes if they are in
+    /// memory: at least one if there is any, then as many as have at most `bytes_max` together.
     pub(crate) fn batches_from(
         &self,
         offset: u64,
@@ -319,8 +320,9 @@ impl Partition {
         self.batches.iter().copied().filter(is_within).collect()
     }
 
-    /// The update that gives up a batch. Its offsets stay, so that consumers get to the end. The marker of
-    /// an abort is written again: without it, they would discard the producer's later transactions, too.
+    /// The update that gives up a batch. Its offsets stay, so that consumers get to the end. The
+    /// marker of an abort is written again: without it, they would discard the producer's later
+    /// transactions, too.
     pub(crate) fn giving_up(&self, lost: &BatchEntry) -> PartitionUpdate {
         let aborted = self.aborted.iter().find(|it| it.marker == lost.offset);
         lost.replaced_by(match aborted {

@@ -78,8 +78,9 @@ impl Frontend {
         Ok(partitions)
     }
 
-    /// Checks that there is room for a topic to have so many partitions. Concurrent requests may exceed
-    /// the limit together: in the catalogue, it would drop topics that were created without it.
+    /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
+    /// exceed the limit together: in the catalogue, it would drop topics that were created without
+    /// it.
     pub(crate) fn check_total(&self, name: &str, partitions: i32) -> Result<(), KafkaError> {
         let is_over = |catalog: &Catalog| {
             let total: i64 = catalog
@@ -135,8 +136,8 @@ impl Frontend {
         Ok(())
     }
 
-    /// A partition that is in use at this front end. One that was removed starts over, as it does at
-    /// the other front ends.
+    /// A partition that is in use at this front end. One that was removed starts over, as it does
+    /// at the other front ends.
     fn opened(&self, topic: &str, number: i32) -> Option<Arc<PartitionHandle>> {
         let created = self.topic(topic, |topic| topic.created)?;
         let open = self
@@ -209,9 +210,9 @@ impl Frontend {
         })
     }
 
-    /// The closed partitions among `names`; once many are open, also their neighbours that this front
-    /// end leads. librdkafka names one partition in each request, and opening thousands in turn would
-    /// take half a minute.
+    /// The closed partitions among `names`; once many are open, also their neighbours that this
+    /// front end leads. librdkafka names one partition in each request, and opening thousands in
+    /// turn would take half a minute.
     pub(crate) fn list_partitions_to_open<'a>(
         &self,
         names: impl Iterator<Item = (&'a str, i32)>,

@@ -1,4 +1,5 @@
-//! Transactions of producers at a front end. Any front end may serve any transaction: the log decides.
+//! Transactions of producers at a front end. Any front end may serve any transaction: the log
+//! decides.
 
 use std::time::Duration;
 
@@ -229,8 +230,8 @@ impl Frontend {
         adopted.ok_or(KafkaError::NotCoordinator)
     }
 
-    /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no entry,
-    /// so theirs stay older than the adoption.
+    /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no
+    /// entry, so theirs stay older than the adoption.
     async fn check_cluster(&self, id: &str) -> Result<(), KafkaError> {
         let adopted = self.adopted()?;
         let is_foreign = |all: &Transactions| all.get(id).map(|it| it.is_older_than(adopted));
@@ -252,8 +253,9 @@ impl Frontend {
         }
     }
 
-    /// Refuses a request whose `entry` may be of a later transaction or producer: this front end has lost the
-    /// log meanwhile, or was slow while the entry changed. The client's retry finds the entry unchanged.
+    /// Refuses a request whose `entry` may be of a later transaction or producer: this front end
+    /// has lost the log meanwhile, or was slow while the entry changed. The client's retry finds
+    /// the entry unchanged.
     fn check_timely(
         &self,
         arrival: RequestArrival,
@@ -295,7 +297,8 @@ impl Frontend {
         }
         let (transactions, catalog) = (&self.shared.transactions, &self.shared.catalog);
         // Their groups would skip the first records of a topic that was deleted and created again.
-        // Entries keep only the position of their last change, so an earlier deletion goes unnoticed.
+        // Entries keep only the position of their last change, so an earlier deletion goes
+        // unnoticed.
         let mut offsets = known.offsets.clone();
         let _ = catalog.read_local(|catalog| {
             let is_current = |topic: &Topic| !known.is_older_than(topic.created);

@@ -9,8 +9,9 @@
 //!   none ever does.
 //! - KAFKA-6 A producer aborts the transaction of the previous one with the same transactional id,
 //!   and fences it.
-//! - KAFKA-9 A restored backup or a promoted mirror fences the producers and group members of the original
-//!   cluster: it may lack some of their batches, their aborts, or the records below their offsets.
+//! - KAFKA-9 A restored backup or a promoted mirror fences the producers and group members of the
+//!   original cluster: it may lack some of their batches, their aborts, or the records below their
+//!   offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +37,8 @@ impl ProducerName {
         Self { id, epoch: 0 }
     }
 
-    /// The producer that replaces this one. `fresh` is for the rare case that the epochs are used up.
+    /// The producer that replaces this one. `fresh` is for the rare case that the epochs are used
+    /// up.
     pub(crate) fn next(self, fresh: i64) -> Self {
         match self.epoch.checked_add(1) {
             Some(epoch) if epoch < i16::MAX => Self { epoch, ..self },
@@ -70,8 +72,8 @@ impl ProducerTransaction {
         self.changed < position
     }
 
-    /// The producer that replaces this entry's. An entry from before the position `adopted` gets the id
-    /// `fresh`: the original cluster may have issued its next epoch, too (KAFKA-9).
+    /// The producer that replaces this entry's. An entry from before the position `adopted` gets
+    /// the id `fresh`: the original cluster may have issued its next epoch, too (KAFKA-9).
     pub(crate) fn next_producer(&self, adopted: Position, fresh: i64) -> ProducerName {
         if self.is_older_than(adopted) {
             ProducerName::first(fresh)

@@ -1,9 +1,9 @@
 //! Votes on layouts. Each term has one Paxos instance, among the layout servers of the previous
 //! layout.
 //!
-//! Pure: no clock, no disk, no network. Every answer comes with the [`DurableChange`] that must be durable
-//! before it is sent; the shell makes it durable, then applies it. Without that, the answer must
-//! not be sent.
+//! Pure: no clock, no disk, no network. Every answer comes with the [`DurableChange`] that must be
+//! durable before it is sent; the shell makes it durable, then applies it. Without that, the answer
+//! must not be sent.
 //!
 //! - A1 After a promise in a term, no lower rank is promised or accepted there.
 //! - A2 Until a term is decided, every later proposer of it receives the accepted layout.

@@ -1,7 +1,7 @@
 //! Leases of the log's end: their holder, the sequencer, needs no confirmation round. Pure.
 //!
-//! - A7 Until a lease has ended by this server's clock, restarts included, no layout of the next term
-//!   is accepted here. After a prepare, no lease is granted for a while.
+//! - A7 Until a lease has ended by this server's clock, restarts included, no layout of the next
+//!   term is accepted here. After a prepare, no lease is granted for a while.
 //!
 //! Source: Gray and Cheriton, *Leases* (SOSP '89).
 

@@ -1,8 +1,8 @@
 //! A layout server: a durable acceptor that, with the others, decides the layout of every term.
 //!
-//! [`Acceptor`] decides without waiting, [`LayoutStore`] keeps its state on disk, and [`LayoutService`] handles
-//! messages: it makes changes durable before it answers. The content of a layout is chosen by the
-//! proposers; the wire crate checks its form.
+//! [`Acceptor`] decides without waiting, [`LayoutStore`] keeps its state on disk, and
+//! [`LayoutService`] handles messages: it makes changes durable before it answers. The content of a
+//! layout is chosen by the proposers; the wire crate checks its form.
 
 mod acceptor;
 mod config;

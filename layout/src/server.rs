@@ -2,8 +2,8 @@
 //!
 //! Requests are served one at a time, under one lock: a change waits for the disk, and later
 //! requests wait with it, in a queue. The change runs on another thread, or callers would take a
-//! server with a slow disk for a silent one (QUIC-4). Only failure confirmations are answered later,
-//! outside the lock, by `probe.rs`.
+//! server with a slow disk for a silent one (QUIC-4). Only failure confirmations are answered
+//! later, outside the lock, by `probe.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -198,7 +198,8 @@ impl LayoutService {
             return Err("its disk does not finish a write; check it".to_owned());
         }
         let mut last = self.readiness.lock();
-        // A write holds the state until its syncs end, and the caller's thread must not wait for that.
+        // A write holds the state until its syncs end, and the caller's thread must not wait for
+        // that.
         if let Some(state) = self.state.try_lock() {
             *last = state.ready();
         }

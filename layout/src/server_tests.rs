@@ -201,8 +201,8 @@ async fn after_a_failed_disk_it_never_votes_or_confirms_again() {
     assert!(ask(&again, 0, LayoutRequest::Confirm).await.is_ok());
 }
 
-/// Regression: the server's only thread waited for the disk, so its callers found it silent. With syncs
-/// of 150 ms, a layout change sealed the cluster and never finished.
+/// Regression: the server's only thread waited for the disk, so its callers found it silent. With
+/// syncs of 150 ms, a layout change sealed the cluster and never finished.
 #[tokio::test(start_paused = true)]
 async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
     let disk = Handle::new();
@@ -236,8 +236,9 @@ async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
     assert!(matches!(confirmed, Err(Refusal::StaleTerm { .. })));
 }
 
-/// A7: a promise waits for the end of the lease, so that its proposer seals nothing before, and so does
-/// a proposal without one. That holds after a restart, too. Then no lease is given for a while.
+/// A7: a promise waits for the end of the lease, so that its proposer seals nothing before, and so
+/// does a proposal without one. That holds after a restart, too. Then no lease is given for a
+/// while.
 #[tokio::test(start_paused = true)]
 async fn a_leased_term_is_followed_by_no_other_until_the_lease_has_ended() {
     let disk = Handle::new();

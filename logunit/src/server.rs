@@ -10,9 +10,10 @@
 //! There is no timer: the next commit starts when the last one ends, with the commands that arrived
 //! meanwhile. `unit.rs` decides.
 //!
-//! A sync, a long read or the deletion of files can block the store for seconds. So the tasks that do
-//! that have a thread of their own. The network's thread goes on: it receives requests, acknowledges
-//! them at the transport, and describes the unit. It serves small reads itself while the core is free.
+//! A sync, a long read or the deletion of files can block the store for seconds. So the tasks that
+//! do that have a thread of their own. The network's thread goes on: it receives requests,
+//! acknowledges them at the transport, and describes the unit. It serves small reads itself while
+//! the core is free.
 //!
 //! Background tasks hold the shared state and never [`milonga_host::Tasks`], so dropping that ends
 //! the node.
@@ -172,8 +173,8 @@ struct CommandQueue {
 }
 
 impl UnitService {
-    /// Starts a log unit on `storage`, with a new incarnation. Must be called inside a runtime, which
-    /// also waits for the disk if there is no thread for that.
+    /// Starts a log unit on `storage`, with a new incarnation. Must be called inside a runtime,
+    /// which also waits for the disk if there is no thread for that.
     pub fn start(
         host: &Host,
         disk: Option<&DiskThread>,
@@ -457,8 +458,8 @@ impl UnitService {
         }
     }
 
-    /// Takes the next deferred request. Refuses reads that have waited too long, unless no other read waits:
-    /// on a slow disk, all its time would go to callers that have given up.
+    /// Takes the next deferred request. Refuses reads that have waited too long, unless no other
+    /// read waits: on a slow disk, all its time would go to callers that have given up.
     fn take_deferred(&self) -> Option<DirectRequest> {
         let now = self.clock.now();
         loop {

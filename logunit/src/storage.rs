@@ -7,7 +7,8 @@
 //! - S2 After it returns `Err`, nothing of the batch is visible, and every later commit fails.
 //!   Reads continue.
 //! - S3 A position keeps its entry until it is trimmed, through any crash, unless the disk lies. If
-//!   that shows, the position is [`SlotContent::Damaged`] or [`SlotContent::Absent`], never another entry.
+//!   that shows, the position is [`SlotContent::Damaged`] or [`SlotContent::Absent`], never another
+//!   entry.
 //!
 //! All calls block, and one thread at a time makes them.
 
@@ -161,13 +162,13 @@ pub trait Storage: Send + 'static {
     /// or is damaged; if there is none, the end of their span, or `from` if that is higher.
     fn first_lacking(&self, stripes: &Stripes, from: Position) -> Position;
 
-    /// Ranges of positions held at or above `from`, ascending, at most `count_max`; adjacent ones are
-    /// merged.
+    /// Ranges of positions held at or above `from`, ascending, at most `count_max`; adjacent ones
+    /// are merged.
     fn held(&self, from: Position, count_max: usize) -> Vec<Span>;
 
     /// The last positions of each stream after `after`, in the order of ids, at most `count_max`;
-    /// and true if there are more. A stream with trimmed entries is [`Backpointers::Known`] only if K or
-    /// more are certain to remain, if none was ever trimmed, or if the trimmed positions are
+    /// and true if there are more. A stream with trimmed entries is [`Backpointers::Known`] only if
+    /// K or more are certain to remain, if none was ever trimmed, or if the trimmed positions are
     /// remembered; else it is [`Backpointers::Unknown`].
     fn stream_tails(
         &self,

@@ -40,10 +40,10 @@
 //! - U13 A unit whose store holds less than it once did reports that when it is sealed: files may
 //!   be missing, or the directory may be an older copy. Before the first seal of an incarnation the
 //!   layout servers report the unit's earlier progress.
-//! - U14 A fence binds for the rest of the term: the unit refuses the fenced positions that it lacks
-//!   to the holders of their tokens, and all of a slice with them. In a term of parallel writes it
-//!   accepts junk in the open segment only where it is fenced, and none as a deciding write. A
-//!   restart ends the fences, and the term for this unit.
+//! - U14 A fence binds for the rest of the term: the unit refuses the fenced positions that it
+//!   lacks to the holders of their tokens, and all of a slice with them. In a term of parallel
+//!   writes it accepts junk in the open segment only where it is fenced, and none as a deciding
+//!   write. A restart ends the fences, and the term for this unit.
 //!
 //! Source: Balakrishnan et al., *CORFU* (NSDI '12), "Flash Unit" and "Mapping in CORFU" (sealing).
 
@@ -181,8 +181,8 @@ pub struct Unit {
     state: UnitState,
     /// Error of a failed commit (U9).
     failure: Option<String>,
-    /// The last watermark computed for stripes without an end, the most recently used first: nothing
-    /// is missing below it.
+    /// The last watermark computed for stripes without an end, the most recently used first:
+    /// nothing is missing below it.
     watermarks: Vec<(Stripes, Position)>,
     /// Highest watermark computed for a trusted caller. The next batch saves it.
     pending_watermark: Position,

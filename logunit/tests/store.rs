@@ -144,8 +144,8 @@ fn files_grow_with_the_log() {
     }
 }
 
-/// Regression: under load, all steps prepared the next file. A disk that filled up so had a reserve of
-/// small files, which counted as none once the unit was idle.
+/// Regression: under load, all steps prepared the next file. A disk that filled up so had a reserve
+/// of small files, which counted as none once the unit was idle.
 #[test]
 fn the_reserve_grows_while_housekeeping_is_behind() {
     let disk = MemoryDisk::new(256 << 20);
@@ -1107,7 +1107,8 @@ fn a_full_disk_is_trimmed_and_keeps_the_tails_of_streams() {
     }
 }
 
-/// A bad sector costs the record that lies on it, not those before it that are read at once with it.
+/// A bad sector costs the record that lies on it, not those before it that are read at once with
+/// it.
 #[test]
 fn a_part_that_cannot_be_read_damages_no_other_record() {
     let disk = disk(8);
@@ -1417,7 +1418,8 @@ fn trim_and_tidy(store: &mut UnitStore, to: u64) {
     tidy(store);
 }
 
-/// FILE-9. Regression: a healed unit freed nothing for a whole retention period, and filled its disk.
+/// FILE-9. Regression: a healed unit freed nothing for a whole retention period, and filled its
+/// disk.
 #[test]
 fn files_with_copies_and_new_appends_are_freed_once_the_copies_are_trimmed() {
     let disk = disk(60);

@@ -1,10 +1,10 @@
 //! Masks the `:authority` of HTTP/2 requests.
 //!
-//! etcd ignores that header, and its clients send all kinds of things in it: gRPC for C++ and Python a
-//! list of addresses, the client for Go 3.5.0 `#initially=[…]`. The HTTP/2 library refuses whatever is
-//! not a host. So the value is overwritten with letters before the library reads it. It keeps its
-//! length, encoded and decoded, so frames and the table of headers stay as the client has them. Bytes
-//! that are not understood pass unchanged, for the library to judge.
+//! etcd ignores that header, and its clients send all kinds of things in it: gRPC for C++ and
+//! Python a list of addresses, the client for Go 3.5.0 `#initially=[…]`. The HTTP/2 library refuses
+//! whatever is not a host. So the value is overwritten with letters before the library reads it. It
+//! keeps its length, encoded and decoded, so frames and the table of headers stay as the client has
+//! them. Bytes that are not understood pass unchanged, for the library to judge.
 //!
 //! Source: RFC 9113, "Frame Format" and "HEADERS"; RFC 7541, "Binary Format" and "Huffman Code".
 

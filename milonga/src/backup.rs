@@ -5,13 +5,14 @@
 //! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga inspect` reads and checks it
 //! ```
 //! A backup into the same directory continues the earlier one. By default it keeps what has been
-//! trimmed since. It copies records again that it finds damaged. If the log was trimmed beyond it, the new one
-//! replaces it, on request only.
+//! trimmed since. It copies records again that it finds damaged. If the log was trimmed beyond it,
+//! the new one replaces it, on request only.
 //!
 //! - BACKUP-1 Once a backup has finished, its directory can be restored at any time: the summary
 //!   names new records after they are durable, and before the earlier ones are trimmed.
-//! - BACKUP-2 A directory is continued only by the log that has its last records, unless that has trimmed
-//!   them. A cluster's id does not prove that: wiped or restored servers may keep their certificates.
+//! - BACKUP-2 A directory is continued only by the log that has its last records, unless that has
+//!   trimmed them. A cluster's id does not prove that: wiped or restored servers may keep their
+//!   certificates.
 
 pub(crate) mod offline;
 pub(crate) mod stored;
@@ -61,8 +62,8 @@ pub(crate) struct BackupSummary {
     pub(crate) taken: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) stream_names: Vec<String>,
-    /// Streams with records below `from`. The store learns them only once it is trimmed, and nothing
-    /// shows if a copy lacks that file.
+    /// Streams with records below `from`. The store learns them only once it is trimmed, and
+    /// nothing shows if a copy lacks that file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     trimmed_streams: Vec<(StreamId, Backpointers)>,
 }
@@ -189,8 +190,8 @@ pub(crate) async fn take(
     publish(dir, &mut store, summary)
 }
 
-/// Writes the summary of a finished backup again, which has lost it or has another one's. Otherwise its records would be
-/// replaced like those of an interrupted one.
+/// Writes the summary of a finished backup again, which has lost it or has another one's. Otherwise
+/// its records would be replaced like those of an interrupted one.
 async fn recover_summary(
     log: &Log,
     dir: &Path,
@@ -217,7 +218,8 @@ async fn recover_summary(
     Ok(Some(summary))
 }
 
-/// Compares the last record of `store`, and its last position, with the log that ends at `end` (BACKUP-2).
+/// Compares the last record of `store`, and its last position, with the log that ends at `end`
+/// (BACKUP-2).
 async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Position) -> Outcome {
     let refused = |why: String| {
         Err(Failure::conflict(format!(
@@ -259,7 +261,8 @@ async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Posit
     Ok(())
 }
 
-/// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records (MIRROR-3).
+/// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records
+/// (MIRROR-3).
 async fn check_mirror(log: &Log, replaces: bool) -> Outcome {
     let is_mirror = log.newest_layout().await?.layout.settings.mirror;
     let has_lost = async || {
@@ -280,7 +283,8 @@ async fn check_mirror(log: &Log, replaces: bool) -> Outcome {
     Ok(())
 }
 
-/// Names the objects of a mirror whose snapshots refer to records that it lacks. Returns true if there are any.
+/// Names the objects of a mirror whose snapshots refer to records that it lacks. Returns true if
+/// there are any.
 pub(crate) async fn name_incomplete_objects(mirror: &Log) -> bool {
     let policy = RetentionPolicy::of(&Objects::new(mirror));
     let names = policy.find_incomplete().await.unwrap_or_default();

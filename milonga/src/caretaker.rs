@@ -1,11 +1,11 @@
-//! The caretaker: a control client that keeps the cluster healthy. It runs beside a layout server, on a
-//! thread of its own.
+//! The caretaker: a control client that keeps the cluster healthy. It runs beside a layout server,
+//! on a thread of its own.
 //!
 //! It checks the cluster twice a second, and at once when a client suspects a server. It starts a
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
-//! the sequencer to the region of most clients. It exports the cluster's status as metrics. Several caretakers may act at once: each step is
-//! idempotent, and random pauses usually let one be first.
+//! the sequencer to the region of most clients. It exports the cluster's status as metrics. Several
+//! caretakers may act at once: each step is idempotent, and random pauses usually let one be first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -54,7 +54,8 @@ struct FailedAttempt {
 /// Tells `cluster status` of a caretaker's own problems.
 pub(crate) struct CaretakerHealth {
     pub(crate) metrics: watch::Sender<MetricValues>,
-    /// Its layout server. While that does not vote, as before `cluster init`, no layout is expected.
+    /// Its layout server. While that does not vote, as before `cluster init`, no layout is
+    /// expected.
     pub(crate) server: Weak<LayoutService>,
 }
 
@@ -310,8 +311,8 @@ async fn export_status(log: &Log) {
     }
 }
 
-/// Runs `work` again after each panic. Ending the process instead would cost the quorum of the layout
-/// servers if all caretakers met the same bug.
+/// Runs `work` again after each panic. Ending the process instead would cost the quorum of the
+/// layout servers if all caretakers met the same bug.
 async fn restart_after_panic(clock: &Clock, mut work: impl AsyncFnMut()) {
     while AssertUnwindSafe(work()).catch_unwind().await.is_err() {
         tracing::error!(again_in = ?BACKOFF.1, "the caretaker panicked; please report this bug");

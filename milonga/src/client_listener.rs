@@ -83,8 +83,8 @@ pub(crate) struct AcceptedClient {
     pub(crate) stream: Either<TcpStream, TlsStream<TcpStream>>,
     pub(crate) address: SocketAddr,
     pub(crate) caller: Option<Arc<Caller>>,
-    /// The reason why that certificate is no longer accepted, once there is one. The connection counts
-    /// as open until this is dropped.
+    /// The reason why that certificate is no longer accepted, once there is one. The connection
+    /// counts as open until this is dropped.
     pub(crate) distrusted: BoxFuture<'static, String>,
 }
 
@@ -219,7 +219,8 @@ mod tests {
 
     use super::*;
 
-    /// TLS-5. Regression: one client took all descriptors, and so kept its certificate from being revoked.
+    /// TLS-5. Regression: one client took all descriptors, and so kept its certificate from being
+    /// revoked.
     #[test]
     fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
         let mut limit = ConnectionLimit::new(464, 64);

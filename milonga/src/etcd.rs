@@ -44,9 +44,11 @@ use crate::size::parse_size;
 /// stream.
 const STREAMS_MAX: u32 = 1 << 16;
 /// Bytes of a connection's requests that may wait. The HTTP/2 library ends a connection if small
-/// messages that wait would fill half of it with 256 bytes each: clients renew all their leases at once.
+/// messages that wait would fill half of it with 256 bytes each: clients renew all their leases at
+/// once.
 const WINDOW_BYTES: u32 = 64 << 20;
-/// Time for the requests in flight during a graceful shutdown. Streams over JSON never end by themselves.
+/// Time for the requests in flight during a graceful shutdown. Streams over JSON never end by
+/// themselves.
 const DRAIN: Duration = Duration::from_secs(1);
 /// Default keyspace.
 pub(crate) const KEYSPACE: &str = "etcd";
@@ -85,19 +87,21 @@ pub(crate) struct EtcdOptions {
     /// First imports an `etcdctl` snapshot into a new keyspace.
     #[arg(long, value_name = "FILE")]
     pub(crate) import: Option<PathBuf>,
-    /// First raises a lower revision to this one, and compacts all below it, like etcd's `--bump-revision
-    /// --mark-compacted`. After a restore or another loss, choose one above all that clients have seen: their
-    /// watches then fail, instead of missing changes.
+    /// First raises a lower revision to this one, and compacts all below it, like etcd's
+    /// `--bump-revision --mark-compacted`. After a restore or another loss, choose one above all
+    /// that clients have seen: their watches then fail, instead of missing changes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..1 << 53))]
     pub(crate) min_revision: Option<i64>,
-    /// Address for `/metrics`, `/livez` and `/readyz` without TLS, like etcd's `--listen-metrics-urls`.
+    /// Address for `/metrics`, `/livez` and `/readyz` without TLS, like etcd's
+    /// `--listen-metrics-urls`.
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
     encryption: EncryptionOptions,
 }
 
-/// Accepts a URL that clients can use: one bad entry in the member list fails those that try all members.
+/// Accepts a URL that clients can use: one bad entry in the member list fails those that try all
+/// members.
 fn parse_url(text: &str) -> Result<String, &'static str> {
     let url = text.parse::<Uri>().unwrap_or_default();
     let is_valid = matches!(url.scheme_str(), Some("http" | "https"))
@@ -279,7 +283,8 @@ async fn confined(serving: impl Future<Output = ()>) {
 }
 
 /// Refuses other names for this machine: a website could let its own resolve to it, and read
-/// through the user's browser. Browsers use plain HTTP/1.1; etcd clients send odd names with HTTP/2.
+/// through the user's browser. Browsers use plain HTTP/1.1; etcd clients send odd names with
+/// HTTP/2.
 async fn refuse_other_names(request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST);
     let host = host.and_then(|host| host.to_str().ok());

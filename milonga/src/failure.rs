@@ -262,8 +262,8 @@ impl From<ChangeError> for Failure {
     }
 }
 
-/// Converts errors by a table: variants that only wrap an error are converted like that one, perhaps with
-/// a subject, and each of the others has a kind.
+/// Converts errors by a table: variants that only wrap an error are converted like that one,
+/// perhaps with a subject, and each of the others has a kind.
 macro_rules! convert {
     ($($error:ident $(wraps $($inner:ident $(as $subject:literal)?)|+)? {
         $($kind:ident: $($variant:ident)|+,)*

@@ -102,8 +102,8 @@ pub(crate) fn total_lag(front_ends: &[FrontEndRow]) -> BTreeMap<&str, u64> {
     total
 }
 
-/// Objects that can write snapshots of etcd's keyspaces, too. Those of Kafka's partitions would free
-/// nothing: only their front end moves or deletes old batches.
+/// Objects that can write snapshots of etcd's keyspaces, too. Those of Kafka's partitions would
+/// free nothing: only their front end moves or deletes old batches.
 pub(crate) fn with_keyspaces(log: &Log) -> Objects {
     let objects = Objects::new(log);
     milonga_etcd::Frontend::register(&objects);

@@ -40,7 +40,8 @@ const REASON_BYTES_MAX: usize = 1 << 10;
 /// Entries in an answer, unless asked for fewer.
 const ENTRIES_MAX: u64 = 1_000;
 /// Positions without a record of its stream after which a reader learns that it has passed them.
-/// Otherwise its cursor would block all trims; with fewer, moving that cursor would be progress itself.
+/// Otherwise its cursor would block all trims; with fewer, moving that cursor would be progress
+/// itself.
 const SKIPPED_MIN: u64 = 1_000;
 /// Time that a read of a stream waits for the watermark, which needs all chains.
 const WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -341,7 +342,8 @@ impl LogApi {
         }
     }
 
-    /// The first entries of a stream in `span`, and the position from which to go on if there are none.
+    /// The first entries of a stream in `span`, and the position from which to go on if there are
+    /// none.
     async fn read_stream(&self, stream: StreamId, span: Span) -> Outcome<(Vec<Entry>, Position)> {
         let read = async || {
             let known = self.log.end_of(&[stream]).await?;
@@ -413,7 +415,8 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
     if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
         return Err(unreadable(first.position));
     }
-    // Unwritten positions may be issued again, and unreadable ones repaired: no reader may pass them.
+    // Unwritten positions may be issued again, and unreadable ones repaired: no reader may pass
+    // them.
     let written = entries
         .iter()
         .take_while(|entry| !matches!(entry.kind, EntryKind::Unwritten | EntryKind::Unknown));
@@ -485,7 +488,8 @@ async fn follow(
             // After an error, or a trim that has overtaken it, the client connects again.
             let entry = follower.next().await?;
             let position = entry.position;
-            // The id comes last: some clients resume after it even if the rest of its event never came.
+            // The id comes last: some clients resume after it even if the rest of its event never
+            // came.
             let with_id = |event: Event| event.id(position.to_string());
             match entry.kind {
                 EntryKind::Trimmed => return None,

@@ -36,7 +36,8 @@ pub(crate) fn is_mirror_cursor(name: &str) -> bool {
     name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id)
 }
 
-/// Names of the cursors of mirrors that came with the positions below `end`, and have not moved since.
+/// Names of the cursors of mirrors that came with the positions below `end`, and have not moved
+/// since.
 pub(crate) async fn copied_mirror_cursors(
     cursors: &Cursors,
     end: Position,
@@ -46,8 +47,8 @@ pub(crate) async fn copied_mirror_cursors(
     Ok(copied.map(|(name, _)| name).collect())
 }
 
-/// Removes the cursors of mirrors from a log that is restored up to `end`. They follow the original, so their cursors
-/// would never move here, and block retention.
+/// Removes the cursors of mirrors from a log that is restored up to `end`. They follow the
+/// original, so their cursors would never move here, and block retention.
 pub(crate) async fn remove_mirror_cursors(restored: &Log, end: Position) {
     let cursors = Cursors::of(&Objects::new(restored));
     let removed = async {

@@ -18,8 +18,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Loads credentials and opens a socket for calls. A server accepts at most `client_connections`
-    /// of each client name. Requires a runtime.
+    /// Loads credentials and opens a socket for calls. A server accepts at most
+    /// `client_connections` of each client name. Requires a runtime.
     pub(crate) fn open(
         files: &CredentialFiles,
         client_connections: Option<usize>,

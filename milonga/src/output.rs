@@ -219,7 +219,8 @@ pub(crate) fn ignore_closed_stdout() {
     IGNORES_CLOSED_STDOUT.store(true, Ordering::Relaxed);
 }
 
-/// Exits successfully if the reader has closed stdout (`| head`), unless [`ignore_closed_stdout`] was called.
+/// Exits successfully if the reader has closed stdout (`| head`), unless [`ignore_closed_stdout`]
+/// was called.
 #[allow(clippy::needless_pass_by_value)] // Fits `or_else`.
 pub(crate) fn ended(error: io::Error) -> Outcome {
     match error.kind() {

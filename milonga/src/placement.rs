@@ -78,8 +78,8 @@ impl SequencerPlacement {
     }
 }
 
-/// The region that most requests came from between two counts, and a standby there, if the sequencer
-/// is in a region with less than half as many. Pure.
+/// The region that most requests came from between two counts, and a standby there, if the
+/// sequencer is in a region with less than half as many. Pure.
 fn nearer_standby<'a>(
     layout: &'a Layout,
     before: &RequestCounts,

@@ -13,7 +13,8 @@ use milonga_wire::{
 pub(crate) const CERTIFICATE_ENDS_IN: &str = "certificate-ends-in-s";
 /// The same for the caretaker of a layout server.
 pub(crate) const CARETAKER_ENDS_IN: &str = "caretaker-certificate-ends-in-s";
-/// Metric of a layout server whose caretaker cannot read the layout any more: the seconds since it could.
+/// Metric of a layout server whose caretaker cannot read the layout any more: the seconds since it
+/// could.
 pub(crate) const CARETAKER_FAILS_FOR: &str = "caretaker-fails-for-s";
 
 /// Those metrics, with their values if they apply.

@@ -1,4 +1,5 @@
-//! Restores: a new cluster that begins with a backup, and what it does not take over from the original.
+//! Restores: a new cluster that begins with a backup, and what it does not take over from the
+//! original.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ pub(crate) struct PendingRestore {
 }
 
 impl PendingRestore {
-    /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`, the new
-    /// log has no retention limit, and its topics have no age limit.
+    /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`,
+    /// the new log has no retention limit, and its topics have no age limit.
     pub(crate) fn open(dir: &Path, to: Option<u64>, keeps_all: bool) -> Outcome<Self> {
         let mut saved = StoredBackup::open(dir)?;
         let end = saved.end(to)?;
@@ -36,8 +37,8 @@ impl PendingRestore {
         })
     }
 
-    /// Initialises the blank servers of `genesis`, or continues an interrupted restore. Returns `None` if an
-    /// earlier run has copied all records.
+    /// Initialises the blank servers of `genesis`, or continues an interrupted restore. Returns
+    /// `None` if an earlier run has copied all records.
     pub(crate) async fn run(
         &mut self,
         log: &Log,
@@ -45,7 +46,8 @@ impl PendingRestore {
         progress: BackupProgress<'_>,
     ) -> Outcome<Option<Arc<DecidedLayout>>> {
         let (saved, end) = (&mut self.saved, self.end);
-        // Only the cluster's id tells clients and front ends that their state is of another history.
+        // Only the cluster's id tells clients and front ends that their state is of another
+        // history.
         if saved.summary.cluster == log.caller().cluster {
             return Err(Failure::conflict(
                 "these are the certificates of the cluster that was backed up, whose running clients would mix up both logs; \
@@ -75,8 +77,8 @@ impl PendingRestore {
         Ok(Some(restored))
     }
 
-    /// The steps after the copy. Each may be repeated, also in a cluster that is in use. Kafka's namespaces in
-    /// `served` stay unchanged.
+    /// The steps after the copy. Each may be repeated, also in a cluster that is in use. Kafka's
+    /// namespaces in `served` stay unchanged.
     async fn finish(&mut self, log: &Log, served: &[String]) {
         let policy = RetentionPolicy::of(&Objects::new(log));
         // A stream that begins above `end` seems to have had records below the trim point.

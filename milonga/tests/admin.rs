@@ -140,7 +140,8 @@ impl Bench {
         );
         let mut made = self.dev.run(&command);
         if made.code == 3 {
-            // A sync of a busy disk held up the layout server for seconds. The message says: try again.
+            // A sync of a busy disk held up the layout server for seconds. The message says: try
+            // again.
             made = self.dev.run(&command);
         }
         let made = made.done().json();

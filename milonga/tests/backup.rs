@@ -100,7 +100,8 @@ fn a_damaged_backup_is_repaired_when_it_is_taken_again() {
         .refused(10, &["400..", "trimmed", "an empty directory"]);
 }
 
-/// Regression: only the newest file was read, and the restore failed after it had taken the servers.
+/// Regression: only the newest file was read, and the restore failed after it had taken the
+/// servers.
 #[test]
 fn damage_in_an_older_file_of_a_backup_is_found_before_a_restore() {
     let dev = Dev::start(&SMALL);
@@ -265,7 +266,8 @@ fn a_new_cluster_goes_on_with_the_log_of_a_backup() {
     refused.refused(5, &["expected one from"]);
 }
 
-/// BACKUP-1. Regression: it deleted the earlier backup first, if the log had been trimmed beyond that.
+/// BACKUP-1. Regression: it deleted the earlier backup first, if the log had been trimmed beyond
+/// that.
 #[test]
 fn an_interrupted_backup_leaves_the_earlier_one_restorable() {
     let dev = Dev::start(&SHAPE);

@@ -181,7 +181,8 @@ fn a_cluster_of_containers_goes_on_when_some_are_killed() {
     );
 }
 
-/// Regression: in another directory it printed secrets of a new authority, which replaced the cluster's.
+/// Regression: in another directory it printed secrets of a new authority, which replaced the
+/// cluster's.
 #[test]
 fn secrets_for_kubernetes_are_printed_only_from_a_complete_directory() {
     let home = TempDir::new().unwrap();

@@ -105,8 +105,8 @@ fn version_request(stream: u32, authority: &[u8]) -> Vec<u8> {
     frame(HEADERS, 5, stream, &fields)
 }
 
-/// Opens a connection with HTTP/2 and sends `frames` at once. Returns the type, stream and payload of
-/// each frame of the server.
+/// Opens a connection with HTTP/2 and sends `frames` at once. Returns the type, stream and payload
+/// of each frame of the server.
 fn http2(address: &str, frames: &[Vec<u8>]) -> impl Iterator<Item = (u8, u32, Vec<u8>)> + use<> {
     let mut stream = TcpStream::connect(address).unwrap();
     let limit = Some(Duration::from_secs(60));

@@ -169,8 +169,8 @@ fn a_restore_removes_the_age_limits_of_topics_on_request() {
     assert_eq!(has_limits, [true, false]);
 }
 
-/// Regression: after an interruption behind the copy, the repeated command was refused, and the topics
-/// kept their limits. A restore without the flag leaves them in the same state.
+/// Regression: after an interruption behind the copy, the repeated command was refused, and the
+/// topics kept their limits. A restore without the flag leaves them in the same state.
 #[test]
 fn a_repeated_restore_carries_out_its_last_steps() {
     let dev = Dev::start(&SMALL);
@@ -234,7 +234,8 @@ fn a_refused_topic_setting_is_named() {
     }
 }
 
-/// Regression: the topic went on with the next map of that name, and had no deletions of the old keys.
+/// Regression: the topic went on with the next map of that name, and had no deletions of the old
+/// keys.
 #[test]
 fn a_map_is_removed_only_after_its_change_feed() {
     let dev = Dev::start(&SMALL);
@@ -273,7 +274,8 @@ fn create_feed(front: &mut Frontend) {
     front.ask((19, 1), &[TOPIC, feed, &TIMEOUT_MS, &[0]].concat());
 }
 
-/// Regression: `log trim` advised to move the cursor, after which the feed skipped changes without notice.
+/// Regression: `log trim` advised to move the cursor, after which the feed skipped changes without
+/// notice.
 #[test]
 fn a_trim_tells_the_cost_of_passing_a_change_feed_or_a_mirror() {
     let dev = Dev::start(&SMALL);

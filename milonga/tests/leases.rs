@@ -205,7 +205,8 @@ fn jobs_under_one_lock_exclude_each_other_whatever_their_owner_is_called() {
     dev.run(&[&job[..], &["--", "true"]].concat()).done();
 }
 
-/// RUN-1. Regression: a worker under `timeout` has its own process group, and ran on under the next holder.
+/// RUN-1. Regression: a worker under `timeout` has its own process group, and ran on under the next
+/// holder.
 #[test]
 fn workers_in_other_process_groups_end_with_their_lock() {
     use rustix::process::{Pid, Signal, kill_process};
@@ -269,7 +270,8 @@ fn jobs_that_start_while_a_command_stops_end_before_its_lock() {
     running.wait().unwrap();
 }
 
-/// RUN-1. Regression: a `lock run` that was killed right after it had started the command left it running.
+/// RUN-1. Regression: a `lock run` that was killed right after it had started the command left it
+/// running.
 #[test]
 fn a_guard_that_knows_only_the_mark_kills_the_command() {
     use std::io::Write;

@@ -101,8 +101,8 @@ fn a_mirror_takes_over_and_its_source_follows_it() {
     source.run(&["cluster", "verify"]).done();
 }
 
-/// A live cluster does not become a mirror by mistake, and records that were never copied stay where
-/// they are.
+/// A live cluster does not become a mirror by mistake, and records that were never copied stay
+/// where they are.
 #[test]
 fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
     let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
@@ -131,7 +131,8 @@ fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
     source.run(&["log", "append", "still takes appends"]).done();
 }
 
-/// Regression: a backup and the promotion were silent, and no object could be read or created afterwards.
+/// Regression: a backup and the promotion were silent, and no object could be read or created
+/// afterwards.
 #[test]
 fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
     let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
@@ -155,7 +156,8 @@ fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
     mirror.run(&["log", "retention"]).done();
 }
 
-/// Regression: its source had become a mirror, so the cursor never moved, and silently blocked trims.
+/// Regression: its source had become a mirror, so the cursor never moved, and silently blocked
+/// trims.
 #[test]
 fn a_promotion_names_the_cursors_of_other_mirrors() {
     let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));

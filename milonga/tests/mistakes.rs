@@ -78,8 +78,8 @@ fn a_job_under_a_lock_succeeds_even_if_the_release_fails() {
     assert!(ran.err.contains("may stay held"), "{ran:?}");
 }
 
-/// Feeds `command` the lines 1 and 2 in `format`. Between them, once `is_started` succeeds, a unit dies that
-/// a writer cannot remove. Returns the error, with the unit running again.
+/// Feeds `command` the lines 1 and 2 in `format`. Between them, once `is_started` succeeds, a unit
+/// dies that a writer cannot remove. Returns the error, with the unit running again.
 fn interrupt(dev: &Dev, command: &str, format: &str, is_started: &str) -> String {
     let line = format!(
         "{{ printf '{format}\\n' 1; for _ in {{1..500}}; do {is_started} &>/dev/null && break; done

@@ -123,7 +123,8 @@ fn servers_that_were_moved_are_found_with_their_data() {
     assert_eq!(dev.run(&read).done().out, "before\nafter\n");
 }
 
-/// Regression: the messages led to `cluster init`, and from there to empty directories for all log units.
+/// Regression: the messages led to `cluster init`, and from there to empty directories for all log
+/// units.
 #[test]
 fn layout_servers_on_an_empty_or_older_directory_are_named_as_the_cause() {
     let mut dev = Dev::start(&SMALL);

@@ -54,7 +54,8 @@ impl Drop for ProbedProcess {
     }
 }
 
-/// Regression: both stayed ready, so a load balancer went on sending clients, and no alert was raised.
+/// Regression: both stayed ready, so a load balancer went on sending clients, and no alert was
+/// raised.
 #[test]
 fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
     let (mut source, mut far) = (Dev::start(&SMALL), Dev::start(&SMALL));

@@ -20,8 +20,8 @@ const REGIONS: [(&str, u32); 3] = [("eu", 10), ("us", 40), ("asia", 80)];
 /// Each region is lost so often.
 const LOSSES: usize = 7;
 
-/// Appends of each client over lossy links, in each of `MILONGA_LOSSY_ROUNDS` rounds; one takes a minute or
-/// two.
+/// Appends of each client over lossy links, in each of `MILONGA_LOSSY_ROUNDS` rounds; one takes a
+/// minute or two.
 const LOSSY_APPENDS: u64 = 100;
 
 /// Records of 32 KiB over the same links.
@@ -120,8 +120,9 @@ async fn appends_wait_for_the_farthest_region_and_replica_reads_for_the_nearest(
     machines.is_well();
 }
 
-/// Prints how long single operations take from each region, with three replicas, with two and leases of
-/// the end, and in etcd with a member in each region, led from the first one. Without `etcd`, its rows are missing.
+/// Prints how long single operations take from each region, with three replicas, with two and
+/// leases of the end, and in etcd with a member in each region, led from the first one. Without
+/// `etcd`, its rows are missing.
 #[tokio::test]
 #[ignore = "slow: `.ci/nightly` runs it"]
 async fn operations_from_each_region_beside_etcd() {
@@ -178,7 +179,8 @@ async fn operations_from_each_region_beside_etcd() {
     }
 }
 
-/// Repeats `operation`, and returns the median and the 99th percentile of its times in milliseconds.
+/// Repeats `operation`, and returns the median and the 99th percentile of its times in
+/// milliseconds.
 async fn measured(log: &Log, mut operation: impl AsyncFnMut()) -> String {
     let clock = &log.host().clock;
     let mut times = vec![];

@@ -167,7 +167,8 @@ fn large_values_stay_in_the_log() {
     assert_ne!(lines[17]["kind"], "trimmed");
 }
 
-/// Regression: an object that got no snapshot was lost: a large one, or one of a program's own kind.
+/// Regression: an object that got no snapshot was lost: a large one, or one of a program's own
+/// kind.
 #[test]
 fn a_forced_trim_with_snapshots_loses_no_object() {
     #[derive(Default)]

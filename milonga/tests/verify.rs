@@ -201,8 +201,8 @@ fn with_copies_before(mut dev: Dev, commands: &[&[&str]]) -> Dev {
     dev
 }
 
-/// U13. Regression: an old first unit was a violation, with the advice to replace the other one; and
-/// if all were old, nothing was reported.
+/// U13. Regression: an old first unit was a violation, with the advice to replace the other one;
+/// and if all were old, nothing was reported.
 #[test]
 fn old_directories_of_a_stopped_cluster_are_reported_as_damaged() {
     let dev = with_old_copies();
@@ -220,7 +220,8 @@ fn old_directories_of_a_stopped_cluster_are_reported_as_damaged() {
     }
 }
 
-/// Starts `dev` on its old directories, and then the removed `unit-2` on its new one. Returns its address.
+/// Starts `dev` on its old directories, and then the removed `unit-2` on its new one. Returns its
+/// address.
 fn lose_and_find(dev: &mut Dev) -> String {
     copy_over(dev, "unit-2", "new-2");
     copy_over(dev, "old-1", "unit-1");
@@ -236,7 +237,8 @@ fn lose_and_find(dev: &mut Dev) -> String {
     dev.address("unit-2")
 }
 
-/// Regression: the roll-back left its map unreadable, and the removal hit a map that was in use again.
+/// Regression: the roll-back left its map unreadable, and the removal hit a map that was in use
+/// again.
 #[test]
 fn lost_roll_backs_and_removals_are_not_appended_again() {
     let dev = filled();

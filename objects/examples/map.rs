@@ -1,4 +1,5 @@
-//! Counts its own starts in a replicated map, whichever machine it is started on, and shows what the map holds.
+//! Counts its own starts in a replicated map, whichever machine it is started on, and shows what
+//! the map holds.
 //!
 //! ```text
 //! cargo run -p milonga-objects --example map -- milonga.toml

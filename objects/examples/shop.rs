@@ -1,4 +1,5 @@
-//! Sells what is in stock: two maps in one transaction, so that nothing is sold twice, however many shops there are.
+//! Sells what is in stock: two maps in one transaction, so that nothing is sold twice, however many
+//! shops there are.
 //!
 //! ```text
 //! cargo run -p milonga-objects --example shop -- milonga.toml tango-shoes ada

@@ -32,7 +32,8 @@ pub enum UpdateOutcome<T> {
 /// A loaded object of any type.
 pub(crate) trait AnyObject: Any + Send {
     fn kind(&self) -> &'static str;
-    /// Updates below this position were in the snapshot that the object started from, if there are any.
+    /// Updates below this position were in the snapshot that the object started from, if there are
+    /// any.
     fn start(&self) -> Position;
     /// Position of the last update.
     fn changed(&self) -> Option<Position>;

@@ -54,7 +54,8 @@ pub struct DirectoryState {
 }
 
 impl DirectoryState {
-    /// The position at which the object of `stream` got its name, if the directory in `state` lists it.
+    /// The position at which the object of `stream` got its name, if the directory in `state` lists
+    /// it.
     pub(crate) fn created(state: &ReplayState, stream: StreamId) -> Option<Position> {
         let directory = state.typed::<Self>(StreamId::of_name(Self::KIND))?;
         directory.state.created.get(&stream).copied()
@@ -126,9 +127,9 @@ impl Object for DirectoryState {
 
 impl<O: Object> View<O> {
     /// True if the name under which this object was opened has been removed, or lost by a forced
-    /// trim. Sends no request: the directory is replayed with the object, so `false` after an update
-    /// means that the update took place before any removal. A copy that a forced trim has overtaken
-    /// learns of it later, in [`View::removed`].
+    /// trim. Sends no request: the directory is replayed with the object, so `false` after an
+    /// update means that the update took place before any removal. A copy that a forced trim has
+    /// overtaken learns of it later, in [`View::removed`].
     pub fn is_removed(&self) -> bool {
         let state = self.objects().replay_state();
         let directory = state.typed::<DirectoryState>(StreamId::of_name(DirectoryState::KIND));
@@ -150,7 +151,8 @@ impl<O: Object> View<O> {
         Ok(self.is_removed())
     }
 
-    /// Waits until [`View::is_removed`] is true. Clients that open the name then get another object.
+    /// Waits until [`View::is_removed`] is true. Clients that open the name then get another
+    /// object.
     pub async fn removed(&self) {
         while !self.is_removed() {
             self.log().host().clock.sleep(REMOVAL_PAUSE).await;
@@ -263,8 +265,9 @@ impl Objects {
     }
 
     /// Removes a name and returns its object. The object must not be in use: later writes to it are
-    /// invisible to clients that open the name ([`View::is_removed`]). If transactions on other objects
-    /// checked it, call [`RetentionPolicy::decide_checks_of`](crate::RetentionPolicy::decide_checks_of) first.
+    /// invisible to clients that open the name ([`View::is_removed`]). If transactions on other
+    /// objects checked it, call
+    /// [`RetentionPolicy::decide_checks_of`](crate::RetentionPolicy::decide_checks_of) first.
     ///
     /// # Errors
     /// [`OpenError`].

@@ -117,8 +117,8 @@ pub enum UpdateError {
     /// again.
     #[error("not updated: {0}")]
     NotAppended(Unavailable),
-    /// The deadline passed. [`milonga_client::Log::resume`] with `saved` finds out the outcome, from any
-    /// process.
+    /// The deadline passed. [`milonga_client::Log::resume`] with `saved` finds out the outcome,
+    /// from any process.
     #[error("it is not known yet if the update is in the log ({why}); resume with {saved}")]
     Unknown {
         /// Input for [`milonga_client::Log::resume`].

@@ -37,7 +37,8 @@ impl Object for OptionalNote {
     }
 }
 
-/// Regression: such an update stopped the object everywhere, and such a snapshot let a trim destroy it.
+/// Regression: such an update stopped the object everywhere, and such a snapshot let a trim destroy
+/// it.
 #[tokio::test(start_paused = true)]
 async fn updates_and_snapshots_that_cannot_be_decoded_are_refused() {
     let cluster = Cluster::new(1, 1, 1);

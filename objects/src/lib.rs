@@ -28,15 +28,15 @@
 //! ```text
 //! update ─▶ append to the stream ─▶ … log … ─▶ replay up to the confirmed end ─▶ read the state
 //! ```
-//! `codec.rs` defines the records, `replay_state.rs` applies them to the loaded objects, `playback.rs` and
-//! `player.rs` fetch them from the log, and [`Objects`] shares all that within a process.
-//! `builtin.rs` lists the types that come with this crate.
+//! `codec.rs` defines the records, `replay_state.rs` applies them to the loaded objects,
+//! `playback.rs` and `player.rs` fetch them from the log, and [`Objects`] shares all that within a
+//! process. `builtin.rs` lists the types that come with this crate.
 //!
 //! - O1 [`Object::apply`] is a pure function of the state, the position and the update.
 //! - O2 So all replicas that have replayed a stream up to a position have the same state there.
 //! - O3 Updates are applied in the order of their positions, each once, without a gap. At a missing
-//!   or unreadable record, replay stops with a typed error and keeps its position. Records without a
-//!   format version are no updates.
+//!   or unreadable record, replay stops with a typed error and keeps its position. Records without
+//!   a format version are no updates.
 //! - O4 A linearizable read uses a state replayed up to an end whose confirmation began after the
 //!   read.
 //! - O5 Replay stops at the sequencer's counter. Positions between it and an end reported in an

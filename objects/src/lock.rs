@@ -274,8 +274,8 @@ impl Lock {
 
     /// Acquires the lock, and waits for it as long as necessary, behind earlier callers. Holders
     /// that don't renew lose the lock when their lease expires. After dropping this future, call
-    /// [`Lock::forget`]; otherwise the owner still gets its turn, for one lease. Calls with the same
-    /// `owner` share the lock, and must use the same `lease`.
+    /// [`Lock::forget`]; otherwise the owner still gets its turn, for one lease. Calls with the
+    /// same `owner` share the lock, and must use the same `lease`.
     ///
     /// # Errors
     /// [`LockError`].

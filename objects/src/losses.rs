@@ -1,8 +1,8 @@
 //! Loaded objects after an admin has declared positions lost.
 //!
-//! - O12 A copy that may have applied a lost record is loaded again before the next read or update, so
-//!   that it equals the copies of processes that start later. While the object cannot be loaded, the copy
-//!   stays. If the reason is a lost snapshot, it writes a new one.
+//! - O12 A copy that may have applied a lost record is loaded again before the next read or update,
+//!   so that it equals the copies of processes that start later. While the object cannot be loaded,
+//!   the copy stays. If the reason is a lost snapshot, it writes a new one.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const SAVES_MAX: u32 = 60;
 const SAVE_PAUSE: Duration = Duration::from_secs(5);
 
 impl Objects {
-    /// Waits until the loaded objects reflect the losses that `layout` declares. A task does the work,
-    /// since callers may give up.
+    /// Waits until the loaded objects reflect the losses that `layout` declares. A task does the
+    /// work, since callers may give up.
     pub(crate) async fn follow_losses(&self, layout: &Layout) {
         let reloaded = {
             let mut state = self.losses();
@@ -107,7 +107,8 @@ impl Objects {
         }
     }
 
-    /// Saves a copy if it is the last one. Otherwise loads it again, if it may have `applied` a lost record.
+    /// Saves a copy if it is the last one. Otherwise loads it again, if it may have `applied` a
+    /// lost record.
     async fn reload_or_save(&self, object: &ObjectId, kind: ObjectKind, applied: Option<Position>) {
         for _ in 0..SAVES_MAX {
             let saved = match self.can_load(object, kind).await {

@@ -7,9 +7,10 @@
 //!
 //! - O10 When a round, a load or an own update ends, the waiters of each object that it changed are
 //!   woken; if it is cancelled, when the next one ends. Unchanged objects are not visited.
-//! - O11 A named object without a snapshot is replayed from its creation on. Below that, a stream whose
-//!   past the sequencer does not know may seem to have trimmed records.
-//! - O13 A caller's future that is not polled blocks no other: only tasks wait for locks or hold them.
+//! - O11 A named object without a snapshot is replayed from its creation on. Below that, a stream
+//!   whose past the sequencer does not know may seem to have trimmed records.
+//! - O13 A caller's future that is not polled blocks no other: only tasks wait for locks or hold
+//!   them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -280,7 +281,8 @@ impl Objects {
         task
     }
 
-    /// Runs rounds while any is wanted. A task that was just cancelled may still run beside the next one.
+    /// Runs rounds while any is wanted. A task that was just cancelled may still run beside the
+    /// next one.
     fn run_rounds(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (shared, mut is_wanted) = (&self.shared, true);
@@ -539,8 +541,8 @@ impl Objects {
         Ok(player)
     }
 
-    /// Replays an object up to and including `position`. With `keep_outcome`, keeps the outcome of the
-    /// update there.
+    /// Replays an object up to and including `position`. With `keep_outcome`, keeps the outcome of
+    /// the update there.
     pub(crate) async fn replay<O: Object>(
         &self,
         stream: StreamId,

@@ -54,8 +54,8 @@ mod tests {
 
     use super::*;
 
-    /// Otherwise the holder of a lock would lose it whenever the log stood still for longer than its
-    /// lease.
+    /// Otherwise the holder of a lock would lose it whenever the log stood still for longer than
+    /// its lease.
     #[test]
     fn a_lease_outlives_a_time_in_which_it_could_not_be_renewed() {
         let (start, second) = (Clock::real().now(), Duration::from_secs(1));

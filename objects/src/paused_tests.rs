@@ -1,4 +1,5 @@
-//! Futures that are dropped, or no longer polled, like those of a buffered stream while its consumer does other work.
+//! Futures that are dropped, or no longer polled, like those of a buffered stream while its
+//! consumer does other work.
 
 use std::time::Duration;
 

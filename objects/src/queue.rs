@@ -248,7 +248,8 @@ impl Queue {
     }
 
     /// Removes and returns the first element, if there is one. Appends nothing if the queue is
-    /// empty, or cannot be read. Dropping this future may lose the element; use a claim to avoid that.
+    /// empty, or cannot be read. Dropping this future may lose the element; use a claim to avoid
+    /// that.
     ///
     /// # Errors
     /// [`DecideError`]; after [`DecideError::Undecided`] an element may have been taken:
@@ -279,8 +280,8 @@ impl Queue {
         Box::pin(self.wait_for(|| self.pop()))
     }
 
-    /// Like [`Queue::wait`], but returns `None` if the queue stays empty for `timeout`. An attempt that
-    /// has begun by then is finished, so no element is lost.
+    /// Like [`Queue::wait`], but returns `None` if the queue stays empty for `timeout`. An attempt
+    /// that has begun by then is finished, so no element is lost.
     ///
     /// # Errors
     /// As [`Queue::pop`].
@@ -401,7 +402,8 @@ impl Queue {
         Ok(element.is_some() && !self.is_removed())
     }
 
-    /// Expires claims that were not renewed for their whole lease, by the local clock. Call it after a sync.
+    /// Expires claims that were not renewed for their whole lease, by the local clock. Call it
+    /// after a sync.
     pub(super) async fn expire_unrenewed(
         &self,
         observed: &mut ObservedLeases,

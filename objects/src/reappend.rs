@@ -8,9 +8,9 @@ use crate::directory::DirectoryState;
 use crate::retention::RetentionState;
 use crate::snapshot::stream_of;
 
-/// True for a record that does harm at another position: snapshots and roll-backs refer to positions, and
-/// a late change of a name would hit another object. Those name their own stream, so records of other
-/// programs are not taken for them.
+/// True for a record that does harm at another position: snapshots and roll-backs refer to
+/// positions, and a late change of a name would hit another object. Those name their own stream, so
+/// records of other programs are not taken for them.
 pub fn is_bound_to_position(streams: &[StreamId], record: &[u8]) -> bool {
     let internal = [DirectoryState::KIND, RetentionState::KIND].map(StreamId::of_name);
     let refers_to_positions = match ObjectRecord::parse(record) {

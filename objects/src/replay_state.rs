@@ -253,7 +253,8 @@ impl ReplayState {
         }
     }
 
-    /// The running objects whose replay began below `end`, each with the position of its last update.
+    /// The running objects whose replay began below `end`, each with the position of its last
+    /// update.
     pub(crate) fn loaded_below(&self, end: Position) -> Vec<(ObjectId, Option<Position>)> {
         let mut loaded = vec![];
         for (stream, objects) in &self.objects {
@@ -303,8 +304,8 @@ impl ReplayState {
         self.unpublished.remove(&of);
     }
 
-    /// Forgets the unpublished outcomes of transactions on streams that are no longer replayed: their
-    /// publication would never be seen here.
+    /// Forgets the unpublished outcomes of transactions on streams that are no longer replayed:
+    /// their publication would never be seen here.
     pub(crate) fn forget_unloaded_outcomes(&mut self) {
         let is_loaded = |stream: &StreamId| self.objects.contains_key(stream);
         (self.unpublished).retain(|_, (streams, _)| streams.iter().any(is_loaded));

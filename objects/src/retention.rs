@@ -18,8 +18,8 @@
 //!   a snapshot as of no later position, or its start.
 //! - R5 Outcomes of transactions below a snapshot are published before the snapshot is written. So
 //!   replicas that replay records below it need not decide them.
-//! - R6 A position that was issued for an object's stream and never written is needed like a record:
-//!   once it is trimmed, a reader cannot tell that it held nothing.
+//! - R6 A position that was issued for an object's stream and never written is needed like a
+//!   record: once it is trimmed, a reader cannot tell that it held nothing.
 //! - R7 In a log without new records of clients, retention ends up writing no more records, even if
 //!   a trim stays blocked. Exceptions: a limit of age makes its snapshots due again, and each round
 //!   takes the lock for a blocking object that fails, or that the sequencer has forgotten.

@@ -9,11 +9,13 @@ use crate::part::{ObjectPart, PartVersion};
 
 /// A deterministic state machine. Its default is the state before the first update.
 ///
-/// Updates, outcomes and the items of snapshots are encoded with postcard, which stores no names of fields.
-/// So do not add or reorder fields, and avoid `serde_json::Value` and serde's attributes `skip_serializing_if`,
-/// `flatten`, `untagged` and `tag`. Updates and small snapshots that cannot be decoded are refused.
+/// Updates, outcomes and the items of snapshots are encoded with postcard, which stores no names of
+/// fields. So do not add or reorder fields, and avoid `serde_json::Value` and serde's attributes
+/// `skip_serializing_if`, `flatten`, `untagged` and `tag`. Updates and small snapshots that cannot
+/// be decoded are refused.
 ///
-/// A panic in `apply`, `restore` or `reset` stops this object alone. The other methods must not panic.
+/// A panic in `apply`, `restore` or `reset` stops this object alone. The other methods must not
+/// panic.
 ///
 /// ```
 /// use milonga_client::Position;

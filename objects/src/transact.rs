@@ -69,7 +69,8 @@ pub struct ConflictReport {
     pub by: Option<Stamp>,
     /// Number of attempts.
     pub attempts: u32,
-    /// Position of the last attempt. [`Objects::transaction_outcome`] returns its outcome later, too.
+    /// Position of the last attempt. [`Objects::transaction_outcome`] returns its outcome later,
+    /// too.
     pub at: Position,
 }
 
@@ -146,7 +147,8 @@ impl Objects {
     /// The body may read and write any objects opened here. It runs under the lock that readers
     /// take. So it must be short, must not wait, and must neither drop objects nor access them
     /// except through its [`Transaction`]. It may run several times, so it should have no other
-    /// effects. If it returns an error, nothing is written. It may commit although this future was dropped.
+    /// effects. If it returns an error, nothing is written. It may commit although this future was
+    /// dropped.
     ///
     /// # Errors
     /// [`TransactError`].
@@ -236,8 +238,8 @@ impl TransactionBuilder {
     }
 
     /// Makes the transaction take place once, however often it is run with this key, by any
-    /// process, until the log has grown by `once.lifetime` positions. The first object that it writes
-    /// remembers the key, and must be the same each time.
+    /// process, until the log has grown by `once.lifetime` positions. The first object that it
+    /// writes remembers the key, and must be the same each time.
     #[must_use]
     pub fn once(mut self, once: IdempotencyKey) -> Self {
         self.once = Some(once);
@@ -387,8 +389,9 @@ impl TransactionBuilder {
         Ok((value, Some(attempt)))
     }
 
-    /// Decides the fate of a transaction that has lost to another write: `Ok` if it runs again. It is
-    /// aborted if an expected part has changed, or its attempts or its time (`is_over`) are used up.
+    /// Decides the fate of a transaction that has lost to another write: `Ok` if it runs again. It
+    /// is aborted if an expected part has changed, or its attempts or its time (`is_over`) are used
+    /// up.
     async fn retry_or_abort(
         &self,
         attempt: &PreparedTransaction,

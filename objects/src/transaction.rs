@@ -235,7 +235,8 @@ impl<'a> Transaction<'a> {
         self.expected.push(VersionCheck { object, part, seen });
     }
 
-    /// Reads an object without recording that: the transaction commits even if it changes meanwhile.
+    /// Reads an object without recording that: the transaction commits even if it changes
+    /// meanwhile.
     ///
     /// # Errors
     /// [`PlayError`] if the object cannot be replayed.

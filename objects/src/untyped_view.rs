@@ -13,7 +13,8 @@ use crate::objects::Objects;
 use crate::player::append_decision;
 use crate::snapshot::{self, Snapshot};
 
-/// Snapshots up to this size are restored once before they are written. Larger ones would double the memory.
+/// Snapshots up to this size are restored once before they are written. Larger ones would double
+/// the memory.
 const CHECKED_BYTES_MAX: u64 = 4 << 20;
 
 /// Keeps an object loaded. It is unloaded when its last view is dropped.
@@ -68,7 +69,8 @@ impl UntypedView {
         object.map_or(UpdateVolume::default(), AnyObject::unsaved)
     }
 
-    /// Refuses a small snapshot that cannot be restored: a trim or roll-back to it would destroy the object.
+    /// Refuses a small snapshot that cannot be restored: a trim or roll-back to it would destroy
+    /// the object.
     pub(crate) fn check_image(&self, image: &ImageWriter) -> Result<(), UpdateError> {
         let kind = self.objects.kind(&self.object.kind);
         if let Some((kind, copy)) = kind.zip(image.read_back(CHECKED_BYTES_MAX)) {

@@ -136,8 +136,8 @@ impl<O: Object> View<O> {
         Ok(read(&state.playable::<O>(self.named())?.state))
     }
 
-    /// Reads the state with everything applied that was acknowledged at least `age` before this call.
-    /// Sends no request if the last sync is recent enough, and syncs otherwise.
+    /// Reads the state with everything applied that was acknowledged at least `age` before this
+    /// call. Sends no request if the last sync is recent enough, and syncs otherwise.
     ///
     /// # Errors
     /// [`PlayError`] if the copy is older, and no newer state can be reached.
@@ -156,7 +156,8 @@ impl<O: Object> View<O> {
     }
 
     /// Reads the state of this process's copy, however old, without a request. Before the first
-    /// [`View::sync`] that is the empty state. `read` runs under the same lock as in [`View::read`].
+    /// [`View::sync`] that is the empty state. `read` runs under the same lock as in
+    /// [`View::read`].
     pub fn read_stale<T>(&self, read: impl FnOnce(&O) -> T) -> T {
         let state = self.objects().replay_state();
         match state.typed::<O>(self.stream()) {
@@ -176,8 +177,8 @@ impl<O: Object> View<O> {
 
     /// Waits until this process's copy meets a condition. States in between may be skipped.
     ///
-    /// Sends no request, so call [`View::sync`] or [`Objects::sync`] beside it, repeatedly. It keeps
-    /// waiting while the copy is not loaded or has stopped.
+    /// Sends no request, so call [`View::sync`] or [`Objects::sync`] beside it, repeatedly. It
+    /// keeps waiting while the copy is not loaded or has stopped.
     ///
     /// `is_met` runs under the same lock as in [`View::read`].
     pub async fn wait_local(&self, mut is_met: impl FnMut(&O) -> bool) {

@@ -124,7 +124,8 @@ impl ViewTable {
         Some(batch)
     }
 
-    /// Tokens for a load, one for each of `objects` that is open. Each is cancelled with the last view.
+    /// Tokens for a load, one for each of `objects` that is open. Each is cancelled with the last
+    /// view.
     pub(crate) fn notice_closing<'a>(
         &mut self,
         objects: impl Iterator<Item = &'a ObjectId>,

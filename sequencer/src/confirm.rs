@@ -16,8 +16,8 @@ const HOPS_MAX: usize = 4;
 
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum ConfirmOutcome {
-    /// A majority has accepted no layout of a later term, and will not for the duration of the lease,
-    /// if one was asked for and given.
+    /// A majority has accepted no layout of a later term, and will not for the duration of the
+    /// lease, if one was asked for and given.
     Confirmed { is_leased: bool },
     /// A layout of a later term is decided.
     Newer(Box<DecidedLayout>),

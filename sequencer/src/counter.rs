@@ -12,7 +12,8 @@
 //! - Q5 A term begins only with a decided layout that lists this incarnation, and with all stream
 //!   tails of one driver.
 //! - Q10 The end of a mirror advances only from its current position: no record is skipped.
-//! - Q11 An end is answered without a round only while a majority of the layout servers leases its term.
+//! - Q11 An end is answered without a round only while a majority of the layout servers leases its
+//!   term.
 //! - Q6 A skipped term is accepted only once the layout servers have shown a decided layout for it.
 //!   So no request can push the counter into a term that is never reached.
 //!
@@ -33,7 +34,8 @@ use crate::streams::StreamTable;
 
 /// Drivers whose bootstrap pages are kept. Others wait, or all would displace each other.
 const DRIVERS_MAX: usize = 4;
-/// Calls of [`PositionCounter::tick`] after which a silent driver may be displaced: it may have died.
+/// Calls of [`PositionCounter::tick`] after which a silent driver may be displaced: it may have
+/// died.
 const SILENT_TICKS: u32 = 2;
 
 /// Pages in one bootstrap.
@@ -284,8 +286,8 @@ impl PositionCounter {
     /// # Errors
     /// [`Refusal::StaleTerm`], [`Refusal::WrongServer`] or [`Refusal::WrongIncarnation`] if the
     /// layout does not list this incarnation, or is old; [`Refusal::TermJump`] as
-    /// [`PositionCounter::seal`]; [`Refusal::Malformed`] for a page that contradicts itself, its layout or
-    /// the driver's other pages: start again with another driver id.
+    /// [`PositionCounter::seal`]; [`Refusal::Malformed`] for a page that contradicts itself, its
+    /// layout or the driver's other pages: start again with another driver id.
     pub fn bootstrap(&mut self, term: Term, page: &BootstrapPage) -> Result<bool, Refusal> {
         self.check_layout(term, &page.decided)?;
         if term < self.term {

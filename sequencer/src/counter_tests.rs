@@ -456,7 +456,8 @@ fn the_driver_that_was_silent_the_longest_is_dropped() {
     assert_eq!(counter.bootstrap(Term(0), &part(1, 9, true)), Ok(true));
 }
 
-/// Regression: with many streams, five drivers displaced each other for a minute, and none finished.
+/// Regression: with many streams, five drivers displaced each other for a minute, and none
+/// finished.
 #[test]
 fn a_driver_that_finds_others_at_work_waits() {
     let mut counter = counter();

@@ -1,8 +1,8 @@
 //! The sequencer: a counter and the last positions of every stream, in memory only.
 //!
-//! [`PositionCounter`] decides without waiting; [`Sequencer`] handles messages and asks the layout servers.
-//! Nothing touches a disk: a restarted sequencer issues nothing until a later term lists its new
-//! incarnation.
+//! [`PositionCounter`] decides without waiting; [`Sequencer`] handles messages and asks the layout
+//! servers. Nothing touches a disk: a restarted sequencer issues nothing until a later term lists
+//! its new incarnation.
 //!
 //! ```text
 //! control client          sequencer              layout servers

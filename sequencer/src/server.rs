@@ -410,7 +410,8 @@ impl SequencerState {
         Ok(Reply::Sequencer(SequencerReply::Bootstrapped { serving }))
     }
 
-    /// The end, if no later term can have begun: a majority of the layout servers has leased `term` (Q11).
+    /// The end, if no later term can have begun: a majority of the layout servers has leased `term`
+    /// (Q11).
     fn leased_end(&self, term: Term, streams: &[StreamId]) -> Option<SequencerReply> {
         let (of, until) = (*self.leased.lock())?;
         let end = {

@@ -244,7 +244,8 @@ mod tests {
         assert_eq!(streams.before(stream(2)), known(&[7, 6, 5, 4]));
     }
 
-    /// Q1, Q2: a stream dropped from the table is unknown, and so is every one that was never there.
+    /// Q1, Q2: a stream dropped from the table is unknown, and so is every one that was never
+    /// there.
     #[test]
     fn the_stream_used_least_recently_is_dropped_and_unknown_from_then_on() {
         let mut streams = StreamTable::new(2, true);

@@ -1,4 +1,5 @@
-//! Tests that need more than one part of Milonga: the simulator, the invariants and the house rules.
+//! Tests that need more than one part of Milonga: the simulator, the invariants and the house
+//! rules.
 
 pub mod decoders;
 pub mod history;

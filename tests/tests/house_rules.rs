@@ -451,6 +451,19 @@ fn every_file_says_what_it_is(file: &File) -> Vec<String> {
         .collect()
 }
 
+/// The formatter keeps code within 100 columns, but not comments. Drawings and examples may be
+/// wider.
+fn comments_are_as_narrow_as_code(file: &File) -> Vec<String> {
+    let mut is_fenced = false;
+    let lines = file.text.lines().zip(1..).filter(|(line, _)| {
+        let is_comment = file.is_rust() && line.trim_start().starts_with("//");
+        is_fenced ^= is_comment && line.contains("```");
+        is_comment && !is_fenced && line.chars().count() > 100
+    });
+    let findings = lines.map(|(_, number)| file.at(number, "wider than 100 columns"));
+    findings.collect()
+}
+
 /// One name per thing: synonyms of term, layout, rank and refusal are no names in the code.
 fn things_have_one_name(file: &File) -> Vec<String> {
     const INSTEAD: [(&str, &str); 5] = [
@@ -926,6 +939,13 @@ mod rules {
         "layout/Cargo.toml",
         "[dev-dependencies]\nmilonga-client.workspace = true\n",
         "[dependencies]\nmilonga-wire.workspace = true\nbytes.workspace = true\n"
+    );
+    rule!(
+        comments_are_as_narrow_as_code,
+        a_wide_comment_is_found,
+        "wire/src/lib.rs",
+        &format!("// {:>98}\n", "wide"),
+        &format!("// {0:>97}\n// ```\n// {0:>98}\n", "fits")
     );
     rule!(
         only_the_transport_names_quinn,

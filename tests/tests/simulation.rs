@@ -88,8 +88,8 @@ fn the_log_keeps_its_invariants_under_each_kind_of_trouble() {
     }
 }
 
-/// I1 to I14; H4, H7, H14, H15, H27: units that fail permanently, their replacements, and units that
-/// return.
+/// I1 to I14; H4, H7, H14, H15, H27: units that fail permanently, their replacements, and units
+/// that return.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn units_that_are_lost_are_replaced_and_nothing_is_lost_with_them() {
@@ -98,7 +98,8 @@ fn units_that_are_lost_are_replaced_and_nothing_is_lost_with_them() {
     }
 }
 
-/// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of later copies.
+/// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of
+/// later copies.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn trims_of_copied_records_take_no_later_ones_along() {
@@ -115,7 +116,8 @@ fn a_lost_region_takes_nothing_along() {
     }
 }
 
-/// I1 to I16: a mirror takes over at any moment, with its source or without, and the source follows.
+/// I1 to I16: a mirror takes over at any moment, with its source or without, and the source
+/// follows.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn a_promoted_mirror_continues_the_log_of_its_source() {

@@ -162,8 +162,8 @@ impl<'de> Deserialize<'de> for EntryHead {
 /// Slice of a batch: consecutive records of one append in one stripe. Atomic: if one position is
 /// taken, none is written.
 ///
-/// All records of a batch have the same streams and time; [`BatchSlice::head`] derives the backpointers
-/// of each.
+/// All records of a batch have the same streams and time; [`BatchSlice::head`] derives the
+/// backpointers of each.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BatchSlice {
     /// Position of the first record.

@@ -219,9 +219,8 @@ macro_rules! shared_text {
     };
 }
 
-/// Name of a server in its certificate: 1 to 63 of `a-z`, `0-9`, `-` and `.`. Its place may follow, as
-/// in `unit-1@eu-west.a` ([`ServerName::place`]). Clones share the
-/// text.
+/// Name of a server in its certificate: 1 to 63 of `a-z`, `0-9`, `-` and `.`. Its place may follow,
+/// as in `unit-1@eu-west.a` ([`ServerName::place`]). Clones share the text.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServerName(Arc<str>);

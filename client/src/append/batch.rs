@@ -9,8 +9,8 @@
 //! ```
 //! C3: a token is used in its own term only, and a new one is taken only for records that are
 //! proved not to be in the log. If records were sent, and neither can be proved by the deadline,
-//! the result is [`AppendError::Unknown`]. From far away, the records travel while their positions are
-//! issued (`append/early.rs`).
+//! the result is [`AppendError::Unknown`]. From far away, the records travel while their positions
+//! are issued (`append/early.rs`).
 //!
 //! On the wire a slice is a [`BatchSlice`].
 //!

@@ -5,10 +5,10 @@
 //! append ─┼─▶ queue ──▶ one batch ───┼─▶ its positions
 //! append ─┘   (a worker takes all)   └─▶ its positions
 //! ```
-//! No timer delays an append. It waits while the maximum number of batches, or more records than the
-//! queue holds, are in flight, and for tasks that are ready to run, since they may append as well. A
-//! single append thus costs as much as without batching, and concurrent ones share the calls. Each
-//! keeps its own records, deadline and outcome.
+//! No timer delays an append. It waits while the maximum number of batches, or more records than
+//! the queue holds, are in flight, and for tasks that are ready to run, since they may append as
+//! well. A single append thus costs as much as without batching, and concurrent ones share the
+//! calls. Each keeps its own records, deadline and outcome.
 //!
 //! - G1 A batch holds whole appends to the same streams, in the order of their arrival.
 //! - G2 The outcome of an append depends on its own records alone.
@@ -116,7 +116,8 @@ async fn run_batches(log: Log, key: BatchKey) {
     }
 }
 
-/// Sends each append its own part of the outcome (G2). The first of several also gets the whole batch.
+/// Sends each append its own part of the outcome (G2). The first of several also gets the whole
+/// batch.
 fn send_outcomes(outcome: &BatchOutcome, appends: Vec<PendingAppend>, records: Vec<Bytes>) {
     let whole = (appends.len() > 1).then(|| outcome.part(0, records.len()));
     let whole = whole.and_then(Result::ok);

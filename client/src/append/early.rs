@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 use crate::cluster::calls::FAR;
 use crate::log::Log;
 
-/// Pauses of early appends after a unit did not learn positions. They double until units learn some.
+/// Pauses of early appends after a unit did not learn positions. They double until units learn
+/// some.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// State that all appends of a client share.
@@ -61,8 +62,8 @@ pub(crate) struct PostedBatch {
 }
 
 impl Log {
-    /// Sends a batch to all units if the sequencer is far away. `None` if the client should write it
-    /// once it has positions.
+    /// Sends a batch to all units if the sequencer is far away. `None` if the client should write
+    /// it once it has positions.
     pub(crate) fn post(
         &self,
         stamp: Stamp,
@@ -114,7 +115,8 @@ impl Log {
         })
     }
 
-    /// Waits until all units have stored `posted`, whose positions are known. False if one may lack it.
+    /// Waits until all units have stored `posted`, whose positions are known. False if one may lack
+    /// it.
     pub(crate) async fn is_stored(&self, posted: PostedBatch) -> bool {
         let clock = &self.shared.host.clock;
         let stored = clock.within(posted.timeout, posted.stored).await;

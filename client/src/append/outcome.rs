@@ -58,8 +58,8 @@ pub enum AppendError {
         /// The cause.
         why: Unavailable,
     },
-    /// The deadline passed. [`Log::resume`](crate::Log::resume) finds the outcome of the records in `saved`; for all
-    /// others `positions` is definite.
+    /// The deadline passed. [`Log::resume`](crate::Log::resume) finds the outcome of the records in
+    /// `saved`; for all others `positions` is definite.
     #[error("the outcome is not known yet ({why}); resume with {saved}")]
     Unknown {
         /// The saved append, which any process can resume.

@@ -31,7 +31,8 @@ pub struct Producer {
 
 impl Producer {
     /// Appends `records` after everything that this producer appended before, in as many batches as
-    /// needed. After this future was dropped, the outcome is unknown and the producer refuses further appends.
+    /// needed. After this future was dropped, the outcome is unknown and the producer refuses
+    /// further appends.
     ///
     /// # Errors
     /// [`AppendError`], whose `positions` begin with the first of these records. After an unknown

@@ -87,8 +87,8 @@ impl AppendQueue {
     }
 
     /// Takes the appends for one batch, and tells whether another worker must be started for the
-    /// rest. Returns `None` if no batch is due; the worker then ends. `finished` counts the records of
-    /// its last batch.
+    /// rest. Returns `None` if no batch is due; the worker then ends. `finished` counts the records
+    /// of its last batch.
     pub(crate) fn take(
         &self,
         key: &BatchKey,

@@ -20,7 +20,8 @@ impl Log {
         log
     }
 
-    /// True if this client has found a full disk in a chain for new positions, and it is still full.
+    /// True if this client has found a full disk in a chain for new positions, and it is still
+    /// full.
     #[doc(hidden)] // For the crates beside this one.
     pub async fn has_full_unit(&self) -> bool {
         let Some(newest) = self.shared.layouts.known() else {

@@ -58,8 +58,8 @@ pub struct SavedAppend {
     pub first: u32,
     /// The possible positions of its records.
     pub placed: Vec<RecordRange>,
-    /// Records of the same input that earlier batches have appended. [`Log::resume`](crate::Log::resume) adds this to the
-    /// numbers in `placed`.
+    /// Records of the same input that earlier batches have appended.
+    /// [`Log::resume`](crate::Log::resume) adds this to the numbers in `placed`.
     pub before: u64,
 }
 

@@ -323,7 +323,8 @@ async fn a_producer_stops_after_an_unknown_outcome() {
     );
 }
 
-/// Regression: the numbers started over with each batch, so callers appended the wrong records again.
+/// Regression: the numbers started over with each batch, so callers appended the wrong records
+/// again.
 #[tokio::test(start_paused = true)]
 async fn a_resume_numbers_records_like_the_call_of_their_producer() {
     let cluster = Cluster::new(2, 2, 2);

@@ -1,5 +1,5 @@
-//! The replicas of a chain that are nearest to this client: below the watermark each of them can answer
-//! a read alone.
+//! The replicas of a chain that are nearest to this client: below the watermark each of them can
+//! answer a read alone.
 //!
 //! Within a region they share the reads. A client that has a replica in its own region does not
 //! read from other regions.
@@ -19,8 +19,8 @@ use crate::cluster::calls::Calls;
 /// as the choice itself.
 const MEASURED_EVERY: Duration = Duration::from_secs(1);
 const READS: usize = 16;
-/// A replica counts as near if its round trip is at most twice that of the nearest one, and this much
-/// more.
+/// A replica counts as near if its round trip is at most twice that of the nearest one, and this
+/// much more.
 const SAME_REGION: Duration = Duration::from_millis(2);
 
 /// Time for which a replica is not asked after it failed, or could not answer, if others can.
@@ -98,8 +98,8 @@ fn limit(times: impl Iterator<Item = Duration>) -> Duration {
     nearest.unwrap_or_default() * 2 + SAME_REGION
 }
 
-/// Selects the replica that answers read number `turn`: the near ones take turns. One without a known
-/// time may be near. If all have failed, all take turns.
+/// Selects the replica that answers read number `turn`: the near ones take turns. One without a
+/// known time may be near. If all have failed, all take turns.
 pub(crate) fn nearest<'a>(
     units: impl Iterator<Item = &'a ServerEntry> + Clone,
     times: &UnitRoundTrips,

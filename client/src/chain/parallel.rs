@@ -116,8 +116,8 @@ impl ChainClient<'_> {
         self.recover(&open, WriteKind::Follow, end).await
     }
 
-    /// Reads `spans` from `reader`, as far as one reply goes, and asks all units whether they hold the
-    /// same (PAR-8). What one of them lacks is unwritten.
+    /// Reads `spans` from `reader`, as far as one reply goes, and asks all units whether they hold
+    /// the same (PAR-8). What one of them lacks is unwritten.
     ///
     /// If a unit does not answer, only entries below a watermark that the others received are
     /// returned.

@@ -19,8 +19,8 @@ const RECOVER_BYTES_MAX: usize = 16 << 20;
 /// Positions of one step, if they may all hold records.
 const STEP_POSITIONS: u64 = 256;
 
-/// The positions that one step of a recovery covers, from `start` on. Steps are longer in a lost span:
-/// after the loss of a busy chain, that has millions of positions that were skipped.
+/// The positions that one step of a recovery covers, from `start` on. Steps are longer in a lost
+/// span: after the loss of a busy chain, that has millions of positions that were skipped.
 pub(crate) fn recovery_step(layout: &Layout, start: Position) -> Span {
     let lost_end = layout.lost_around(start).map_or(start, |lost| lost.end);
     let (shortest, longest) = (start.plus(STEP_POSITIONS), start.plus(FILL_POSITIONS_MAX));
@@ -50,8 +50,8 @@ impl ChainClient<'_> {
         }
     }
 
-    /// Recovers `spans`: writes what any unit holds to the whole chain, and junk where none holds an
-    /// entry.
+    /// Recovers `spans`: writes what any unit holds to the whole chain, and junk where none holds
+    /// an entry.
     ///
     /// Every unit must answer. To `Copy`, `spans` must lie below the open segment of a decided
     /// layout. An entry that is damaged on one unit and that no other holds is lost, and nothing
@@ -87,8 +87,8 @@ impl ChainClient<'_> {
         })
     }
 
-    /// Recovers as much of `spans` as [`RECOVER_BYTES_MAX`] allows. Returns the position at which to
-    /// continue, if any.
+    /// Recovers as much of `spans` as [`RECOVER_BYTES_MAX`] allows. Returns the position at which
+    /// to continue, if any.
     async fn recover_prefix(
         &self,
         spans: &[Span],

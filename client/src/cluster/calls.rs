@@ -18,8 +18,8 @@ use crate::cluster::read_size::ReadSizes;
 /// Least round trip time to the sequencer at which a client does extra work to save one.
 pub(crate) const FAR: Duration = Duration::from_millis(5);
 
-/// A layout server's write may take this many times a call's timeout. It has two syncs, and a vote that
-/// times out leaves the cluster sealed. A server that is down fails sooner (QUIC-4).
+/// A layout server's write may take this many times a call's timeout. It has two syncs, and a vote
+/// that times out leaves the cluster sealed. A server that is down fails sooner (QUIC-4).
 const WRITE_TIMEOUT_TIMES: u32 = 4;
 
 /// The error of one call.

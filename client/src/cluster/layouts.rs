@@ -120,7 +120,8 @@ impl Layouts {
     pub(crate) fn read(&self) -> BoxFuture<'_, Result<MajorityAnswer, LayoutsError>> {
         Box::pin(async move {
             let cluster = self.calls.cluster;
-            // A server with no layout, or an invalid one, does not count: its disk may have been wiped.
+            // A server with no layout, or an invalid one, does not count: its disk may have been
+            // wiped.
             let counts = |reply: &LayoutReply| match reply {
                 LayoutReply::Newest {
                     decided: Some(decided),

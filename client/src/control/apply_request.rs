@@ -61,8 +61,9 @@ pub fn plan<'a>(
     })
 }
 
-/// Carries out `request`, and returns the layout that has it. A drain is done when the unit is removed,
-/// a heal when everything that could be copied is listed, any other request when its term serves.
+/// Carries out `request`, and returns the layout that has it. A drain is done when the unit is
+/// removed, a heal when everything that could be copied is listed, any other request when its term
+/// serves.
 ///
 /// # Errors
 /// [`ChangeRequestError`].
@@ -145,8 +146,8 @@ pub fn apply_request<'a>(
     })
 }
 
-/// Checks that new positions begin where `request` says. Another client's change may have given up the
-/// same data, and let them begin too early (P7).
+/// Checks that new positions begin where `request` says. Another client's change may have given up
+/// the same data, and let them begin too early (P7).
 fn check_start(
     request: &ChangeRequest,
     decided: Arc<DecidedLayout>,
@@ -164,8 +165,8 @@ fn check_start(
 }
 
 /// Updates the chain numbers of a request that removes chains; `None` if the chains no longer
-/// exist. `targets` keeps their units as they were in the first attempt: a change that was made, but
-/// whose answer was lost, must not remove the next chain as well.
+/// exist. `targets` keeps their units as they were in the first attempt: a change that was made,
+/// but whose answer was lost, must not remove the next chain as well.
 pub(super) fn renumber_chains(
     request: &ChangeRequest,
     layout: &Layout,

@@ -169,8 +169,8 @@ impl Log {
     }
 }
 
-/// The first step of [`init_from_backup`], for callers that append before the restored entries can be
-/// read. `backup` is its identity, and `end` is above the first position. Idempotent.
+/// The first step of [`init_from_backup`], for callers that append before the restored entries can
+/// be read. `backup` is its identity, and `end` is above the first position. Idempotent.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -199,8 +199,8 @@ pub fn begin_restore<'a>(
     })
 }
 
-/// True if the cluster began with the positions below `end` of this backup, and has all of them. False,
-/// too, if its layouts cannot be read.
+/// True if the cluster began with the positions below `end` of this backup, and has all of them.
+/// False, too, if its layouts cannot be read.
 pub fn is_restored(log: &Log, backup: Identity, end: Position) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         let restored = BackupSegment { backup, end };

@@ -19,14 +19,14 @@ use crate::control::seal::describe_listed;
 use crate::log::Log;
 
 const UNBOUNDED: Position = Position(u64::MAX);
-/// Queries in a row that find nothing, after which a copy counts as ended. Appends wait meanwhile. If
-/// the unit holds more, healing compares that before it lists the unit.
+/// Queries in a row that find nothing, after which a copy counts as ended. Appends wait meanwhile.
+/// If the unit holds more, healing compares that before it lists the unit.
 const HOLE_PAGES_MAX: u32 = 64;
 
 /// Finds the units that hold every position of the closed chains that gain or lose a member (P3,
 /// P6). Positions that were never acknowledged while a unit was a member may be missing there: they
-/// can be neither written nor filled until silent members leave. Not if the unit has damaged records,
-/// since one of those may be what is missing.
+/// can be neither written nor filled until silent members leave. Not if the unit has damaged
+/// records, since one of those may be what is missing.
 pub(super) async fn find_full_copies(
     log: &Log,
     old: &Layout,
@@ -61,8 +61,8 @@ pub(super) async fn find_full_copies(
     join_all(answers).await.into_iter().flatten().collect()
 }
 
-/// Adds the unfinished copies of positions that are given up to `seals`. Their units may be the last
-/// ones with those records; and they would keep them, while the listed units get junk (P6).
+/// Adds the unfinished copies of positions that are given up to `seals`. Their units may be the
+/// last ones with those records; and they would keep them, while the listed units get junk (P6).
 ///
 /// # Errors
 /// [`PlanError::Missing`]: a unit that does not answer may have a copy.

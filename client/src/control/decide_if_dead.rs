@@ -1,5 +1,5 @@
-//! Decides whether a server is dead: the layout servers probe a suspect before it is removed (failure
-//! confirmation).
+//! Decides whether a server is dead: the layout servers probe a suspect before it is removed
+//! (failure confirmation).
 //!
 //! A client that cannot reach a server has learnt something about the network between them. In a
 //! one-way partition each side blames the other. Therefore only the probes of the layout servers
@@ -54,8 +54,8 @@ fn majority_verdict(results: &[ProbeResult]) -> DeathVerdict {
 }
 
 /// Has every layout server of `layout` probe `suspect`, which is listed as a `kind`. Returns one
-/// result for each, in the layout's order. Stops early once the [`majority_verdict`] is certain or a
-/// newer layout is known.
+/// result for each, in the layout's order. Stops early once the [`majority_verdict`] is certain or
+/// a newer layout is known.
 async fn probe_suspect(
     log: &Log,
     layout: &Layout,
@@ -97,7 +97,8 @@ async fn probe_suspect(
     results
 }
 
-/// Decides whether `suspect` is dead: only if a majority of the layout servers confirms its failure.
+/// Decides whether `suspect` is dead: only if a majority of the layout servers confirms its
+/// failure.
 pub(crate) async fn decide_if_dead(
     log: &Log,
     layout: &Layout,

@@ -245,7 +245,8 @@ async fn make_layout_with(
 }
 
 /// Reads the newest layout. If another proposer is at work on the term after `from`, waits until it
-/// has decided that, or has had the time to: outbidding it takes longer than letting it finish (H19).
+/// has decided that, or has had the time to: outbidding it takes longer than letting it finish
+/// (H19).
 async fn await_rivals(
     log: &Log,
     from: Term,
@@ -390,8 +391,8 @@ fn seal_and_plan<'a>(
             tracing::info!(%failure, %term, "a unit could not be sealed");
             let must = old.unit(unit.identity).is_some() && !change.leaves(&unit.identity);
             if must && !is_closed_only(old, unit) {
-                // It answered a moment ago, and its failure is not confirmed: the next attempt checks
-                // it again.
+                // It answered a moment ago, and its failure is not confirmed: the next attempt
+                // checks it again.
                 return Err(PlanError::Missing(vec![unit.name.to_string()]).into());
             }
         }
@@ -407,8 +408,8 @@ fn seal_and_plan<'a>(
             match sealed {
                 Ok((present, sealed)) => {
                     if server.identity == old.sequencer.identity {
-                        // A sequencer that has not restarted and has no counter never issued a position
-                        // of the open segment.
+                        // A sequencer that has not restarted and has no counter never issued a
+                        // position of the open segment.
                         let is_as_listed = present.incarnation == old.sequencer.incarnation;
                         counter = sealed.or(is_as_listed.then_some(old.open_segment().start));
                     }

@@ -17,10 +17,11 @@ use crate::control::finish::activate;
 use crate::control::health::described_server;
 use crate::log::Log;
 
-/// Attempts to bring the first layout into effect: over long links that lose packets, an answer may take
-/// longer than a call.
+/// Attempts to bring the first layout into effect: over long links that lose packets, an answer may
+/// take longer than a call.
 const ATTEMPTS: u32 = 4;
-/// Timeout for the description of a server: longer than a connection attempt, whose error says more.
+/// Timeout for the description of a server: longer than a connection attempt, whose error says
+/// more.
 const DESCRIBE_WITHIN: Duration = Duration::from_secs(4);
 
 /// The servers of the first layout, by address.
@@ -38,7 +39,8 @@ pub struct Genesis {
     pub spares: Vec<Address>,
     /// Positions per stripe.
     pub stripe_width: u32,
-    /// True if clients write to all units of a chain at once. Needs servers of version 0.2 or newer.
+    /// True if clients write to all units of a chain at once. Needs servers of version 0.2 or
+    /// newer.
     pub parallel: bool,
     /// Places that the units of each chain must cover.
     pub spread: Spread,

@@ -185,8 +185,8 @@ pub fn needs_healing(layout: &Layout) -> bool {
 }
 
 /// Restores full replication as far as units are available: at most one term for the spares, one to
-/// drop trimmed segments, the copies, and one term to list them. Returns `None` if there was nothing
-/// to do.
+/// drop trimmed segments, the copies, and one term to list them. Returns `None` if there was
+/// nothing to do.
 ///
 /// # Errors
 /// [`ChangeError`]. Finished copies stay.
@@ -385,9 +385,9 @@ async fn copy_all(
     let chain = &layout.segment_of(gap.segment).chains[gap.chain];
     let chain = log.chain(layout, chain);
     let trimmed = adopt_trim_point(log, layout, &chain, &gap.unit).await?;
-    // The unit may hold entries that were decided otherwise since: if it served this range before (H7),
-    // or got a copy before a loss (H61). Copying them again detects that: it keeps its entry, and the
-    // copy fails.
+    // The unit may hold entries that were decided otherwise since: if it served this range before
+    // (H7), or got a copy before a loss (H61). Copying them again detects that: it keeps its entry,
+    // and the copy fails.
     let copied_end = chain.watermark_of(&gap.unit, gap.stripes).await?;
     let held = Span::new(trimmed, copied_end.max(trimmed));
     let held = [held.intersect(gap.stripes.span)];
@@ -416,8 +416,8 @@ async fn copy_all(
     copy_trimmed_streams(log, decided, &chain, &gap.unit).await
 }
 
-/// Copies what the tail of `chain` holds from `from` on to `unit`. The next step is read while the previous
-/// one is written.
+/// Copies what the tail of `chain` holds from `from` on to `unit`. The next step is read while the
+/// previous one is written.
 fn copy_from<'a>(
     log: &'a Log,
     layout: &'a Layout,

@@ -280,8 +280,8 @@ async fn closed_with_an_unwritten_position() -> (Cluster, Log) {
     (cluster, log)
 }
 
-/// P3; found by simulation: the position could be neither written nor filled while a dead unit stayed
-/// listed for it.
+/// P3; found by simulation: the position could be neither written nor filled while a dead unit
+/// stayed listed for it.
 #[tokio::test(start_paused = true)]
 async fn a_copy_with_an_unwritten_position_lets_a_dead_unit_leave() {
     let (cluster, log) = closed_with_an_unwritten_position().await;

@@ -182,7 +182,8 @@ impl<'a> ServerLookup<'a> {
         })
     }
 
-    /// Checks that an open chain has something to give up. After a removal its number is another chain's.
+    /// Checks that an open chain has something to give up. After a removal its number is another
+    /// chain's.
     pub(super) async fn check_impaired(&self, number: usize) -> Result<(), ChangeRequestError> {
         let chain = &self.layout.open_segment().chains[number];
         let are_sound = self.layout.units_of(chain).map(|unit| async move {

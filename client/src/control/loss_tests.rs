@@ -763,8 +763,8 @@ async fn healing_reads_no_trimmed_part_of_a_lost_span() {
 /// Positions that a term skips after the loss of a busy chain, in this test.
 const SKIPPED: u64 = 2_000;
 
-/// A chain of one has lost its last record, after it had reported progress up to [`SKIPPED`]. The term
-/// that declares this is in effect, and no position is filled yet.
+/// A chain of one has lost its last record, after it had reported progress up to [`SKIPPED`]. The
+/// term that declares this is in effect, and no position is filled yet.
 async fn with_skipped_positions() -> (Cluster, Log) {
     let cluster = Cluster::new(1, 1, 256);
     let log = cluster.client(Role::Admin);

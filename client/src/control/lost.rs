@@ -80,8 +80,9 @@ pub(super) async fn find_missing(
 /// True if positions of `stripes` that all `units` lack may have held records.
 ///
 /// In the open segment they are holes, unless all units report a loss. In a closed segment one new
-/// report is enough, if no unit is complete: the others may have reported theirs in earlier terms, and
-/// not recovered yet. Holes there that no client has filled yet look the same, and count as lost.
+/// report is enough, if no unit is complete: the others may have reported theirs in earlier terms,
+/// and not recovered yet. Holes there that no client has filled yet look the same, and count as
+/// lost.
 fn may_have_lost(old: &Layout, stripes: Stripes, units: &[&SealReply]) -> bool {
     let start = stripes.span.start;
     // The term that listed an incarnation has judged its report, even if it was never announced.
@@ -96,8 +97,8 @@ fn may_have_lost(old: &Layout, stripes: Stripes, units: &[&SealReply]) -> bool {
             && !units.iter().any(is_complete)
 }
 
-/// The positions of `stripes` of which a sealed unit has no trace, also those between its end and the
-/// start of its membership.
+/// The positions of `stripes` of which a sealed unit has no trace, also those between its end and
+/// the start of its membership.
 async fn unknown_spans(
     log: &Log,
     unit: &ServerEntry,

@@ -32,7 +32,8 @@ const TIME_MAX: Duration = Duration::from_secs(300);
 /// waiting time.
 const TERMS: u64 = 32;
 const RETURNS_MAX: u32 = 5;
-/// A return counts as a flap if the unit stayed for less than this many times the shortest waiting time.
+/// A return counts as a flap if the unit stayed for less than this many times the shortest waiting
+/// time.
 const STAYS: u32 = 2;
 /// The longest pause between two checks of a removed unit that answers.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -91,8 +92,8 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
         if now.since(since) < log.options.return_after {
             continue;
         }
-        // A unit that soon was removed again, as behind a flapping link, has to answer for longer each
-        // time.
+        // A unit that soon was removed again, as behind a flapping link, has to answer for longer
+        // each time.
         let flaps = count_flaps(log, layout, unit).await;
         let needed = log.options.return_after * (1 << flaps.min(RETURNS_MAX));
         if now.since(since) < needed {

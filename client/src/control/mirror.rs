@@ -12,8 +12,8 @@
 //! - MIRROR-2 The end of a mirror passes a position only if its replicas hold the record, or if it
 //!   is junk in the source. So readers may fill holes, as in any log.
 //! - MIRROR-3 A mirror repeats a trim of records that it holds only once it has everything that the
-//!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that the
-//!   trim has overtaken starts over at the trim point.
+//!   source had at that time: snapshots that replace them lie further up. Exception: a mirror that
+//!   the trim has overtaken starts over at the trim point.
 //! - MIRROR-4 A source hands over to one mirror, once. The term that ends its appends names that
 //!   cluster, and the term since which that has been a mirror. A promotion fails if its cluster was
 //!   promoted meanwhile and is a mirror again. It fails, or is undone, if its source was promoted.
@@ -146,9 +146,10 @@ pub struct MirrorCopier {
 }
 
 impl MirrorCopier {
-    /// Makes `mirror`, a cluster without records, a mirror of `source`, or continues one. With `demote`,
-    /// it may also have records that the source has, too, and takes no more appends: that is for the
-    /// former source of a promoted mirror. Needs the control role there, and any role at the source.
+    /// Makes `mirror`, a cluster without records, a mirror of `source`, or continues one. With
+    /// `demote`, it may also have records that the source has, too, and takes no more appends: that
+    /// is for the former source of a promoted mirror. Needs the control role there, and any role at
+    /// the source.
     ///
     /// # Errors
     /// [`MirrorError`].
@@ -212,8 +213,8 @@ impl MirrorCopier {
     /// Copies the next records, and waits for some at the end of the source. Returns them.
     ///
     /// # Errors
-    /// [`MirrorError`]. Call again after one that is retryable. A copier whose copy was cancelled has
-    /// to be replaced by a new one.
+    /// [`MirrorError`]. Call again after one that is retryable. A copier whose copy was cancelled
+    /// has to be replaced by a new one.
     pub fn copy(&mut self) -> BoxFuture<'_, Result<Vec<Entry>, MirrorError>> {
         Box::pin(async move {
             let next = self.follower.next_some().await;
@@ -361,8 +362,8 @@ impl MirrorCopier {
         }
     }
 
-    /// Continues at `end`, the end of the mirror. Another copier may have moved it to the trim point of
-    /// the source, and have stopped before it was done with that.
+    /// Continues at `end`, the end of the mirror. Another copier may have moved it to the trim
+    /// point of the source, and have stopped before it was done with that.
     async fn continue_at(&mut self, end: Position) -> Result<(), MirrorError> {
         let trimmed = self.source.trimmed().await.map_err(MirrorError::Source)?;
         if trimmed > Position::FIRST && trimmed >= end {
@@ -372,9 +373,9 @@ impl MirrorCopier {
         Ok(())
     }
 
-    /// Continues at the trim point of the source. The mirror begins a term there, since units trim only
-    /// what lies below the open segment, and another one after that, since its sequencer has to learn
-    /// which streams have trimmed records (H39).
+    /// Continues at the trim point of the source. The mirror begins a term there, since units trim
+    /// only what lies below the open segment, and another one after that, since its sequencer has
+    /// to learn which streams have trimmed records (H39).
     async fn skip_trimmed(&mut self) -> Result<(), MirrorError> {
         let log = &self.mirror;
         let to = self.source.trimmed().await.map_err(MirrorError::Source)?;
@@ -429,7 +430,8 @@ impl MirrorCopier {
 /// Repeats the trims of a source in its mirror, when it has caught up with them (MIRROR-3).
 #[derive(Debug, Default)]
 pub struct MirrorTrimmer {
-    /// The source's trim point and end at an earlier call. A mirror under load is never at the present end.
+    /// The source's trim point and end at an earlier call. A mirror under load is never at the
+    /// present end.
     earlier: Option<Span>,
 }
 
@@ -459,7 +461,8 @@ impl MirrorTrimmer {
             let Some(reached) = [now, earlier].into_iter().find(|kept| kept.end <= copied) else {
                 return Ok(());
             };
-            // Also if some unit is trimmed that far: an earlier call may have reached only that one.
+            // Also if some unit is trimmed that far: an earlier call may have reached only that
+            // one.
             match mirror.trim_with_source(reached.start, true).await {
                 Ok(_) | Err(TrimError::BeyondEnd { .. }) => self.earlier = Some(now),
                 Err(TrimError::Mirror) => return Err(MirrorError::Promoted),
@@ -511,9 +514,9 @@ pub(super) async fn set_mirror(
     Err(ChangeError::Outranked)
 }
 
-/// Makes a mirror an ordinary cluster, and returns its first layout as one. With `source`, everything
-/// in that is copied, and it takes no more appends: nothing is lost, and it can follow the promoted
-/// cluster from then on. Without, records that were not copied yet are missing.
+/// Makes a mirror an ordinary cluster, and returns its first layout as one. With `source`,
+/// everything in that is copied, and it takes no more appends: nothing is lost, and it can follow
+/// the promoted cluster from then on. Without, records that were not copied yet are missing.
 ///
 /// If the call fails after the source stopped taking appends, neither cluster takes any: repeat it,
 /// or promote the source without naming a source.
@@ -528,7 +531,8 @@ pub fn promote<'a>(
         let before = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
         if let Some(source) = source {
             match take_over(source, mirror).await {
-                // An earlier call may have come this far, and another client completed its last step.
+                // An earlier call may have come this far, and another client completed its last
+                // step.
                 Err(MirrorError::Promoted | MirrorError::TakesAppends) => {
                     let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
                     if !theirs.layout.settings.mirror {

@@ -212,8 +212,8 @@ async fn a_promotion_is_repeated_after_the_source_has_handed_over() {
     pair.mirror.append("x").await.unwrap();
 }
 
-/// Stalls a promotion at each of its steps while `meanwhile` runs. Afterwards, at most one cluster may
-/// take appends.
+/// Stalls a promotion at each of its steps while `meanwhile` runs. Afterwards, at most one cluster
+/// may take appends.
 async fn stall_promotion(meanwhile: impl AsyncFn(&Log, &Log)) {
     for polls in 1.. {
         let pair = Pair::new().await;
@@ -254,7 +254,8 @@ async fn a_promotion_stalls_until_its_source_is_promoted_by_force() {
     .await;
 }
 
-/// Regression: the advice was to begin with new servers, since the clusters seemed to have diverged.
+/// Regression: the advice was to begin with new servers, since the clusters seemed to have
+/// diverged.
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_promotion_is_not_reversed() {
     let pair = Pair::new().await;
@@ -454,8 +455,8 @@ async fn a_cluster_with_records_of_its_own_does_not_become_a_mirror() {
     assert!(matches!(itself, Err(MirrorError::SameCluster)));
 }
 
-/// The mirror begins where the source was trimmed, and so does one that was overtaken by a trim. Both
-/// know the streams from before.
+/// The mirror begins where the source was trimmed, and so does one that was overtaken by a trim.
+/// Both know the streams from before.
 #[tokio::test(start_paused = true)]
 async fn a_mirror_continues_at_the_trim_point_of_its_source() {
     for copied in [0, 2] {

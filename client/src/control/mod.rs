@@ -5,16 +5,17 @@
 //!              │                          ▲
 //!              └── a layout was accepted ─┘
 //! ```
-//! - The next layout: `survey.rs` finds out which servers have failed, `decide_if_dead.rs` has the layout
-//!   servers confirm it, `copies.rs` asks what the units hold, `plan.rs` (pure) computes the layout,
-//!   `drive.rs` gets it decided, `finish.rs` puts it into effect. `genesis.rs` writes the first one.
+//! - The next layout: `survey.rs` finds out which servers have failed, `decide_if_dead.rs` has the
+//!   layout servers confirm it, `copies.rs` asks what the units hold, `plan.rs` (pure) computes the
+//!   layout, `drive.rs` gets it decided, `finish.rs` puts it into effect. `genesis.rs` writes the
+//!   first one.
 //! - Change requests: `request.rs` lists them, `lookup.rs` finds the servers that they name,
 //!   `translate.rs` computes the change, `preview.rs` (pure) shows it, `apply_request.rs` makes it,
 //!   `effect.rs` (pure) tells whether it was made.
 //! - Data: `stream_tails.rs` passes on where streams end, `heal.rs` copies closed segments to new
-//!   units, `trimmed_segments.rs` drops those that are trimmed, `repair.rs` replaces damaged records,
-//!   `maintenance.rs` heals and returns removed units in the background, `backup.rs` restores a log,
-//!   `mirror.rs` copies one to another cluster.
+//!   units, `trimmed_segments.rs` drops those that are trimmed, `repair.rs` replaces damaged
+//!   records, `maintenance.rs` heals and returns removed units in the background, `backup.rs`
+//!   restores a log, `mirror.rs` copies one to another cluster.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
 //!

@@ -153,7 +153,8 @@ pub struct SealAnswers {
     pub counter: Option<Position>,
     /// Units that hold every position of a closed chain: the segment's start, the chain's number.
     pub full_copies: BTreeSet<(Position, usize, Identity)>,
-    /// Units that are not listed for a closed chain, and hold these positions of it, or some of them.
+    /// Units that are not listed for a closed chain, and hold these positions of it, or some of
+    /// them.
     pub partial_copies: Vec<(Stripes, Identity)>,
     /// Units with damaged records.
     pub damaged: BTreeSet<Identity>,
@@ -454,8 +455,8 @@ fn open_chains(
 }
 
 /// Gives sealed, empty spares (P8) to the chains below their target, the shortest chain first. Each
-/// takes the first spare that covers a missing place; without one, any: a copy in the wrong place is
-/// better than none.
+/// takes the first spare that covers a missing place; without one, any: a copy in the wrong place
+/// is better than none.
 fn take_spares(
     old: &Layout,
     change: &LayoutEdit,
@@ -624,7 +625,8 @@ fn trimmed_segment(
     })
 }
 
-/// Cuts `span` of `before` where a declared loss or a partial copy begins or ends. A cut moves no position.
+/// Cuts `span` of `before` where a declared loss or a partial copy begins or ends. A cut moves no
+/// position.
 fn cut_parts<'a>(
     before: &'a Segment,
     span: Span,
@@ -674,8 +676,9 @@ fn list_partial_copies(seals: &SealAnswers, segment: &mut Segment, number: usize
     }
 }
 
-/// For each closed chain, the stripes from the first to the last position that is declared lost, found
-/// lost, or lost with its units (P7). Some may have been declared before, and hold records all the same.
+/// For each closed chain, the stripes from the first to the last position that is declared lost,
+/// found lost, or lost with its units (P7). Some may have been declared before, and hold records
+/// all the same.
 pub(super) fn stripes_given_up(
     old: &Layout,
     change: &LayoutEdit,
@@ -701,8 +704,8 @@ pub(super) fn stripes_given_up(
     given_up.collect()
 }
 
-/// True if a chain of the closed `segment` was given up, its other units all serve in `open`, and those
-/// have trimmed it. Then the open chains can take all of it, without a spare.
+/// True if a chain of the closed `segment` was given up, its other units all serve in `open`, and
+/// those have trimmed it. Then the open chains can take all of it, without a spare.
 fn is_abandoned(segment: &Segment, seals: &SealAnswers, open: &[Chain]) -> bool {
     let serving = || open.iter().flat_map(|chain| &chain.units);
     let mut listed = segment.chains.iter().flat_map(|chain| &chain.units);
@@ -881,8 +884,8 @@ fn remaining_units(
     })
 }
 
-/// True if an open chain continues or is closed without a unit that may have more entries: no unit stays that
-/// did not restart (H59).
+/// True if an open chain continues or is closed without a unit that may have more entries: no unit
+/// stays that did not restart (H59).
 pub(super) fn continues_on_trust(old: &Layout, change: &LayoutEdit, seals: &SealAnswers) -> bool {
     let segment = old.open_segment();
     segment.chains.iter().enumerate().any(|(number, chain)| {

@@ -22,7 +22,8 @@ use crate::log::Log;
 /// every other client do so.
 ///
 /// # Errors
-/// [`ChangeRequestError`]: one of them is not a server of this cluster, or its directory is not the listed one.
+/// [`ChangeRequestError`]: one of them is not a server of this cluster, or its directory is not the
+/// listed one.
 pub fn relocate<'a>(
     log: &'a Log,
     addresses: &'a [Address],
@@ -117,8 +118,8 @@ fn find_listed<'a>(
     }
 }
 
-/// Refuses servers that still run at their listed addresses, too: those at the new ones have copies of
-/// their directories, which may lack records.
+/// Refuses servers that still run at their listed addresses, too: those at the new ones have copies
+/// of their directories, which may lack records.
 async fn refuse_copies(
     log: &Log,
     found: &[(ServerDescription, Address)],

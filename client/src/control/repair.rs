@@ -35,8 +35,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct RepairResult {
     /// Positions that the unit had lost, and now holds as its peers do.
     pub restored: u64,
-    /// Positions for which no unit had an entry: holes, or records that are declared lost. They hold
-    /// junk now.
+    /// Positions for which no unit had an entry: holes, or records that are declared lost. They
+    /// hold junk now.
     pub filled: u64,
     /// Positions that every unit listed for them lost. Another repair changes nothing: an admin
     /// declares them lost.

@@ -93,8 +93,8 @@ pub fn reset_removed_unit<'a>(
     })
 }
 
-/// Makes the checks of [`reset_removed_unit`], and leaves the unit as it is. Returns its name, and the
-/// positions of the records that only it holds, as text.
+/// Makes the checks of [`reset_removed_unit`], and leaves the unit as it is. Returns its name, and
+/// the positions of the records that only it holds, as text.
 ///
 /// # Errors
 /// [`ResetError`].
@@ -139,8 +139,8 @@ pub(super) fn reset_unit<'a>(
             let depth = only.map_or(SearchDepth::Whole, |_| SearchDepth::Return);
             check_copies(log, layout, &unit, depth).await?;
         }
-        // An empty unit may have been sealed for a term that never came. If that comes after all, it
-        // does not find the unit that it lists.
+        // An empty unit may have been sealed for a term that never came. If that comes after all,
+        // it does not find the unit that it lists.
         let term = if is_empty(&found) {
             layout.term.max(found.term)
         } else {

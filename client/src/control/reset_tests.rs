@@ -11,8 +11,9 @@ use super::*;
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, rebuild};
 
-/// Two of three units return with older directories, which only those in `showing` show: other copies
-/// are of moments that were never reported. The third returns late, with the only copy of 6..10.
+/// Two of three units return with older directories, which only those in `showing` show: other
+/// copies are of moments that were never reported. The third returns late, with the only copy of
+/// 6..10.
 async fn late_unit(showing: &[&str]) -> (Cluster, Log, ServerEntry) {
     let cluster = Cluster::new(1, 3, 4);
     let log = cluster.client(Role::Admin);
@@ -79,7 +80,8 @@ async fn a_late_unit_is_compared_even_if_the_others_show_no_loss() {
     assert_eq!(alone, [(late, lacks("6..10"))]);
 }
 
-/// Regression: after a second `cluster init` on unmounted volumes, it was emptied without a comparison.
+/// Regression: after a second `cluster init` on unmounted volumes, it was emptied without a
+/// comparison.
 #[tokio::test(start_paused = true)]
 async fn a_unit_that_no_layout_has_listed_is_compared_before_its_reset() {
     let (cluster, log, late) = late_unit(&["u-00"]).await;
@@ -248,8 +250,8 @@ async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
     assert_eq!(alone, [(late, lacks("3..4"))]);
 }
 
-/// Regression: it was emptied, and the damage was found when it was to get its copy. That also holds
-/// while appends wait for a second unit, and once one copy is all that the settings ask for.
+/// Regression: it was emptied, and the damage was found when it was to get its copy. That also
+/// holds while appends wait for a second unit, and once one copy is all that the settings ask for.
 #[tokio::test(start_paused = true)]
 async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
     for (replicas, needed) in [(2, 1), (2, 2), (1, 1)] {

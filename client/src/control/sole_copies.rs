@@ -5,8 +5,8 @@
 //! were given up while the unit was down, maybe with too low an end. Or all other units of a chain
 //! have restarted: if they had older directories, which may go undetected, the removed unit has the
 //! only copy. An older directory lacks the newest records, so the unit's last records of that chain
-//! are looked for in the log. In all other cases a unit that kept running proves that what it lacks was never
-//! acknowledged.
+//! are looked for in the log. In all other cases a unit that kept running proves that what it lacks
+//! was never acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,8 +67,8 @@ impl From<Interruption> for ReappendError {
 /// Appends the records that only the unit at `address` holds, in their order and with their
 /// original stamps: each is in the log once, however often this is repeated. They get new positions
 /// at the end of the log. Returns their number. Some may never have been acknowledged, and their
-/// writers may have appended the same data again. Leaves out those whose streams and payload `wanted`
-/// refuses.
+/// writers may have appended the same data again. Leaves out those whose streams and payload
+/// `wanted` refuses.
 ///
 /// # Errors
 /// [`ReappendError`].
@@ -243,7 +243,8 @@ impl SoleCopies {
         self.depth == SearchDepth::Status && self.read_bytes > STATUS_BYTES_MAX
     }
 
-    /// Compares `span` backwards until `limit` records are missing. Returns the lowest position compared.
+    /// Compares `span` backwards until `limit` records are missing. Returns the lowest position
+    /// compared.
     fn compare<'a>(
         &'a mut self,
         log: &'a Log,
@@ -370,7 +371,8 @@ impl SoleCopies {
     }
 }
 
-/// Reads as much of the front of `rest` from `unit` as one answer brings, and removes it from `rest`.
+/// Reads as much of the front of `rest` from `unit` as one answer brings, and removes it from
+/// `rest`.
 async fn read_front(
     log: &Log,
     layout: &Layout,
@@ -385,8 +387,8 @@ async fn read_front(
     Ok(found)
 }
 
-/// True if a chain has no sound unit, or its only one has damage in `stored`. That unit is read, since a
-/// scrub may take days to notice. Appends that need the returning unit wait for this.
+/// True if a chain has no sound unit, or its only one has damage in `stored`. That unit is read,
+/// since a scrub may take days to notice. Appends that need the returning unit wait for this.
 ///
 /// With `yields`, fails while these positions can get a second copy without the returning unit.
 async fn may_be_unreadable(
@@ -429,8 +431,8 @@ async fn may_be_unreadable(
     Ok(false)
 }
 
-/// Fails if appends need no further unit, and one is ready to copy a last copy in `stored`. Those that
-/// are `unfit` for it are asked once.
+/// Fails if appends need no further unit, and one is ready to copy a last copy in `stored`. Those
+/// that are `unfit` for it are asked once.
 async fn check_no_copy_waits(
     log: &Log,
     stored: Span,
@@ -461,8 +463,8 @@ async fn check_no_copy_waits(
     Ok(())
 }
 
-/// The description of a listed unit, if it answers and knows of no damage. One that has restarted may
-/// have an older directory, which only the next term finds out.
+/// The description of a listed unit, if it answers and knows of no damage. One that has restarted
+/// may have an older directory, which only the next term finds out.
 pub(super) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<ServerDescription> {
     let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
     let description = description.filter(|now| now.incarnation == unit.incarnation);
@@ -475,9 +477,9 @@ pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
     all.iter().flatten().map(|it| it.identity).collect()
 }
 
-/// The ends of the last chains of `unit` that have no witness: a sound unit that has run since then. A
-/// witness has all that its chain acknowledged, so records that only `unit` holds there were not
-/// acknowledged. One that joined later knows nothing of earlier segments.
+/// The ends of the last chains of `unit` that have no witness: a sound unit that has run since
+/// then. A witness has all that its chain acknowledged, so records that only `unit` holds there
+/// were not acknowledged. One that joined later knows nothing of earlier segments.
 async fn ends_without_witness(
     log: &Log,
     newest: &Layout,
@@ -513,8 +515,8 @@ async fn ends_without_witness(
 }
 
 /// The removed units that hold records which the log lacks, each with a phrase that says where.
-/// A unit whose comparison does not end `within` this time is listed if that has found missing records
-/// so far, or if it may hold lost positions.
+/// A unit whose comparison does not end `within` this time is listed if that has found missing
+/// records so far, or if it may hold lost positions.
 pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(ServerEntry, String)>> {
     Box::pin(async move {
         let Some(newest) = log.shared.layouts.known() else {

@@ -15,7 +15,8 @@ use crate::log::Log;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Makes the names of streams known to [`stream_names`]. Returns when a majority of the
-/// layout servers has them, or after half a second: appends do not depend on names. False if none has confirmed them.
+/// layout servers has them, or after half a second: appends do not depend on names. False if none
+/// has confirmed them.
 pub fn name_streams<'a>(log: &'a Log, names: &'a [String]) -> BoxFuture<'a, bool> {
     Box::pin(async move {
         let Ok(decided) = log.layout().await else {
@@ -41,7 +42,8 @@ pub(super) async fn copy_names(log: &Log, servers: &[ServerEntry], term: Term) {
     .await;
 }
 
-/// Sends names to a layout server, and returns true if it has confirmed all. Versions without names refuse them.
+/// Sends names to a layout server, and returns true if it has confirmed all. Versions without names
+/// refuse them.
 async fn send_names(log: &Log, server: &ServerEntry, term: Term, names: &[String]) -> bool {
     let mut is_confirmed = true;
     for page in names.chunks(STREAM_NAMES_PAGE_MAX) {

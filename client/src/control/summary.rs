@@ -10,8 +10,8 @@ use crate::control::lookup::names;
 /// them.
 pub(crate) const FOUND_LOST: &str = "every unit that had held them lost records";
 
-/// End of the note in a layout whose missing units may hold more than those that vouched for their chain.
-/// Clients of earlier versions search for this text.
+/// End of the note in a layout whose missing units may hold more than those that vouched for their
+/// chain. Clients of earlier versions search for this text.
 pub(crate) const ON_TRUST: &str = "one restarted unit vouches for its chain";
 
 /// Summarizes the differences between two layouts.

@@ -177,8 +177,8 @@ impl HealthSurvey {
 }
 
 /// Finds out the health of one server. The layout servers are asked about a server only if it is
-/// the suspect, does not answer soon, or reports a failed disk. A server that they confirm as failed
-/// is not waited for.
+/// the suspect, does not answer soon, or reports a failed disk. A server that they confirm as
+/// failed is not waited for.
 async fn check_server(
     log: &Log,
     layout: &Layout,

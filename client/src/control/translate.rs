@@ -25,8 +25,8 @@ const REPLICAS_MAX: u16 = 16;
 /// Time for the comparison of a removed unit with the log.
 const COMPARE_WITHIN: Duration = Duration::from_secs(60);
 
-/// Builds the change that `request` asks for under `layout`; for [`ChangeRequest::Drain`] and [`ChangeRequest::Heal`] it
-/// is the first step.
+/// Builds the change that `request` asks for under `layout`; for [`ChangeRequest::Drain`] and
+/// [`ChangeRequest::Heal`] it is the first step.
 ///
 /// # Errors
 /// [`ChangeRequestError`]; nothing has changed.

@@ -29,8 +29,8 @@ pub fn trimmed_segments_end(layout: &Layout, trimmed: Position) -> Option<Positi
     below.last()?.end.filter(|_| differs)
 }
 
-/// Drops the trimmed segments of `layout`. Returns the next layout; `None` if there are none, or if a
-/// unit does not answer: it may be the only one that knows a stream.
+/// Drops the trimmed segments of `layout`. Returns the next layout; `None` if there are none, or if
+/// a unit does not answer: it may be the only one that knows a stream.
 ///
 /// # Errors
 /// [`ChangeError`] if the term fails.

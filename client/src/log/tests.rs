@@ -310,8 +310,8 @@ async fn an_unconfirmed_end_is_not_returned() {
     );
 }
 
-/// H2, H43: a client that is far from the sequencer asks the layout servers itself. A sequencer that
-/// was replaced while it could not be reached by others still answers, with an old end.
+/// H2, H43: a client that is far from the sequencer asks the layout servers itself. A sequencer
+/// that was replaced while it could not be reached by others still answers, with an old end.
 #[tokio::test(start_paused = true)]
 async fn an_end_from_afar_is_confirmed_at_the_same_time() {
     let cluster = Cluster::parallel(3);

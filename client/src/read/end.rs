@@ -5,8 +5,9 @@
 //! far away client ── tail ──▶ sequencer
 //!                 ── confirm ──▶ layout servers
 //! ```
-//! The sequencer confirms the end once for all clients that wait. A distant client saves a round trip if
-//! it asks the layout servers itself, at the same time: both answers are from after its call.
+//! The sequencer confirms the end once for all clients that wait. A distant client saves a round
+//! trip if it asks the layout servers itself, at the same time: both answers are from after its
+//! call.
 
 use std::sync::atomic::Ordering;
 
@@ -83,11 +84,11 @@ impl Log {
         }))
     }
 
-    /// The last positions of `streams` below the counter, as the sequencer knows them. Saves the round
-    /// of [`Log::end_of`] that confirms them.
+    /// The last positions of `streams` below the counter, as the sequencer knows them. Saves the
+    /// round of [`Log::end_of`] that confirms them.
     ///
-    /// Nothing is missing below a record that was acknowledged to this client before the call: a later
-    /// term begins above it. Newer records of others may be missing.
+    /// Nothing is missing below a record that was acknowledged to this client before the call: a
+    /// later term begins above it. Newer records of others may be missing.
     ///
     /// # Errors
     /// [`Unavailable`].

@@ -78,8 +78,8 @@ impl Follower {
     /// for as long as necessary. Dropping the call loses nothing.
     ///
     /// # Errors
-    /// [`Unavailable`] if reads failed until the client's deadline. The follower keeps its position:
-    /// call again.
+    /// [`Unavailable`] if reads failed until the client's deadline. The follower keeps its
+    /// position: call again.
     pub async fn next(&mut self) -> Result<Entry, Unavailable> {
         loop {
             if let Some(entry) = self.next_ready().await? {
@@ -125,14 +125,15 @@ impl Follower {
         })
     }
 
-    /// The entries of the requested round, if there is one. The round is kept if this call is dropped;
-    /// otherwise a wait at a hole would restart.
+    /// The entries of the requested round, if there is one. The round is kept if this call is
+    /// dropped; otherwise a wait at a hole would restart.
     async fn finish_round(&mut self) -> Result<Option<Vec<Entry>>, Unavailable> {
         let Ok(requested) = self.requested.get_mut() else {
             return Ok(None);
         };
         let clock = &self.log.host().clock;
-        // A round whose time passed unused would report a record as lost without trying to recover it.
+        // A round whose time passed unused would report a record as lost without trying to recover
+        // it.
         requested.take_if(|_| clock.now().since(self.polled_at) > self.log.options.deadline / 2);
         if let Some(round) = requested {
             let polled = poll_fn(|cx| {

@@ -105,8 +105,8 @@ impl ChainAnswer {
     }
 }
 
-/// Combines the answers of the units of `chain`, head first. Without a chain, they are any units, and
-/// each may lack what another holds.
+/// Combines the answers of the units of `chain`, head first. Without a chain, they are any units,
+/// and each may lack what another holds.
 pub fn judge(answers: &[UnitAnswer], chain: Option<&Chain>) -> ChainAnswer {
     let mut held = answers
         .iter()

@@ -81,8 +81,8 @@ impl KeyspaceCopy {
         self.next_change == end
     }
 
-    /// Sorts the whole copy, which takes long. Leaves out what is compacted, but still kept for watchers:
-    /// etcd would never delete that.
+    /// Sorts the whole copy, which takes long. Leaves out what is compacted, but still kept for
+    /// watchers: etcd would never delete that.
     pub(crate) fn finish(mut self) -> StoredKeyspace {
         let (versions, compacted) = (&mut self.stored.versions, self.stored.compacted);
         versions.sort_by_key(|(_, it)| it.revision);

@@ -62,8 +62,9 @@ impl Keyspace {
         self.events_of(from, bytes_enough, repeat(true)).0
     }
 
-    /// Like [`Keyspace::events`], for the changes that `wanted` selects, one by one. Also stops when
-    /// `wanted` runs out, or at the end of a partly read revision. Returns the cursor for the next call.
+    /// Like [`Keyspace::events`], for the changes that `wanted` selects, one by one. Also stops
+    /// when `wanted` runs out, or at the end of a partly read revision. Returns the cursor for the
+    /// next call.
     pub(crate) fn events_of(
         &self,
         from: HistoryCursor,

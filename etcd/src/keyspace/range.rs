@@ -83,8 +83,8 @@ impl Keyspace {
         })
     }
 
-    /// Checks that `ranges` do not cover all keys again and again. A transaction runs without a pause,
-    /// and one that writes does so at every front end.
+    /// Checks that `ranges` do not cover all keys again and again. A transaction runs without a
+    /// pause, and one that writes does so at every front end.
     pub(crate) fn check_overlap(&self, ranges: &[KeyRange]) -> Result<(), EtcdError> {
         const TIMES_MAX: usize = 4;
         const VISITS_ALLOWED: usize = 100_000;

@@ -159,7 +159,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// ETCD-1, ETCD-3: every revision that is not compacted reads as it was, and its events lead there.
+    /// ETCD-1, ETCD-3: every revision that is not compacted reads as it was, and its events lead
+    /// there.
     #[test]
     fn revisions_and_events_agree_with_a_list_of_plain_maps(steps in prop::collection::vec(step(), 1..40)) {
         let mut keyspace = Keyspace::default();

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::{Keyspace, existing};
 
-/// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over those
-/// changes, so the result is kept.
+/// The bytes of compacted history that the keyspace still holds. Counting them takes a pass over
+/// those changes, so the result is kept.
 #[derive(Debug, Default)]
 pub(crate) struct CompactedBytes {
     /// The keyspace's dropped and compacted revisions when they were counted.
@@ -16,8 +16,8 @@ pub(crate) struct CompactedBytes {
 }
 
 impl CompactedBytes {
-    /// Bytes that count for the quota. The keyspace holds compacted history until the next compaction,
-    /// which needs a new revision: if that counted, a full keyspace would stay full.
+    /// Bytes that count for the quota. The keyspace holds compacted history until the next
+    /// compaction, which needs a new revision: if that counted, a full keyspace would stay full.
     pub(crate) fn bytes_in_use(&mut self, keyspace: &Keyspace) -> u64 {
         let history = (keyspace.dropped, keyspace.compacted);
         let next = keyspace.unneeded() + 1;

@@ -1,7 +1,7 @@
 //! An index from keys to the watchers whose ranges may contain them. Pure.
 //!
-//! Each range is filed under a prefix of all its keys. Clients mostly watch a key or a prefix, so few
-//! candidates are false.
+//! Each range is filed under a prefix of all its keys. Clients mostly watch a key or a prefix, so
+//! few candidates are false.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};

@@ -14,8 +14,8 @@ use crate::proto::{Event, EventType, FilterType, WatchCreateRequest, WatchRespon
 pub(super) const RESPONSE_BYTES: usize = 1 << 20;
 /// Changes that a stream examines before other tasks run.
 pub(super) const EXAMINED_AT_ONCE: usize = 2_048;
-/// A watcher with events of at most so many revisions gets a response for each, as a synced one does in
-/// etcd: some programs read only the first event.
+/// A watcher with events of at most so many revisions gets a response for each, as a synced one
+/// does in etcd: some programs read only the first event.
 const SYNCED_REVISIONS: usize = 16;
 /// Bytes of a fragment, for watchers that ask for them.
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -161,8 +161,8 @@ impl Watchers {
         all.filter(|(_, next)| *next <= revision).collect()
     }
 
-    /// The next events that a watcher wants, from revision `from` on, and the last revision that they
-    /// cover. `None` if it has paused within a revision: call it again.
+    /// The next events that a watcher wants, from revision `from` on, and the last revision that
+    /// they cover. `None` if it has paused within a revision: call it again.
     pub(super) fn next_events(
         &mut self,
         keyspace: &Keyspace,
@@ -191,7 +191,8 @@ impl Watchers {
 
     /// The watchers that get progress response number `round`.
     pub(super) fn due_for_progress(&self, revision: i64, round: u64) -> Vec<i64> {
-        // Older clients for Go resume at the revision of such a response, and repeat an event there.
+        // Older clients for Go resume at the revision of such a response, and repeat an event
+        // there.
         let is_news = |it: &Watcher| it.last_event < revision || round.is_multiple_of(IDLE_ROUNDS);
         let all = self.all.iter();
         let due = all.filter(|(_, it)| it.request.progress_notify && is_news(it));
@@ -227,8 +228,8 @@ impl Watchers {
     }
 
     /// Distributes `events`, which are all from the lowest awaited revision up to `revision`. The
-    /// result has the revision for each header, and must be read to its end. It is lazy: each watcher
-    /// may get a copy of all events.
+    /// result has the revision for each header, and must be read to its end. It is lazy: each
+    /// watcher may get a copy of all events.
     pub(super) fn distribute<'a>(
         &'a mut self,
         events: &'a [Event],
@@ -467,7 +468,8 @@ pub(super) mod tests {
         keyspace.apply(Position(0), KeyspaceUpdate::Txn(txn));
     }
 
-    /// ETCD-11. Regression: each stream read a large deletion without a pause, and leases ended meanwhile.
+    /// ETCD-11. Regression: each stream read a large deletion without a pause, and leases ended
+    /// meanwhile.
     #[test]
     fn a_large_revision_is_read_in_steps_and_sent_whole() {
         let mut keyspace = with_large_deletion();

@@ -242,8 +242,8 @@ impl Frontend {
         response.parts(&placed.collect::<Vec<_>>());
     }
 
-    /// Only the first batch may exceed `client_max`: clients refuse larger responses. The last one may
-    /// exceed `share`, or partitions with large batches would starve.
+    /// Only the first batch may exceed `client_max`: clients refuse larger responses. The last one
+    /// may exceed `share`, or partitions with large batches would starve.
     async fn find_batches(
         &self,
         topics: &ByTopic<FetchPartition>,

@@ -223,7 +223,8 @@ impl Frontend {
         let found = async {
             let mut unstable = BTreeSet::new();
             if is_stable {
-                // First: otherwise a commit between both reads would make the old offset look stable.
+                // First: otherwise a commit between both reads would make the old offset look
+                // stable.
                 unstable = self.shared.transactions.read(changing).await?;
             }
             Ok((unstable, self.read(read).await?))

@@ -295,7 +295,8 @@ impl Frontend {
             Ok((resource, changes))
         })?;
         let validate_only = body.bool()?;
-        // Anything else would reset the setting, and with it perhaps the time for which records stay.
+        // Anything else would reset the setting, and with it perhaps the time for which records
+        // stay.
         let is_valid = |(_, operation, value): &(String, i8, Option<String>)| {
             *operation == 1 || *operation == 0 && (value.is_some() || !is_incremental)
         };

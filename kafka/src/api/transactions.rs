@@ -58,7 +58,8 @@ impl Frontend {
         Ok(response)
     }
 
-    /// Serves `AddOffsetsToTxn`, which names a group, and `TxnOffsetCommit`, which adds its offsets.
+    /// Serves `AddOffsetsToTxn`, which names a group, and `TxnOffsetCommit`, which adds its
+    /// offsets.
     pub(super) async fn add_offsets_to_transaction(
         &self,
         request: &mut ClientRequest<'_>,

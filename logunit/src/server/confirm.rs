@@ -105,8 +105,8 @@ impl UnitService {
         newest
     }
 
-    /// The newest decided layout known to `servers`. Stops once `is_enough` returns true, which gets
-    /// the newest term after each answer.
+    /// The newest decided layout known to `servers`. Stops once `is_enough` returns true, which
+    /// gets the newest term after each answer.
     pub(super) async fn fetch_newest_of(
         &self,
         servers: &[Address],

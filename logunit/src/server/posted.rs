@@ -36,7 +36,8 @@ enum BatchHalf {
     Positions(Term, BatchSlice),
 }
 
-/// Batches of which one half is missing, by client and stamp: positions go to records of their own client.
+/// Batches of which one half is missing, by client and stamp: positions go to records of their own
+/// client.
 #[derive(Default)]
 pub(super) struct PostedBatches {
     waiting: BTreeMap<(ServerName, Stamp), BatchHalf>,

@@ -64,7 +64,8 @@ impl FileIndex {
         self.put_links(position, links);
     }
 
-    /// Also for a damaged record: if the tail of its stream omitted it, readers would skip it (TAIL-1).
+    /// Also for a damaged record: if the tail of its stream omitted it, readers would skip it
+    /// (TAIL-1).
     pub(super) fn put_links(&mut self, position: Position, links: &[StreamLink]) {
         let (_, streams) = self.growing();
         for link in links {

@@ -12,8 +12,8 @@
 //!   After a failed write or sync nothing is written any more.
 //! - FILE-2 Header and name of a data file are durable before its first batch, which lists the
 //!   existing data files.
-//! - FILE-3 A file is freed when all its positions are trimmed or relocated (FILE-9), and a newer file
-//!   has a batch.
+//! - FILE-3 A file is freed when all its positions are trimmed or relocated (FILE-9), and a newer
+//!   file has a batch.
 //! - FILE-4 The reserve consists of existing files: `room` stops deciding writes before they use
 //!   it.
 //! - FILE-8 A file in which a read meets damage is closed: after a restart its footer locates the

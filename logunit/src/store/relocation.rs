@@ -1,14 +1,14 @@
 //! Relocation: frees data files that a few high positions keep from being freed.
 //!
-//! A unit that joins a chain writes copies of old records and new appends into the same files. Without
-//! relocation, trims would free none of those until they reach the new appends.
+//! A unit that joins a chain writes copies of old records and new appends into the same files.
+//! Without relocation, trims would free none of those until they reach the new appends.
 //!
 //! ```text
 //! trim ─▶ choose files ─▶ write their entries again ─▶ a new file lists them as trimmed ─▶ free
 //! ```
-//! - FILE-9 A file with untrimmed positions is freed only after all their entries are durable in newer
-//!   files, and a yet newer one lists it as trimmed. So a restart notices if any of those is missing.
-//!   A restart before that forgets the relocation, and the next trim repeats it.
+//! - FILE-9 A file with untrimmed positions is freed only after all their entries are durable in
+//!   newer files, and a yet newer one lists it as trimmed. So a restart notices if any of those is
+//!   missing. A restart before that forgets the relocation, and the next trim repeats it.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ const STEP_BYTES: usize = 512 << 10;
 const NEXT_FILES: usize = 2;
 /// Records from whose sizes the untrimmed bytes of a file are estimated.
 const SAMPLES: u64 = 16;
-/// Relocated files of full size for which a unit with space closes the current one early, to free them.
+/// Relocated files of full size for which a unit with space closes the current one early, to free
+/// them.
 const UNLISTED_MAX: u64 = 4;
 
 /// Progress of relocation since the start.
@@ -122,7 +123,8 @@ impl UnitStore {
             .then_some(end)
     }
 
-    /// Chooses closed files that are partly trimmed, and whose other records the next trims do not reach.
+    /// Chooses closed files that are partly trimmed, and whose other records the next trims do not
+    /// reach.
     fn choose_files(&mut self) {
         let trimmed = self.state.trimmed;
         self.relocation.chosen_at = trimmed;

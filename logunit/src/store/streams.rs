@@ -1,8 +1,8 @@
 //! Positions of each stream, by file, and the last ones over all files. Pure.
 //!
 //! - TAIL-1 A stream's tail holds its last K positions that this store wrote or learned from
-//!   others, trimmed (FILE-5), damaged or not. Where some were forgotten (FILE-6), the backpointers of its
-//!   lowest entry replace them; if those are unknown, so is the tail.
+//!   others, trimmed (FILE-5), damaged or not. Where some were forgotten (FILE-6), the backpointers
+//!   of its lowest entry replace them; if those are unknown, so is the tail.
 
 use std::collections::BTreeMap;
 
@@ -126,8 +126,8 @@ impl ClosedStreams {
         out.extend_from_slice(&self.blob);
     }
 
-    /// Decodes the output of [`ClosedStreams::encode`]; `None` if it is inconsistent, so later code need
-    /// not check.
+    /// Decodes the output of [`ClosedStreams::encode`]; `None` if it is inconsistent, so later code
+    /// need not check.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let head = bytes.get(..8)?;
         let (count, blob) = (u32_at(head, 0) as usize, u32_at(head, 4) as usize);

@@ -4,9 +4,9 @@
 //!   trimmed position among its last K. Otherwise the stream's next entry would have no
 //!   backpointers and pass for its first (H39). The remaining data files provide all other tails. A
 //!   unit that joins after a trim learns tails from others and saves them here.
-//! - FILE-6 The file is bounded: above [`super::StoreOptions::streams_kept`] streams, the one trimmed
-//!   first is dropped. A unit that dropped any still reports that many, which is more than a
-//!   sequencer holds, so none takes them for complete.
+//! - FILE-6 The file is bounded: above [`super::StoreOptions::streams_kept`] streams, the one
+//!   trimmed first is dropped. A unit that dropped any still reports that many, which is more than
+//!   a sequencer holds, so none takes them for complete.
 //!
 //! ```text
 //! head: magic, version, cluster, server, trim point, streams, bytes, flags, checksums │ tails

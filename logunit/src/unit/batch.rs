@@ -19,8 +19,8 @@ pub struct CommandBatch<'a> {
     /// Ranges stored by this batch, by first position. They never overlap.
     waiting: BTreeMap<Position, PendingSpan>,
     pub(super) replies: Vec<PendingReply>,
-    /// Commands that store nothing, by the number of their reply. They are decided again if the disk
-    /// has no space for the batch.
+    /// Commands that store nothing, by the number of their reply. They are decided again if the
+    /// disk has no space for the batch.
     pub(super) storeless: Vec<(usize, PreparedCommand)>,
 }
 

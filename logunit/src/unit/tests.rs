@@ -957,7 +957,8 @@ fn a_batch_that_finds_no_room_still_seals_and_trims() {
     assert_eq!(rig.unit.failure(), None);
 }
 
-/// Regression: a lower limit on one unit stopped readers and healing at a record that the others held.
+/// Regression: a lower limit on one unit stopped readers and healing at a record that the others
+/// held.
 #[test]
 fn the_configured_size_limit_spares_records_that_another_unit_holds() {
     let large = |term, position| BatchSlice {
@@ -1148,7 +1149,8 @@ fn the_watermark_is_the_first_missing_position_of_its_stripes() {
     ));
 }
 
-/// The search for a watermark passes every range of a long log, so it is repeated only after damage.
+/// The search for a watermark passes every range of a long log, so it is repeated only after
+/// damage.
 #[test]
 fn housekeeping_forgets_watermarks_only_after_damage() {
     let mut rig = Rig::member();
@@ -1172,7 +1174,8 @@ fn housekeeping_forgets_watermarks_only_after_damage() {
     assert_eq!(watermark(&mut rig), (0, mark(1)));
 }
 
-/// Regression: each term added an entry, and after 64 the longest segment lost its own for every query.
+/// Regression: each term added an entry, and after 64 the longest segment lost its own for every
+/// query.
 #[test]
 fn the_watermark_of_a_segment_is_remembered_across_merges_and_many_terms() {
     let mut rig = Rig::member();

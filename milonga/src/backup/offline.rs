@@ -2,12 +2,12 @@
 //! majority of its layout servers is lost.
 //!
 //! An acknowledged record is on every unit of its chain, so one directory of each chain is enough.
-//! Units differ only where a removed one kept a write that a later term decided otherwise: the entry
-//! of the highest term stands.
+//! Units differ only where a removed one kept a write that a later term decided otherwise: the
+//! entry of the highest term stands.
 //!
-//! - BACKUP-3 A position that no directory holds becomes junk only on request, or if a unit of its chain
-//!   proves that no record was acknowledged there. That takes the layout of the units' last term.
-//!   Directories that are all older than the log cannot be detected.
+//! - BACKUP-3 A position that no directory holds becomes junk only on request, or if a unit of its
+//!   chain proves that no record was acknowledged there. That takes the layout of the units' last
+//!   term. Directories that are all older than the log cannot be detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -30,11 +30,12 @@ use crate::stopped_cluster::StoppedCluster;
 const SHOWN_MAX: usize = 8;
 /// Positions that are searched for a unit's newest record.
 const SEARCHED_MAX: usize = 1 << 16;
-/// Time within which the units of all chains have their last records, if they stop together under load.
+/// Time within which the units of all chains have their last records, if they stop together under
+/// load.
 const RECENT_MS: u64 = 10_000;
 
-/// Writes a backup of `stopped` into the empty `dir`. With `loses_data`, positions that may have had an
-/// acknowledged record, and that no directory holds, become junk.
+/// Writes a backup of `stopped` into the empty `dir`. With `loses_data`, positions that may have
+/// had an acknowledged record, and that no directory holds, become junk.
 pub(crate) fn take(
     mut stopped: StoppedCluster,
     dir: &Path,
@@ -181,8 +182,8 @@ impl StoppedCluster {
         publish(dir, &mut store, summary)
     }
 
-    /// Prints the time of each unit's newest record: no directory proves that it is not an older one.
-    /// Returns the units whose time is close to the newest of all.
+    /// Prints the time of each unit's newest record: no directory proves that it is not an older
+    /// one. Returns the units whose time is close to the newest of all.
     fn report_times(&mut self) -> BTreeSet<Identity> {
         let mut times = BTreeMap::new();
         for unit in &mut self.units {
@@ -213,8 +214,8 @@ impl StoppedCluster {
         times.into_keys().collect()
     }
 
-    /// The entry of the highest term, with `None` for junk. `None` if no unit can read one, or only units
-    /// that were removed before another one lost its entry.
+    /// The entry of the highest term, with `None` for junk. `None` if no unit can read one, or only
+    /// units that were removed before another one lost its entry.
     #[expect(clippy::option_option, reason = "junk is an entry")]
     fn entry_at(&mut self, position: Position) -> Outcome<Option<Option<(EntryHead, Payload)>>> {
         let mut entries: BTreeMap<Term, Option<(EntryHead, Payload)>> = BTreeMap::new();
@@ -243,9 +244,10 @@ impl StoppedCluster {
         Ok(entry.filter(|_| held_in >= lost_in))
     }
 
-    /// True if `position` was given up, or a unit proves that no record was acknowledged there (BACKUP-3).
-    /// In closed segments holes get junk, so a gap there is likelier a record that the unit had yet to
-    /// recover. Above its end, only a `recent` unit counts: another one may be an older copy.
+    /// True if `position` was given up, or a unit proves that no record was acknowledged there
+    /// (BACKUP-3). In closed segments holes get junk, so a gap there is likelier a record that the
+    /// unit had yet to recover. Above its end, only a `recent` unit counts: another one may be an
+    /// older copy.
     fn is_hole(&self, position: Position, recent: &BTreeSet<Identity>) -> bool {
         let Some(layout) = &self.layout else {
             return false;
@@ -316,7 +318,8 @@ mod tests {
         StorageChange::Entry { head, payload }
     }
 
-    /// Opens a directory for each list of changes. A layout of term 1 has the first `listed` in its chain.
+    /// Opens a directory for each list of changes. A layout of term 1 has the first `listed` in its
+    /// chain.
     fn stopped(home: &Path, units: &[&[StorageChange]], listed: usize) -> StoppedCluster {
         let dirs = units.iter().enumerate().map(|(number, changes)| {
             let dir = home.join(number.to_string());

@@ -124,8 +124,8 @@ impl FailoverReport {
     }
 }
 
-/// Kills processes under load and measures how long appends stall. Fails if an acknowledged record is
-/// missing or duplicated.
+/// Kills processes under load and measures how long appends stall. Fails if an acknowledged record
+/// is missing or duplicated.
 pub(crate) async fn failover(args: &FailoverArgs) -> Outcome<FailoverReport> {
     let (clock, random) = (Clock::real(), Random::real());
     let began = clock.now();

@@ -64,8 +64,8 @@ impl Benchmark {
     }
 }
 
-/// Connects the clients that share the load. Several append one record each, a few at a time: with all
-/// at once, the handshakes of one process would exceed their timeout.
+/// Connects the clients that share the load. Several append one record each, a few at a time: with
+/// all at once, the handshakes of one process would exceed their timeout.
 async fn connect(cluster: &ClusterAccess, load: &LoadArguments) -> Outcome<Vec<Log>> {
     const AT_ONCE: usize = 16;
     let logs = (0..load.clients).map(|_| cluster.connect());

@@ -12,8 +12,8 @@ const WITHIN: Duration = Duration::from_secs(2);
 /// Metric with the CPU time of a process in seconds.
 const SPENT: &str = "process_cpu_seconds_total ";
 
-/// Total CPU time of all servers since their start; `None` unless each reports its own. `milonga dev`
-/// has the admin endpoints at the addresses of the servers.
+/// Total CPU time of all servers since their start; `None` unless each reports its own.
+/// `milonga dev` has the admin endpoints at the addresses of the servers.
 pub(super) async fn servers_time(layout: &Layout) -> Option<Duration> {
     let clock = Clock::real();
     let asked = servers_of(layout).map(|(server, _)| {

@@ -16,8 +16,9 @@ pub(super) struct BackupArguments {
     dir: PathBuf,
     #[command(flatten)]
     options: BackupOptions,
-    /// Reads the directories of stopped servers, for a cluster that has lost its layout quorum. Name
-    /// at least one log unit of each chain, and all surviving layout servers. Older directories cannot be detected: check the times that are printed.
+    /// Reads the directories of stopped servers, for a cluster that has lost its layout quorum.
+    /// Name at least one log unit of each chain, and all surviving layout servers. Older
+    /// directories cannot be detected: check the times that are printed.
     #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions")]
     dirs: Vec<PathBuf>,
     /// Treats positions that are missing from all `--dirs` as lost. Appends

@@ -54,8 +54,8 @@ pub(super) enum CertsCommand {
         /// Validity in days.
         #[arg(long, default_value_t = milonga_certs::DAYS)]
         days: u32,
-        /// Replaces an existing certificate of that name. With the same role, it keeps its streams and
-        /// hosts unless others are given; delete its files first to drop them.
+        /// Replaces an existing certificate of that name. With the same role, it keeps its streams
+        /// and hosts unless others are given; delete its files first to drop them.
         #[arg(long)]
         force: bool,
     },

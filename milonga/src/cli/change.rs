@@ -103,7 +103,8 @@ the cluster files of clients and the configuration of servers. Removed layout se
 to their successors while they run.")]
     Set {
         /// `replicas=N`, `min-replicas=N`, `stripe-width=N`, `writes=parallel|chain`,
-        /// `trust-restarted=always|never`, `spread=region=N,zone=M`, `sequencer=STANDBY`, or `layout-servers=A,B,C` with all names or addresses.
+        /// `trust-restarted=always|never`, `spread=region=N,zone=M`, `sequencer=STANDBY`, or
+        /// `layout-servers=A,B,C` with all names or addresses.
         #[arg(value_name = "KEY=VALUE")]
         setting: String,
         /// Value of a key without `=`.

@@ -105,8 +105,8 @@ files of clients and the configuration of servers. A log unit that was down for 
     ResetUnit {
         /// Address of the unit.
         address: Address,
-        /// First appends the records that the log lacks, in their order and with their streams. Leaves
-        /// out snapshots, roll-backs, and the creation and removal of objects.
+        /// First appends the records that the log lacks, in their order and with their streams.
+        /// Leaves out snapshots, roll-backs, and the creation and removal of objects.
         #[arg(long, conflicts_with = "force_lose_data")]
         append: bool,
         /// Discards the records that only this unit holds (admin).

@@ -111,7 +111,8 @@ impl CursorCommand {
     }
 }
 
-/// True for the form `NAMESPACE/TOPIC/0@POSITION`: a change feed names its cursor after its first partition.
+/// True for the form `NAMESPACE/TOPIC/0@POSITION`: a change feed names its cursor after its first
+/// partition.
 pub(super) fn is_feed_cursor(name: &str) -> bool {
     name.rsplit_once("/0@")
         .is_some_and(|(_, created)| created.parse::<u64>().is_ok())

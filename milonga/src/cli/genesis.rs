@@ -32,8 +32,9 @@ pub(super) struct InitialServers {
     /// Positions per stripe.
     #[arg(long, default_value_t = STRIPE_WIDTH, value_name = "N")]
     stripe_width: u32,
-    /// Places that the units of each chain must cover: `region=3`, or `region=2,zone=2` for two zones in
-    /// each of two regions. The names of servers end with their place, as in `unit-1@eu-west.a`.
+    /// Places that the units of each chain must cover: `region=3`, or `region=2,zone=2` for two
+    /// zones in each of two regions. The names of servers end with their place, as in
+    /// `unit-1@eu-west.a`.
     #[arg(long, value_name = "RULE", default_value_t, hide_default_value = true)]
     spread: Spread,
 }

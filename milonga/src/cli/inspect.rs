@@ -27,7 +27,8 @@ pub(super) struct InspectArguments {
     /// Also prints position, kind, stamp and length of each record of a log unit.
     #[arg(long)]
     records: bool,
-    /// Writes missing or damaged indexes of intact files again, which speeds up a start. Restores no record.
+    /// Writes missing or damaged indexes of intact files again, which speeds up a start. Restores
+    /// no record.
     #[arg(long, conflicts_with = "records")]
     repair: bool,
 }

@@ -77,8 +77,8 @@ pub(super) enum LockCommand {
     /// `MILONGA_FENCE`, as `--fence` takes it.
     ///
     /// Signals are passed on to the command's process group. After SIGTERM or
-    /// Ctrl-C the lock is held until all its processes but daemons have ended, or another Ctrl-C kills them. If it
-    /// cannot be renewed, they are killed before its lease expires.
+    /// Ctrl-C the lock is held until all its processes but daemons have ended, or another Ctrl-C
+    /// kills them. If it cannot be renewed, they are killed before its lease expires.
     #[command(after_help = "Example:
   milonga lock run backup -- ./backup.sh
   milonga lock run backup --no-wait -- ./backup.sh     # exits 4 if the lock is held")]
@@ -335,7 +335,8 @@ async fn run_locked(
         stopping.retain(|process| is_running(*process));
         let Some(status) = ended else { continue };
         are_all_asked &= !stopping.is_empty();
-        // No parent is left to stop the workers in other process groups, or those that began after the signal.
+        // No parent is left to stop the workers in other process groups, or those that began after
+        // the signal.
         if is_stopping && !are_all_asked && !stopping.iter().any(|it| started.is_in_group(*it)) {
             are_all_asked = true;
             started.add_new_processes(&mut stopping);
@@ -392,12 +393,14 @@ fn spawn_guarded(
     Ok((guard, child, LockedCommand { pid, group, mark }))
 }
 
-/// Releases the lock once `program` has ended. Fails only if the lock may not have covered its whole run.
+/// Releases the lock once `program` has ended. Fails only if the lock may not have covered its
+/// whole run.
 async fn release_after(name: &str, held: LockGuard, program: &str, clock: &Clock) -> Outcome {
     let (was_held, held_until) = (held.is_held(), clock.now().plus(held.remaining()));
     match held.release().await {
         Ok(true) => Ok(()),
-        // A release that is delayed beyond the lease finds the lock expired, which harms no finished command.
+        // A release that is delayed beyond the lease finds the lock expired, which harms no
+        // finished command.
         Ok(false) if was_held && clock.now() >= held_until => Ok(()),
         // After a failure, a script would run the command again.
         Err(why) if was_held => {

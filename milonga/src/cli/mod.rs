@@ -289,7 +289,8 @@ fn run(cli: Cli) -> Outcome {
             open: Arc::default(),
         },
     };
-    // Stores keep all their files open. Commands that start a user's program leave it the usual limit.
+    // Stores keep all their files open. Commands that start a user's program leave it the usual
+    // limit.
     if matches!(
         cli.command,
         Command::Cluster(_) | Command::Inspect(_) | Command::Dev(_)
@@ -330,8 +331,8 @@ const LOG_LINES_WAITING: usize = 16_384;
 
 /// Logs to stderr. Servers log their work, other commands only warnings.
 ///
-/// Servers and front ends write on another thread, until the result is dropped: if stderr blocks, they
-/// drop lines and keep serving.
+/// Servers and front ends write on another thread, until the result is dropped: if stderr blocks,
+/// they drop lines and keep serving.
 fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<WorkerGuard>> {
     let is_server = matches!(
         command,

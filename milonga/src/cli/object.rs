@@ -34,7 +34,8 @@ pub(super) struct ObjectCommand {
 enum ObjectAction {
     /// Lists all named objects.
     List,
-    /// Restores the state that objects had at a position, all at once, by a new record. Idempotency keys stay used.
+    /// Restores the state that objects had at a position, all at once, by a new record. Idempotency
+    /// keys stay used.
     #[value(alias = "rollback")]
     RollBack,
     /// Removes the names of unused objects.
@@ -128,8 +129,8 @@ pub(super) async fn open_user_object<O: Object>(objects: &Objects, name: &str) -
     Ok(objects.open(name).await?)
 }
 
-/// Refuses the cluster's own objects, and the parts of a Kafka namespace that exists. An object of another
-/// kind under such a name is in their way, and must be removable.
+/// Refuses the cluster's own objects, and the parts of a Kafka namespace that exists. An object of
+/// another kind under such a name is in their way, and must be removable.
 async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
     let own = [
         (SNAPSHOT_LOCK, LockState::KIND),
@@ -155,8 +156,8 @@ async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
     Ok(())
 }
 
-/// Refuses a position before the creation of an object. A roll-back would empty it, even if a removed
-/// object had the name then.
+/// Refuses a position before the creation of an object. A roll-back would empty it, even if a
+/// removed object had the name then.
 async fn check_existed(objects: &Objects, name: &str, at: Position) -> Outcome {
     match objects.look_up(name).await? {
         Some(DirectoryEntry { since, kind, .. }) if at < since && kind != LockState::KIND => {

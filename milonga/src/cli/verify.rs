@@ -337,7 +337,8 @@ impl StoppedCluster {
             return;
         }
         for (number, view) in self.units.iter().enumerate() {
-            // Only its ranges were read: a unit may hold copies, or what its chain decided otherwise.
+            // Only its ranges were read: a unit may hold copies, or what its chain decided
+            // otherwise.
             let is_listed = |at: &Position| {
                 let layout = self.layout.as_ref();
                 layout.is_none_or(|layout| layout.chain_of(*at).0.units.contains(&view.identity))

@@ -109,7 +109,8 @@ pub(crate) fn is_stopped(dir: &Path) -> bool {
     plan_file(dir).exists() && !is_open(dir)
 }
 
-/// Sends a request to the `milonga dev` that runs in `dir`. Returns the id of the server's new process.
+/// Sends a request to the `milonga dev` that runs in `dir`. Returns the id of the server's new
+/// process.
 pub(crate) fn ask(dir: &Path, asked: &ControlRequest) -> Outcome<Option<u32>> {
     use std::io::{BufRead, BufReader, Write};
     let not_running = |why: &dyn std::fmt::Display| {

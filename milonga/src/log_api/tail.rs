@@ -1,5 +1,5 @@
-//! Followers that share their reads at the end of the log. Each would otherwise poll the cluster, and read
-//! every new record.
+//! Followers that share their reads at the end of the log. Each would otherwise poll the cluster,
+//! and read every new record.
 
 use std::sync::{Arc, Weak};
 

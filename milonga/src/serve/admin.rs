@@ -39,7 +39,8 @@ const CPU: &str = "# TYPE process_cpu_seconds_total";
 #[derive(Clone)]
 pub(crate) struct MetricsRegistry {
     handle: PrometheusHandle,
-    /// Sets metrics whose labels come and go. A recorder forgets none, so each scrape has a new one.
+    /// Sets metrics whose labels come and go. A recorder forgets none, so each scrape has a new
+    /// one.
     transient: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 

@@ -223,8 +223,8 @@ fn give_up_units<'a>(
     format!("milonga cluster remove unit {names} --now --force-lose-data")
 }
 
-/// Open chains that are `down`, or wait for another unit. No term begins while one of them is left, so
-/// one command gives up the silent units of all.
+/// Open chains that are `down`, or wait for another unit. No term begins while one of them is left,
+/// so one command gives up the silent units of all.
 fn blocked_chains(
     layout: &Layout,
     probe: &ClusterProbe,

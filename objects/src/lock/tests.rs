@@ -246,7 +246,8 @@ async fn a_removed_lock_is_lost_and_cannot_be_acquired() {
     assert!(matches!(again, Err(LockError::Removed)));
 }
 
-/// J3. Regression: the guard counted with the longer lease, while others expired it by the shorter one.
+/// J3. Regression: the guard counted with the longer lease, while others expired it by the shorter
+/// one.
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_asks_again_with_a_longer_lease_renews_in_time() {
     let cluster = Cluster::new(1, 1, 1);

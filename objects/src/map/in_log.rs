@@ -29,8 +29,8 @@ const POSITIONS_BYTES: usize = 24;
 /// Fetches values by their positions, and caches them as far as there is room.
 ///
 /// # Errors
-/// [`PlayError::ValueTrimmed`] if a value is missing: the map refers to another position by now, or the
-/// record was trimmed by force.
+/// [`PlayError::ValueTrimmed`] if a value is missing: the map refers to another position by now, or
+/// the record was trimmed by force.
 pub(crate) async fn fetch(
     objects: &Objects,
     wanted: &[ValueRef],
@@ -170,7 +170,8 @@ impl Map {
     /// position ([`Map::at`]), values that were overwritten since may be trimmed.
     ///
     /// # Errors
-    /// [`PlayError::ValueTrimmed`] if a value is trimmed, or the error that kept the log from being read.
+    /// [`PlayError::ValueTrimmed`] if a value is trimmed, or the error that kept the log from being
+    /// read.
     pub fn fetch(&self, held: Page<StoredEntry>) -> BoxFuture<'_, Result<Page, PlayError>> {
         Box::pin(async move {
             let found = match self.values_of(&held).await {
@@ -357,7 +358,8 @@ impl ValueCopies {
 /// be trimmed soon, or were trimmed after they were copied forward.
 ///
 /// # Errors
-/// [`PlayError::ValueTrimmed`] if a value is lost and the present map has a different one under its key.
+/// [`PlayError::ValueTrimmed`] if a value is lost and the present map has a different one under its
+/// key.
 pub(crate) async fn copy_for_roll_back(
     objects: &Objects,
     player: &Player,

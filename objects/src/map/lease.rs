@@ -51,8 +51,8 @@ pub enum LeaseError {
     #[error("lease {0} has ended, and nothing was changed; grant another")]
     Ended(Position),
     /// The update is not known to be in the log, or its outcome is unknown. If
-    /// [`milonga_client::Log::resume`] finds a grant, [`Map::keep`] renews that lease. Without renewal it
-    /// expires.
+    /// [`milonga_client::Log::resume`] finds a grant, [`Map::keep`] renews that lease. Without
+    /// renewal it expires.
     #[error(transparent)]
     Decide(#[from] DecideError),
 }

@@ -147,8 +147,8 @@ async fn a_conditional_delete_removes_only_what_was_expected() {
     assert_eq!(map.get(b"").await.unwrap(), None);
 }
 
-/// O6: records of others before an update cost no request, unless they change the map. Then only they
-/// are read.
+/// O6: records of others before an update cost no request, unless they change the map. Then only
+/// they are read.
 #[tokio::test(start_paused = true)]
 async fn a_conditional_update_after_records_of_others_confirms_no_end() {
     let cluster = Cluster::new(1, 2, 1);
@@ -688,7 +688,8 @@ async fn every_replica_and_every_replay_have_the_same_state() {
     assert!(!applied.is_empty());
 }
 
-/// R9. Found by review: a change feed began at the next snapshot, and skipped the changes before it.
+/// R9. Found by review: a change feed began at the next snapshot, and skipped the changes before
+/// it.
 #[tokio::test(start_paused = true)]
 async fn the_earliest_start_of_a_watch_is_unknown_while_a_manifest_is_unreadable() {
     let cluster = Cluster::new(1, 1, 1);

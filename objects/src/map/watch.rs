@@ -145,7 +145,8 @@ impl Watch {
     /// trimmed. `None` without a snapshot.
     ///
     /// # Errors
-    /// [`PlayError::Unavailable`]; [`PlayError::Lost`] if there may be an older one that no unit can read.
+    /// [`PlayError::Unavailable`]; [`PlayError::Lost`] if there may be an older one that no unit
+    /// can read.
     pub fn earliest(&self) -> BoxFuture<'_, Result<Option<Position>, PlayError>> {
         Box::pin(async move {
             let log = self.map.log();
@@ -160,13 +161,13 @@ impl Watch {
         })
     }
 
-    /// Waits for the next change. Dropping the call loses no change, but cancels its request: beside a busy
-    /// branch of `select!`, keep the future, or use a task.
+    /// Waits for the next change. Dropping the call loses no change, but cancels its request:
+    /// beside a busy branch of `select!`, keep the future, or use a task.
     ///
     /// # Errors
     /// [`PlayError`]. The watch keeps its position: after [`PlayError::Unavailable`], call again;
-    /// nothing is missed. After [`PlayError::ValueTrimmed`], the next call continues behind a change whose
-    /// value, restored by a roll-back, is lost.
+    /// nothing is missed. After [`PlayError::ValueTrimmed`], the next call continues behind a
+    /// change whose value, restored by a roll-back, is lost.
     pub async fn next(&mut self) -> Result<KeyChange, PlayError> {
         loop {
             if let Some(change) = self.next_ready().await? {

@@ -15,9 +15,9 @@ use crate::playback::read_stream;
 use crate::player::append_decision;
 
 impl RetentionPolicy {
-    /// Publishes the missing outcomes of transactions that checked the object `name` and wrote others,
-    /// such as a fenced write of a process that was killed. Once the object is removed and trimmed, they
-    /// cannot be decided, and the written objects cannot be read.
+    /// Publishes the missing outcomes of transactions that checked the object `name` and wrote
+    /// others, such as a fenced write of a process that was killed. Once the object is removed and
+    /// trimmed, they cannot be decided, and the written objects cannot be read.
     ///
     /// Reads the records of all other objects since their newest snapshots.
     ///
@@ -50,8 +50,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// The transactions in `stream` from `from` on that depend on `checked` and have no decision, each
-    /// with its streams.
+    /// The transactions in `stream` from `from` on that depend on `checked` and have no decision,
+    /// each with its streams.
     async fn find_undecided(
         &self,
         stream: StreamId,

@@ -69,9 +69,10 @@ impl RetentionPolicy {
         })
     }
 
-    /// Removes the objects that cannot be read because their records were trimmed, and returns their
-    /// names. Lost objects of the runtime start empty, and are named `milonga/KIND`: the directory of
-    /// all names, the cursors, and this policy. For a mirror that was promoted before it had caught up.
+    /// Removes the objects that cannot be read because their records were trimmed, and returns
+    /// their names. Lost objects of the runtime start empty, and are named `milonga/KIND`: the
+    /// directory of all names, the cursors, and this policy. For a mirror that was promoted before
+    /// it had caught up.
     ///
     /// # Errors
     /// [`RetentionError`]. Call it again.
@@ -85,8 +86,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// Names of the objects whose newest snapshot refers to trimmed records, such as values of a map or
-    /// batches of a partition. Their other contents can be read. Appends nothing.
+    /// Names of the objects whose newest snapshot refers to trimmed records, such as values of a
+    /// map or batches of a partition. Their other contents can be read. Appends nothing.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -103,8 +104,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// True if an object cannot be read because its records were trimmed, as in a mirror that has not
-    /// caught up. Appends nothing.
+    /// True if an object cannot be read because its records were trimmed, as in a mirror that has
+    /// not caught up. Appends nothing.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -206,7 +207,8 @@ mod tests {
         Counter::open(&objects, name).await.unwrap()
     }
 
-    /// Creates the counter `saved` with a snapshot and `lost` without, and returns a position above both.
+    /// Creates the counter `saved` with a snapshot and `lost` without, and returns a position above
+    /// both.
     async fn two_counters(cluster: &Cluster) -> Position {
         let (saved, lost) = (
             counter(cluster, "saved").await,

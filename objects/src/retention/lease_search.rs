@@ -1,4 +1,5 @@
-//! The search for leases in all objects, for a watch that has missed records of the shared stream (R8).
+//! The search for leases in all objects, for a watch that has missed records of the shared stream
+//! (R8).
 
 use std::time::Duration;
 

@@ -2,13 +2,13 @@
 //!
 //! Every acquisition, grant and renewal is also a record of one shared stream. A watch reads that
 //! stream and loads the objects named there while they have leases; other objects cost nothing.
-//! A watch that has missed a part of that stream, such as a new one, checks each lock, map and queue once.
-//! Several watches may run: a second expiry changes nothing. Certificates that are limited to some
-//! streams cannot write to the shared one; their leases expire only while a process has the object
-//! open.
+//! A watch that has missed a part of that stream, such as a new one, checks each lock, map and
+//! queue once. Several watches may run: a second expiry changes nothing. Certificates that are
+//! limited to some streams cannot write to the shared one; their leases expire only while a process
+//! has the object open.
 //!
-//! - R8 A watch finds each lease that is recorded in the shared stream, however long before its start,
-//!   and whatever was trimmed since, if the object fits its memory and can be replayed.
+//! - R8 A watch finds each lease that is recorded in the shared stream, however long before its
+//!   start, and whatever was trimmed since, if the object fits its memory and can be replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,8 +31,8 @@ use super::lease_search::{LeaseSearch, bytes_of};
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rounds after which the sizes of the maps are checked again.
 const SIZE_CHECK_ROUNDS: u32 = 64;
-/// Positions that a watch looks back at its start, to find recent leases before the search does, and in
-/// a new term, which may issue unwritten positions again.
+/// Positions that a watch looks back at its start, to find recent leases before the search does,
+/// and in a new term, which may issue unwritten positions again.
 const LOOK_BACK: u64 = 1 << 20;
 
 /// Expires unrenewed leases of a whole log.
@@ -307,7 +307,8 @@ mod tests {
         LeaseWatch::new(&Objects::new(&cluster.client(Role::Control)))
     }
 
-    /// Runs a round, and another after a pause. Returns the numbers of watched locks, maps and queues.
+    /// Runs a round, and another after a pause. Returns the numbers of watched locks, maps and
+    /// queues.
     async fn watched(watch: &mut LeaseWatch) -> [usize; 3] {
         watch.observe_leases().await.unwrap();
         watch.objects.log().host().clock.sleep(PAUSE).await;

@@ -135,7 +135,8 @@ impl ObjectHistory {
         self.newest.as_ref().filter(|_| is_removed)
     }
 
-    /// Start points, each with the span in which a replica starts from it. The spans end at the newest one.
+    /// Start points, each with the span in which a replica starts from it. The spans end at the
+    /// newest one.
     fn earlier_starts(&self) -> impl Iterator<Item = (Span, StartPoint)> {
         let points = &self.start_points;
         let starts = points.iter().skip(1).map(|point| point.as_of);
@@ -221,7 +222,8 @@ impl RetentionPolicy {
     }
 
     /// Returns the lowest need below `to` of an object that lacks a later snapshot. Unlike
-    /// [`RetentionPolicy::needs`], this omits what is kept for roll-backs: no snapshot releases that.
+    /// [`RetentionPolicy::needs`], this omits what is kept for roll-backs: no snapshot releases
+    /// that.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -241,8 +243,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// Returns the lowest position that an object needs for itself, as the directory lists it. `None`
-    /// if it is lost.
+    /// Returns the lowest position that an object needs for itself, as the directory lists it.
+    /// `None` if it is lost.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -303,8 +305,8 @@ impl RetentionPolicy {
         Ok(objects)
     }
 
-    /// Trims up to `to`, but not beyond the lowest need (R1). The first trim of a log with objects appends
-    /// empty snapshots of the cursors and of this policy, if they are unused.
+    /// Trims up to `to`, but not beyond the lowest need (R1). The first trim of a log with objects
+    /// appends empty snapshots of the cursors and of this policy, if they are unused.
     ///
     /// # Errors
     /// [`RetentionError`].
@@ -351,9 +353,10 @@ impl RetentionPolicy {
         Ok(junk)
     }
 
-    /// Writes empty snapshots of the runtime's objects that were never written to, if others were. They
-    /// have no creation to start from (O11): in a log that is `trimmed`, only a snapshot shows that they
-    /// are empty, whatever the sequencer knows. After a failure, the next trim tries again.
+    /// Writes empty snapshots of the runtime's objects that were never written to, if others were.
+    /// They have no creation to start from (O11): in a log that is `trimmed`, only a snapshot shows
+    /// that they are empty, whatever the sequencer knows. After a failure, the next trim tries
+    /// again.
     pub(super) async fn save_unused(&self, trimmed: Position) {
         let log = self.log();
         let save = async {
@@ -405,7 +408,8 @@ async fn read_history(
         let manifests = manifests.split_off(&to);
         let listed = manifests.values().filter(|it| !it.is_past);
         let listed_as_of = listed.map(|it| it.as_of).max();
-        // If nothing else is left, later updates stay for a process that has the object loaded (O12).
+        // If nothing else is left, later updates stay for a process that has the object loaded
+        // (O12).
         let intact = without_lost(objects, &manifests).await?;
         for manifests in intact.iter().chain([&manifests]) {
             if let Some(mut found) = history_of(log, name, object, since, manifests).await?
@@ -423,7 +427,8 @@ async fn read_history(
     }
 }
 
-/// Leaves out the snapshots of which a part is known to be lost; `None` if there is no such snapshot.
+/// Leaves out the snapshots of which a part is known to be lost; `None` if there is no such
+/// snapshot.
 async fn without_lost(
     objects: &Objects,
     manifests: &BTreeMap<Position, SnapshotManifest>,
@@ -525,7 +530,8 @@ async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<boo
     Ok(true)
 }
 
-/// A position at or below all that were issued for a stream, written or not (R6); `None` if none was.
+/// A position at or below all that were issued for a stream, written or not (R6); `None` if none
+/// was.
 async fn first_position(log: &Log, stream: StreamId) -> Result<Option<Position>, PlayError> {
     let first = first_record(log, stream).await?;
     let links = match first.as_ref().map(|first| &first.kind) {

@@ -48,7 +48,8 @@ impl ReadPin {
     }
 }
 
-/// A failure is tolerable: without a pin, the reader may find its records trimmed, and starts again.
+/// A failure is tolerable: without a pin, the reader may find its records trimmed, and starts
+/// again.
 async fn append(log: &Log, update: &RetentionUpdate) -> Option<Position> {
     let record = codec::update(update).ok()?;
     let stream = StreamId::of_name(RetentionState::KIND);

@@ -6,12 +6,14 @@ use milonga_wire::{Position, Span};
 
 /// Records in one sample.
 const SAMPLE_RECORDS: u64 = 32;
-/// Samples are taken until there are this many, or until they have this many bytes. In a single one, a
-/// rare large record would count for a thirty-second of all, and a size limit would delete too much.
+/// Samples are taken until there are this many, or until they have this many bytes. In a single
+/// one, a rare large record would count for a thirty-second of all, and a size limit would delete
+/// too much.
 const SAMPLES_MAX: u64 = 32;
 const SAMPLED_BYTES_ENOUGH: u64 = 16 << 20;
 
-/// Estimates the bytes of the records in `span`. A sample has a random record of each of its equal parts.
+/// Estimates the bytes of the records in `span`. A sample has a random record of each of its equal
+/// parts.
 pub(super) async fn estimate_bytes(log: &Log, span: Span) -> Result<u64, Unavailable> {
     let parts = span.len().min(SAMPLE_RECORDS);
     let bound = |part: u64| (u128::from(span.len()) * u128::from(part) / u128::from(parts)) as u64;

@@ -1,4 +1,5 @@
-//! Snapshots that retention writes: of objects with many new updates, and of those that block a trim.
+//! Snapshots that retention writes: of objects with many new updates, and of those that block a
+//! trim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -53,7 +54,8 @@ pub(super) struct SnapshotWriter {
     pub(super) has_next_round: bool,
     lock: Option<Lock>,
     log_size: LogSize,
-    /// Valid for the snapshot interval `every` and for `term`: a later term may issue positions again.
+    /// Valid for the snapshot interval `every` and for `term`: a later term may issue positions
+    /// again.
     examined: BTreeMap<ObjectId, LastExamination>,
     every: SnapshotInterval,
     term: Term,
@@ -85,8 +87,8 @@ enum SnapshotOutcome {
         /// For a map, the bytes of its values in the log.
         value_bytes: Option<u64>,
     },
-    /// The state refers to this position, so another snapshot would release nothing; or the snapshot
-    /// would be too large.
+    /// The state refers to this position, so another snapshot would release nothing; or the
+    /// snapshot would be too large.
     HeldAt(Position),
 }
 
@@ -98,8 +100,8 @@ struct SnapshotCandidate {
     is_small: bool,
 }
 
-/// The lock, held for the snapshots of several objects. Its records make the log grow, so taking it for
-/// each of thousands of objects would make the next round due (R7).
+/// The lock, held for the snapshots of several objects. Its records make the log grow, so taking it
+/// for each of thousands of objects would make the next round due (R7).
 struct LockTurn {
     guard: LockGuard,
     until: Moment,
@@ -214,7 +216,8 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// The lowest position that an unchanged object is known to refer to. No snapshot lets a trim pass it.
+    /// The lowest position that an unchanged object is known to refer to. No snapshot lets a trim
+    /// pass it.
     async fn find_lowest_held(
         &self,
         histories: &[ObjectHistory],
@@ -304,8 +307,8 @@ impl SnapshotWriter {
         Ok((count < BACKPOINTERS).then_some(count))
     }
 
-    /// Writes the snapshots that are due. Returns true if an object that blocked the trim may have a
-    /// new one. An object that cannot be replayed doesn't keep others from getting theirs.
+    /// Writes the snapshots that are due. Returns true if an object that blocked the trim may have
+    /// a new one. An object that cannot be replayed doesn't keep others from getting theirs.
     async fn write_all(&mut self, candidates: &[SnapshotCandidate], to: Position) -> bool {
         let (mut turn, mut is_any_blocking) = (None, false);
         let runs = candidates.chunk_by(|one, next| one.is_small && next.is_small);

@@ -57,8 +57,8 @@ impl SnapshotInterval {
         unsaved.updates >= self.updates || unsaved.bytes >= self.bytes
     }
 
-    /// The interval for an object whose newest snapshot has this many bytes. A larger one is written
-    /// less often, or most of the log would be snapshots.
+    /// The interval for an object whose newest snapshot has this many bytes. A larger one is
+    /// written less often, or most of the log would be snapshots.
     pub(super) fn for_size(self, bytes: u64) -> Self {
         let times = (bytes / self.bytes.max(1)).max(1);
         Self {
@@ -143,11 +143,11 @@ impl RetentionState {
         self.pins.iter().map(|(name, pin)| (*name, *pin))
     }
 
-    /// Position below which all records are at least `age_ms` old at the time `now_ms`. At most one mark
-    /// too low, unless the clocks were set back.
+    /// Position below which all records are at least `age_ms` old at the time `now_ms`. At most one
+    /// mark too low, unless the clocks were set back.
     ///
-    /// Marks from the future are skipped: their clocks were ahead. So are marks with an earlier time
-    /// than one before them: their clocks were behind (H55).
+    /// Marks from the future are skipped: their clocks were ahead. So are marks with an earlier
+    /// time than one before them: their clocks were behind (H55).
     pub fn older_than(&self, age_ms: u64, now_ms: u64) -> Position {
         let past = self.marks.iter().filter(|mark| !is_ahead(mark, now_ms));
         let old = past.take_while(|mark| mark.wall_ms <= now_ms.saturating_sub(age_ms));
@@ -182,8 +182,8 @@ impl RetentionState {
         by_age.max(by_size).unwrap_or(Position::FIRST)
     }
 
-    /// The position up to which a log that has the records `kept` should long have been trimmed, if that
-    /// would delete more than a fifth of them.
+    /// The position up to which a log that has the records `kept` should long have been trimmed, if
+    /// that would delete more than a fifth of them.
     pub(super) fn overdue(
         &self,
         now_ms: Option<u64>,

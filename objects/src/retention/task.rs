@@ -37,8 +37,8 @@ fn size_limit_min(bytes: impl Iterator<Item = u64>) -> u64 {
 }
 
 impl RetentionPolicy {
-    /// The position up to which the log should long have been trimmed, if it is far above `trimmed`:
-    /// something needs old records, or no task runs. Appends nothing.
+    /// The position up to which the log should long have been trimmed, if it is far above
+    /// `trimmed`: something needs old records, or no task runs. Appends nothing.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -103,8 +103,8 @@ impl RetentionTask {
         self
     }
 
-    /// Writes snapshots of objects of type `O` only, and expires no leases: for a process with a kind
-    /// of its own, beside the caretakers. Each further call adds a type.
+    /// Writes snapshots of objects of type `O` only, and expires no leases: for a process with a
+    /// kind of its own, beside the caretakers. Each further call adds a type.
     #[must_use]
     pub fn only<O: Object>(mut self) -> Self {
         self.snapshots.kinds.push(O::KIND);
@@ -216,8 +216,8 @@ impl RetentionTask {
         }
     }
 
-    /// Writes a mark and small snapshots into the reserve, so that later rounds can trim. Once until
-    /// the disks have space again: the reserve must last for an admin's trim.
+    /// Writes a mark and small snapshots into the reserve, so that later rounds can trim. Once
+    /// until the disks have space again: the reserve must last for an admin's trim.
     async fn use_reserve(&mut self, now_ms: Option<u64>, end: Position) {
         let (retention, every) = self.policy.read_stale(|it| (it.retention(), it.every()));
         let is_wanted = retention.has_limit() && self.snapshots.kinds.is_empty();
@@ -259,8 +259,8 @@ impl RetentionTask {
         })
     }
 
-    /// Writes a mark with the log's end, if the log has grown and some time has passed. Returns true
-    /// if it did.
+    /// Writes a mark with the log's end, if the log has grown and some time has passed. Returns
+    /// true if it did.
     async fn write_mark(&self, now_ms: Option<u64>, end: Position) -> Result<bool, RetentionError> {
         let Some(wall_ms) = now_ms else {
             return Ok(false);

@@ -441,7 +441,8 @@ async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
     assert!(log.trimmed().await.unwrap() > idle);
 }
 
-/// Counters with one update each. A task examines an object once the log has grown by 40, and again within 640.
+/// Counters with one update each. A task examines an object once the log has grown by 40, and again
+/// within 640.
 pub(super) async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
     let objects = Objects::new(&cluster.client(Role::Control));
     let every = SnapshotInterval {
@@ -490,8 +491,8 @@ async fn a_trim_does_not_rely_on_the_snapshots_of_another_task() {
     }
 }
 
-/// R7. Regression: from about 3,000 objects on, the records of the lock made the next round due. An idle
-/// log grew without end.
+/// R7. Regression: from about 3,000 objects on, the records of the lock made the next round due. An
+/// idle log grew without end.
 #[tokio::test(start_paused = true)]
 async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
     let cluster = Cluster::new(1, 1, 1);
@@ -550,8 +551,8 @@ impl Object for FirstUpdate {
     }
 }
 
-/// R7. Regression: a Kafka partition without a front end got a snapshot in each round, and so did all
-/// other objects.
+/// R7. Regression: a Kafka partition without a front end got a snapshot in each round, and so did
+/// all other objects.
 #[tokio::test(start_paused = true)]
 async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
     let cluster = Cluster::new(1, 1, 1);
@@ -784,7 +785,8 @@ async fn open_counter(cluster: &Cluster) -> Counter {
     Counter::open(&objects, "c").await.unwrap()
 }
 
-/// Adds 7 to the counter, and writes all snapshots for a trim. Returns its position, and their parts.
+/// Adds 7 to the counter, and writes all snapshots for a trim. Returns its position, and their
+/// parts.
 async fn counter_with_snapshots(cluster: &Cluster) -> (Position, Vec<Position>) {
     let counter = open_counter(cluster).await;
     let to = counter.add(7).await.unwrap().next();

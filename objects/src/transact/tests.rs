@@ -137,8 +137,8 @@ async fn read_only_transactions_append_nothing_and_write_only_ones_replay_nothin
     assert_eq!(there.unwrap().version, position);
 }
 
-/// X3, O7: the checks decide, so a transaction soon after a sync needs no other one. What others wrote
-/// to another loaded object is read, and no end is confirmed for it.
+/// X3, O7: the checks decide, so a transaction soon after a sync needs no other one. What others
+/// wrote to another loaded object is read, and no end is confirmed for it.
 #[tokio::test(start_paused = true)]
 async fn a_transaction_soon_after_another_confirms_no_end() {
     let cluster = Cluster::parallel(2);

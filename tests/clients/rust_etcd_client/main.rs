@@ -1,5 +1,5 @@
-//! The Rust client `etcd-client`: transactions, leases, locks, elections, and a watch that outlives a
-//! front end, the sequencer and the writes between.
+//! The Rust client `etcd-client`: transactions, leases, locks, elections, and a watch that outlives
+//! a front end, the sequencer and the writes between.
 
 use std::env;
 use std::error::Error;

@@ -122,8 +122,8 @@ impl Cluster {
     }
 
     /// Waits until the cluster reports no issue except wrong clocks. Resets removed
-    /// units that hold records which the log lacks. If one was acknowledged, the check of the history
-    /// reports its loss.
+    /// units that hold records which the log lacks. If one was acknowledged, the check of the
+    /// history reports its loss.
     pub(super) async fn wait_until_healthy(&self) -> Result<()> {
         let clock = Clock::real();
         let until = clock.now().plus(WHOLE_WITHIN);

@@ -100,8 +100,8 @@ struct RunArgs {
     /// another. Servers have no other faults then.
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "calm")]
     outages: u64,
-    /// Sends all requests to three etcd front ends, which are killed and stopped instead of clients,
-    /// and checks revisions, watches and leases.
+    /// Sends all requests to three etcd front ends, which are killed and stopped instead of
+    /// clients, and checks revisions, watches and leases.
     #[arg(long, conflicts_with_all = ["keep", "plant"])]
     etcd: bool,
     /// Keeps histories and changes in this folder, which must not exist.

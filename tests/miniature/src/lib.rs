@@ -1,8 +1,9 @@
-//! A cluster in memory, for tests: layout servers, sequencers, and chains of log units that keep to the wire's rules.
+//! A cluster in memory, for tests: layout servers, sequencers, and chains of log units that keep to
+//! the wire's rules.
 //!
-//! Plain maps behind a [`Network`]: no disk, no batches, no pages. Requests are served one at a time; a [`Rule`] may lose,
-//! hold or refuse any of them, and [`Cluster::seen`] counts what arrived. A request that was sent is served even if its
-//! caller gave up, as on a real network.
+//! Plain maps behind a [`Network`]: no disk, no batches, no pages. Requests are served one at a
+//! time; a [`Rule`] may lose, hold or refuse any of them, and [`Cluster::seen`] counts what
+//! arrived. A request that was sent is served even if its caller gave up, as on a real network.
 
 #![allow(clippy::unwrap_used, reason = "only tests use it")]
 
@@ -105,15 +106,16 @@ fn server(name: &str, number: u8) -> ServerEntry {
     }
 }
 
-/// Layout server `l-0`, which is 1, or one of those after it, which are 4 and up: sequencers are 2 and 3.
+/// Layout server `l-0`, which is 1, or one of those after it, which are 4 and up: sequencers are 2
+/// and 3.
 fn layout_server(index: u8) -> ServerEntry {
     let number = if index == 0 { 1 } else { 3 + index };
     server(&format!("l-{index}"), number)
 }
 
 impl Cluster {
-    /// `chains` chains of `replicas` units (`u-00` is the head of the first, `u-01` behind it), in stripes of `width`;
-    /// layout servers `l-0` to `l-4` at most, sequencer `q-0`, standby `q-1`.
+    /// `chains` chains of `replicas` units (`u-00` is the head of the first, `u-01` behind it), in
+    /// stripes of `width`; layout servers `l-0` to `l-4` at most, sequencer `q-0`, standby `q-1`.
     pub fn new(chains: u8, replicas: u8, width: u32, layout_servers: u8) -> Self {
         Self::with_writes(chains, replicas, width, layout_servers, false)
     }
@@ -256,8 +258,8 @@ impl Cluster {
         self.state().rules.insert(0, Box::new(rule));
     }
 
-    /// From now on nothing that `from` sends to `to` arrives: one direction of one link. `from` is a client, by the name
-    /// of its certificate, or `l-0`, which calls the suspects that it probes.
+    /// From now on nothing that `from` sends to `to` arrives: one direction of one link. `from` is
+    /// a client, by the name of its certificate, or `l-0`, which calls the suspects that it probes.
     pub fn cut(&self, from: &str, to: &str) {
         self.state().cuts.insert((from.to_owned(), to.to_owned()));
     }
@@ -355,7 +357,8 @@ impl Cluster {
         self.unit(unit, |unit| unit.synced = false);
     }
 
-    /// `unit` does not know of its last trim any more, as after a restart on a disk that lied about it.
+    /// `unit` does not know of its last trim any more, as after a restart on a disk that lied about
+    /// it.
     pub fn forget_trim(&self, unit: &str) {
         self.unit(unit, Unit::forget_trim);
     }
@@ -406,7 +409,8 @@ impl Cluster {
         });
     }
 
-    /// The sequencer does not know the past of `stream`, as with a full table, or a unit that was silent.
+    /// The sequencer does not know the past of `stream`, as with a full table, or a unit that was
+    /// silent.
     pub fn forget_stream(&self, stream: StreamId) {
         let mut state = self.state();
         state
@@ -462,7 +466,8 @@ impl Cluster {
         server
     }
 
-    /// The unit of that name is a new process: it holds what it held, and cannot tell about the rest.
+    /// The unit of that name is a new process: it holds what it held, and cannot tell about the
+    /// rest.
     pub fn restart_unit(&self, name: &str) {
         let incarnation = Incarnation(self.number());
         self.unit(name, |unit| unit.restart(incarnation));

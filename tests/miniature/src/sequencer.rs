@@ -199,7 +199,8 @@ impl Sequencer {
     }
 
     fn tokens(&mut self, term: Term, count: u32, asked: &[StreamId]) -> Result<Token, Refusal> {
-        // Like a real one that was left out of a change, it may issue in a term that is over: only units know.
+        // Like a real one that was left out of a change, it may issue in a term that is over: only
+        // units know.
         self.check_own(term)?;
         let State::Serving {
             next,

@@ -9,7 +9,8 @@ use super::replies::wrong_kind;
 use super::{Fault, State};
 
 impl State {
-    /// The result of a probe that a layout server sends now, under the same rules and cuts as any request.
+    /// The result of a probe that a layout server sends now, under the same rules and cuts as any
+    /// request.
     pub(crate) fn probe_suspect(
         &mut self,
         by: ServerName,

@@ -25,8 +25,8 @@
 //!   month.
 //! - I16 A mirror that was promoted without its source holds the source's log up to some position,
 //!   and no record of it behind that ([`prefix`]).
-//! - I17 Only a fault destroys the last copy of a record, and a copy that is left gets back into the
-//!   log (`scenarios/last_copies.rs` searches the disks).
+//! - I17 Only a fault destroys the last copy of a record, and a copy that is left gets back into
+//!   the log (`scenarios/last_copies.rs` searches the disks).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

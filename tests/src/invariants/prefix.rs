@@ -1,5 +1,5 @@
-//! I16: a mirror that was promoted without its source holds a prefix of it. Which records are missing is
-//! then told by one position.
+//! I16: a mirror that was promoted without its source holds a prefix of it. Which records are
+//! missing is then told by one position.
 
 use milonga_client::{Entry, EntryKind};
 

@@ -95,8 +95,9 @@ async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) 
         if !matches!(above, Ok(EntryKind::Unwritten)) {
             world.violation(format!("{name}: above the end there is {above:?}"));
         }
-        // A server that restarted last may not have been called yet; `reconfigure` asks all of them. And
-        // without a background supervisor, the losses of a lying disk need an explicit repair.
+        // A server that restarted last may not have been called yet; `reconfigure` asks all of
+        // them. And without a background supervisor, the losses of a lying disk need an explicit
+        // repair.
         if role == Role::Control {
             if let Err(error) = control::reconfigure(&log, "audit", None).await {
                 world.violation(format!("{name} cannot recover the cluster: {error}"));

@@ -95,7 +95,8 @@ pub(super) async fn repair(world: &World, log: &Log) -> Option<String> {
                 format!("{unit} lost {:?}", repaired.lost)
             }
             Err(error) => {
-                // The repair waits for units that failed permanently, until an operator evicts them.
+                // The repair waits for units that failed permanently, until an operator evicts
+                // them.
                 for (gone, why) in &found.unreachable {
                     world.count("given up");
                     let evict = ChangeRequest::Evict {

@@ -1,9 +1,9 @@
-//! Disks fail beyond the limits of the protocol. While a unit is removed, the others die, restart on
-//! older directories or are damaged. An operator trims, changes the layout, and may give data up. Then
-//! the removed unit answers again, and a caretaker and the operator try to empty it.
+//! Disks fail beyond the limits of the protocol. While a unit is removed, the others die, restart
+//! on older directories or are damaged. An operator trims, changes the layout, and may give data
+//! up. Then the removed unit answers again, and a caretaker and the operator try to empty it.
 //!
-//! Records get lost here, but only by these faults (I17). The disks are searched for the bytes of the
-//! records, so the check relies on no server.
+//! Records get lost here, but only by these faults (I17). The disks are searched for the bytes of
+//! the records, so the check relies on no server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -100,8 +100,8 @@ struct FaultyCluster {
     damaged: Option<NodeId>,
     /// True once a unit has been read.
     has_read: Arc<AtomicBool>,
-    /// Records that were damaged after that. Their unit may serve them from memory, so the damage may
-    /// take effect at any later time.
+    /// Records that were damaged after that. Their unit may serve them from memory, so the damage
+    /// may take effect at any later time.
     cached: BTreeSet<u64>,
 }
 

@@ -1,6 +1,6 @@
-//! Trims reach records that new units got as copies, in the same files as later appends. Those units
-//! relocate the later ones, and may crash meanwhile (FILE-9). Clients, failures and checks are those
-//! of `lost_unit`.
+//! Trims reach records that new units got as copies, in the same files as later appends. Those
+//! units relocate the later ones, and may crash meanwhile (FILE-9). Clients, failures and checks
+//! are those of `lost_unit`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A cluster over three regions, up to 150 ms apart, with a server of each kind and a unit of every
-//! chain in each. One region at a time is cut off, or loses its power and starts again. The others go
-//! on, and at the end everything that was acknowledged anywhere must be there.
+//! chain in each. One region at a time is cut off, or loses its power and starts again. The others
+//! go on, and at the end everything that was acknowledged anywhere must be there.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

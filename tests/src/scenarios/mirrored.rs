@@ -1,6 +1,7 @@
-//! A cluster is copied to another one while servers of both crash, and copiers are cut off again and
-//! again. At any moment the mirror takes over. If its source can be reached, the mirror has everything
-//! that any client was told (I1 to I15), and the source follows it. If not, it has a prefix (I16).
+//! A cluster is copied to another one while servers of both crash, and copiers are cut off again
+//! and again. At any moment the mirror takes over. If its source can be reached, the mirror has
+//! everything that any client was told (I1 to I15), and the source follows it. If not, it has a
+//! prefix (I16).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -135,8 +136,8 @@ impl Operator {
         (client(&self.source), client(&self.mirror))
     }
 
-    /// Copies for a while, sometimes with two copiers. Fails if the source has trimmed what the mirror
-    /// would have to be compared with.
+    /// Copies for a while, sometimes with two copiers. Fails if the source has trimmed what the
+    /// mirror would have to be compared with.
     async fn copy(&mut self, timeout: Duration) -> Result<(), ()> {
         let (source, mirror) = self.connect(Options::default().deadline);
         let one = copy_on(&source, &mirror);

@@ -555,8 +555,8 @@ pub(super) fn trace(
 /// Largest record that a unit takes here: less than a data file.
 pub const ENTRY_BYTES_MAX: u64 = 16 << 10;
 
-/// Units here take smaller records than the protocol. Clients learn that from the refusal, and write
-/// the parts of a snapshot again.
+/// Units here take smaller records than the protocol. Clients learn that from the refusal, and
+/// write the parts of a snapshot again.
 fn is_own_limit(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::TooLarge { limit, .. } if *limit == ENTRY_BYTES_MAX)
 }

@@ -424,8 +424,8 @@ impl World {
         }
     }
 
-    /// Puts node `id` into a region, `far_us` microseconds from the centre. Without this all nodes are
-    /// in one region.
+    /// Puts node `id` into a region, `far_us` microseconds from the centre. Without this all nodes
+    /// are in one region.
     pub fn place(&self, id: NodeId, region: usize, far_us: u64) {
         self.0.lock().node_mut(id).region = (region, far_us);
     }

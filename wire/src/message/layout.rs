@@ -153,8 +153,8 @@ pub enum LayoutRequest {
 }
 
 impl LayoutRequest {
-    /// True for the requests that a server writes to its disk before it answers, if they change anything.
-    /// Of leases, it records only that it has given one.
+    /// True for the requests that a server writes to its disk before it answers, if they change
+    /// anything. Of leases, it records only that it has given one.
     pub fn writes(&self) -> bool {
         matches!(
             self,

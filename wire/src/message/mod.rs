@@ -64,7 +64,8 @@ pub struct RequestHead {
 /// Requests to any server.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Request {
-    /// Asks for a server's [`ServerDescription`]. Any server answers any certificate of the cluster.
+    /// Asks for a server's [`ServerDescription`]. Any server answers any certificate of the
+    /// cluster.
     Describe,
     /// For a log unit.
     Unit(UnitRequest),

@@ -84,8 +84,8 @@ pub enum SequencerRequest {
         /// Milliseconds since 1970.
         time_ms: u64,
     },
-    /// Moves the end of a mirror from `from` to `to`: all replicas hold the records between. Changes
-    /// nothing if the end is not within `from..to`.
+    /// Moves the end of a mirror from `from` to `to`: all replicas hold the records between.
+    /// Changes nothing if the end is not within `from..to`.
     Advance {
         /// First position that was written.
         from: Position,
@@ -94,9 +94,10 @@ pub enum SequencerRequest {
         /// Last positions between the two, of each stream that has some there.
         streams: Vec<StreamTail>,
     },
-    /// Like [`SequencerRequest::TimedTokens`], for records that the client posts to the units of the
-    /// only chain ([`crate::UnitRequest::Post`]): the sequencer sends them the positions, too. The same
-    /// stamp gets the same positions again. The request is refused as busy if those may be forgotten.
+    /// Like [`SequencerRequest::TimedTokens`], for records that the client posts to the units of
+    /// the only chain ([`crate::UnitRequest::Post`]): the sequencer sends them the positions, too.
+    /// The same stamp gets the same positions again. The request is refused as busy if those may be
+    /// forgotten.
     PlacedTokens {
         /// A position that was issued in this term before the first such request for this stamp.
         above: Position,

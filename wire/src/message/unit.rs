@@ -155,8 +155,8 @@ pub enum UnitRequest {
         /// The positions.
         spans: Vec<Span>,
     },
-    /// Sends the records of a batch before their positions are known; the payload has their bytes in
-    /// order. Answered like a write once the sequencer has sent the positions.
+    /// Sends the records of a batch before their positions are known; the payload has their bytes
+    /// in order. Answered like a write once the sequencer has sent the positions.
     Post {
         /// Stamp of the first record.
         stamp: Stamp,

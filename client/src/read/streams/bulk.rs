@@ -164,8 +164,8 @@ pub(super) async fn top_of(
     })
 }
 
-/// The positions of `stream` in `span` according to the index of one unit of each chain, in order, and
-/// the position up to which they answered. An index may lack some.
+/// The positions of `stream` in `span` according to the index of one unit of each chain, in order,
+/// and the position up to which they answered. An index may lack some.
 async fn read_indexes(
     log: &Log,
     stream: StreamId,

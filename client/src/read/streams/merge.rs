@@ -15,12 +15,13 @@ use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 
-/// A scan of this many positions, or bytes, costs about as much as a read of one stream through the indexes.
+/// A scan of this many positions, or bytes, costs about as much as a read of one stream through the
+/// indexes.
 const LANE_POSITIONS: u64 = 128;
 const LANE_BYTES: u64 = 128 << 10;
 
-/// The streams that one read asks for. A process may follow thousands, so a short read must not visit
-/// them all.
+/// The streams that one read asks for. A process may follow thousands, so a short read must not
+/// visit them all.
 struct WantedStreams {
     starts: Arc<BTreeMap<StreamId, Position>>,
     last: BTreeMap<StreamId, Backpointers>,
@@ -142,8 +143,9 @@ struct StreamLane {
 }
 
 impl MergedReader {
-    /// Reads the entries in `span` of the streams in `starts`, each from its position on. `last` holds
-    /// the last positions of the streams that the caller asked the sequencer for. Sends nothing yet.
+    /// Reads the entries in `span` of the streams in `starts`, each from its position on. `last`
+    /// holds the last positions of the streams that the caller asked the sequencer for. Sends
+    /// nothing yet.
     pub fn new(
         log: &Log,
         starts: Arc<BTreeMap<StreamId, Position>>,
@@ -199,8 +201,8 @@ impl MergedReader {
                         return Ok(Some(picked));
                     }
                 }
-                // A gap in one stream must be reported before all later entries of any stream, so each
-                // is read by itself from here on.
+                // A gap in one stream must be reported before all later entries of any stream, so
+                // each is read by itself from here on.
                 let mut lanes = wanted.open_lanes(&self.log);
                 // Otherwise each would scan the same positions again.
                 for lane in &mut lanes {

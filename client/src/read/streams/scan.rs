@@ -70,8 +70,8 @@ impl StreamScan {
         Ok(Some(self.picker.pick(some)))
     }
 
-    /// True at the end if only the last positions of the stream tell whether trimmed ones were part of
-    /// it, and they are not known.
+    /// True at the end if only the last positions of the stream tell whether trimmed ones were part
+    /// of it, and they are not known.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.rest.is_empty() && self.last.is_none() && self.picker.doubted().is_some()
     }
@@ -80,8 +80,8 @@ impl StreamScan {
         self.last = Some(last);
     }
 
-    /// The start of the rest, if there are large entries. Trimmed positions that may have belonged to
-    /// the stream are part of it: no entry was returned after them (C9).
+    /// The start of the rest, if there are large entries. Trimmed positions that may have belonged
+    /// to the stream are part of it: no entry was returned after them (C9).
     pub(super) fn rest_of_large(&self) -> Option<Position> {
         let is_left = self.has_large_entries && !self.rest.is_empty();
         is_left.then(|| self.picker.doubted().unwrap_or(self.rest.start))

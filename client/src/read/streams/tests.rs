@@ -354,7 +354,8 @@ proptest! {
     }
 }
 
-/// Found by review: a stream with an unknown past cost a request for every few thousand trimmed positions.
+/// Found by review: a stream with an unknown past cost a request for every few thousand trimmed
+/// positions.
 #[tokio::test(start_paused = true)]
 async fn a_scan_skips_the_trimmed_part_of_the_log() {
     let cluster = Cluster::new(1, 1, 1);

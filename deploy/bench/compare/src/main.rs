@@ -71,8 +71,8 @@ type Results = BTreeMap<(Operation, u32), BTreeMap<Kind, Vec<Measured>>>;
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    // A single worker of a runtime for several threads writes each request of a connection by itself:
-    // it runs the task that writes right after the one that has woken it.
+    // A single worker of a runtime for several threads writes each request of a connection by
+    // itself: it runs the task that writes right after the one that has woken it.
     let mut runtime = match arguments.threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),

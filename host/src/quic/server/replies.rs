@@ -2,7 +2,8 @@
 //!
 //! - FLOW-2 Bytes of requests in progress and of unwritten replies stay near the connection's
 //!   limit: above it, nothing more is read. One frame may exceed it. Replies may be far larger
-//!   than their requests, so services refuse reads while the replies behind those being written exceed it.
+//!   than their requests, so services refuse reads while the replies behind those being written
+//!   exceed it.
 //! - FLOW-3 A request that is never answered frees its bytes when the service drops it.
 
 use std::pin::pin;

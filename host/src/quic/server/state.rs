@@ -15,8 +15,8 @@ use crate::quic::quinn_runtime::WallClock;
 use crate::sync::Mutex;
 use crate::{Clock, Credentials, Service};
 
-/// Connections beyond the limit, for servers, caretakers and admins: a full server that refused their
-/// probes would be taken for dead.
+/// Connections beyond the limit, for servers, caretakers and admins: a full server that refused
+/// their probes would be taken for dead.
 const RESERVED_CONNECTIONS: usize = 256;
 
 pub(crate) enum StreamHandler {

@@ -39,8 +39,8 @@ struct AnswerSlot {
 }
 
 impl BareLink {
-    /// Connects to `peer` for `concurrency` tasks. Each request carries `record`, and its answer has
-    /// `answered` bytes.
+    /// Connects to `peer` for `concurrency` tasks. Each request carries `record`, and its answer
+    /// has `answered` bytes.
     pub(super) async fn open(
         (transport, tasks): (&Transport, &Tasks),
         peer: &Peer,

@@ -152,8 +152,8 @@ impl BareServers {
         Ok(sample)
     }
 
-    /// Connects a client to the servers that an operation visits, in order. The units get the number
-    /// in the first answer, as a position.
+    /// Connects a client to the servers that an operation visits, in order. The units get the
+    /// number in the first answer, as a position.
     async fn connect(
         &self,
         client: &Node,

@@ -399,7 +399,8 @@ fn is_conditional(update: &MapUpdate) -> bool {
     matches!(update, MapUpdate::Cas { .. } | MapUpdate::PutLeased { .. })
 }
 
-/// The update like `repeated` at `first`, where an idempotency key was first used; `None` if that is trimmed.
+/// The update like `repeated` at `first`, where an idempotency key was first used; `None` if that
+/// is trimmed.
 async fn first_write(
     map: &Map,
     repeated: &MapUpdate,

@@ -1,8 +1,9 @@
 //! The processes of a command under `lock run`, and the guard that kills them.
 //!
-//! - RUN-1 No process of the command runs on once its lease has ended, or `lock run` was stopped or killed.
-//!   Two kinds of orphans are not found: daemons in another session, and those without the mark outside a
-//!   process group that the command has to itself. A command that ends by itself may leave any.
+//! - RUN-1 No process of the command runs on once its lease has ended, or `lock run` was stopped or
+//!   killed. Two kinds of orphans are not found: daemons in another session, and those without the
+//!   mark outside a process group that the command has to itself. A command that ends by itself may
+//!   leave any.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -34,7 +35,8 @@ pub(super) struct LockedCommand {
 }
 
 impl LockedCommand {
-    /// Adds its running processes to `known`, except daemons. Workers may start others while they stop.
+    /// Adds its running processes to `known`, except daemons. Workers may start others while they
+    /// stop.
     pub(super) fn add_new_processes(&self, known: &mut Vec<Pid>) {
         let mut found = self.all_processes();
         found.retain(|it| is_in_this_session(it.as_raw_pid()) || self.is_in_group(*it));
@@ -49,13 +51,14 @@ impl LockedCommand {
         process_trees(own.chain([self.pid]).collect())
     }
 
-    /// True for a process that [`Self::signal_group`] reaches. A command may leave the group of `lock run`.
+    /// True for a process that [`Self::signal_group`] reaches. A command may leave the group of
+    /// `lock run`.
     pub(super) fn is_in_group(&self, process: Pid) -> bool {
         group_of(process.as_raw_pid()).is_some_and(|it| it == self.group || it == self.pid)
     }
 
-    /// Sends a signal to the command's processes in its group. Others are left to their parents, which
-    /// may stop them in some order.
+    /// Sends a signal to the command's processes in its group. Others are left to their parents,
+    /// which may stop them in some order.
     pub(super) fn signal_group(&self, signal: Signal) {
         if let Some(group) = Pid::from_raw(self.group).filter(|_| self.group == self.pid) {
             let _ = kill_process_group(group, signal);
@@ -103,7 +106,8 @@ fn is_in_this_session(pid: i32) -> bool {
 }
 
 /// Starts the process that kills the command if this one is killed: nothing renews the lock then,
-/// and another `lock run` takes it. The guard reads lines: the mark, the started command, and its end.
+/// and another `lock run` takes it. The guard reads lines: the mark, the started command, and its
+/// end.
 pub(super) fn start_guard(mark: &str) -> Outcome<ChildStdin> {
     let guard = || {
         // By this path the program is found after an upgrade, too: the wait for a lock may be long.
@@ -151,7 +155,8 @@ pub(super) fn signal_each(processes: &[Pid], signal: Signal) {
     }
 }
 
-/// False for a process that has exited, even if it was not waited for: a container may never do that.
+/// False for a process that has exited, even if it was not waited for: a container may never do
+/// that.
 pub(super) fn is_running(process: Pid) -> bool {
     process_stat(process.as_raw_pid(), STATE).is_some_and(|state| state != "Z")
 }
@@ -191,7 +196,8 @@ mod tests {
 
     use super::*;
 
-    /// Starts a shell in the group of this test, as under a terminal. A `read` ends with the child's stdin.
+    /// Starts a shell in the group of this test, as under a terminal. A `read` ends with the
+    /// child's stdin.
     fn shell(script: &str, mark: &str) -> Child {
         let mut shell = Command::new("bash");
         shell.args(["-c", script]).env(mark, "");

@@ -29,8 +29,8 @@ pub(crate) struct AppendArguments {
     /// Stream of the records; may be repeated.
     #[arg(long = "stream", value_name = "S")]
     streams: Vec<StreamArgument>,
-    /// Resolves an append with unknown outcome; with the same input and streams, appends the missing records.
-    /// Repeat it until it succeeds, one at a time: no record is appended twice.
+    /// Resolves an append with unknown outcome; with the same input and streams, appends the
+    /// missing records. Repeat it until it succeeds, one at a time: no record is appended twice.
     #[arg(long, value_name = "STAMP")]
     resume: Option<SavedAppend>,
 }
@@ -169,8 +169,8 @@ impl AppendArguments {
     }
 }
 
-/// A lower bound of the positions that were issued after those of `saved`, up to the term `newest`. A
-/// later term may have started below the saved positions.
+/// A lower bound of the positions that were issued after those of `saved`, up to the term `newest`.
+/// A later term may have started below the saved positions.
 async fn lowest_issued_after(log: &Log, saved: &SavedAppend, newest: Term) -> Position {
     let tokens = saved.placed.iter().map(|it| (it.term, it.first));
     let (term, first) = tokens.max().unwrap_or_default();

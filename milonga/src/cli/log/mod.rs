@@ -71,8 +71,8 @@ pub(super) enum LogCommand {
         /// the records.
         #[arg(long)]
         force: bool,
-        /// First writes the snapshots that the trim requires. With `--force`, no object is lost, but
-        /// Kafka's topics and readers lose records.
+        /// First writes the snapshots that the trim requires. With `--force`, no object is lost,
+        /// but Kafka's topics and readers lose records.
         #[arg(long)]
         snapshots: bool,
     },

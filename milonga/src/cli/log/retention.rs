@@ -143,7 +143,8 @@ fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
     Ok(objects)
 }
 
-/// Loads objects of any size: one that has shrunk since its last snapshot may be all that fills a disk.
+/// Loads objects of any size: one that has shrunk since its last snapshot may be all that fills a
+/// disk.
 async fn trim_after_snapshots(objects: &Objects, to: Position) -> Outcome<TrimResult> {
     Ok(RetentionTask::new(objects)
         .memory(u64::MAX)

@@ -1,7 +1,7 @@
 //! The promises of revisions. Pure.
 //!
-//! - ETCD-5 An acknowledged change is what happened at its revision. Of the others, only those whose
-//!   outcome is unknown may happen, once.
+//! - ETCD-5 An acknowledged change is what happened at its revision. Of the others, only those
+//!   whose outcome is unknown may happen, once.
 //! - ETCD-6 An answer shows the keys as of its revision.
 //! - ETCD-7 Revisions never fall from one answer to the next request, and a change gets a new one.
 //! - ETCD-8 A lease lasts for its lifetime after a renewal was sent, and ends later.

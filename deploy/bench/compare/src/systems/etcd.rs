@@ -1,5 +1,5 @@
-//! Three etcd members, and the measured part of their gRPC interface, which Milonga's front end has,
-//! too. All calls go to the leader.
+//! Three etcd members, and the measured part of their gRPC interface, which Milonga's front end
+//! has, too. All calls go to the leader.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! A Milonga cluster with a front end for Kafka's clients, and librdkafka with its usual batching. One
-//! partition.
+//! A Milonga cluster with a front end for Kafka's clients, and librdkafka with its usual batching.
+//! One partition.
 
 use std::collections::HashMap;
 use std::path::Path;

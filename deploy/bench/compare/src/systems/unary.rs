@@ -1,5 +1,5 @@
-//! gRPC calls with one request and one answer, straight on HTTP/2. With a complete client, half of the
-//! machine would be busy with the measurement.
+//! gRPC calls with one request and one answer, straight on HTTP/2. With a complete client, half of
+//! the machine would be busy with the measurement.
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
