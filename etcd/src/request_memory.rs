@@ -103,7 +103,7 @@ impl RequestMemory {
     /// Takes all but `left_bytes`.
     pub(crate) fn fill(&self, left_bytes: usize) -> MemoryShare {
         let mut share = MemoryShare::default();
-        self.grow(&mut share, BYTES_MAX - left_bytes).unwrap();
+        assert_eq!(self.grow(&mut share, BYTES_MAX - left_bytes), Ok(()));
         share
     }
 }
