@@ -36,6 +36,24 @@ struct QueuedKey {
     is_kept: bool,
 }
 
+impl QueuedKey {
+    /// The error for a caller whose key was removed while it waited. A call that timed out at
+    /// another front end may write the key after this one, and then take it out of the queue.
+    fn explain_removal(&self, keyspace: &Keyspace) -> EtcdError {
+        let own = KeyValue {
+            key: self.place.1.clone(),
+            create_revision: self.place.0,
+            mod_revision: self.written,
+            ..KeyValue::default()
+        };
+        if keyspace.lease(self.lease).is_some() && keyspace.next_value(&own).is_some() {
+            let why = "etcdserver: another call with this lease left the queue; repeat the request";
+            return EtcdError::Unavailable(why.to_owned());
+        }
+        EtcdError::SessionExpired
+    }
+}
+
 impl Drop for QueuedKey {
     fn drop(&mut self) {
         if self.is_kept {
@@ -258,7 +276,7 @@ impl Frontend {
         loop {
             let (revision, is_queued, before) = self.read(read).await?;
             if !is_queued {
-                return Err(EtcdError::SessionExpired);
+                return Err(view.read_stale(|keyspace| queued.explain_removal(keyspace)));
             }
             let Some(before) = before else {
                 queued.is_kept = true;
@@ -480,6 +498,30 @@ mod tests {
 
         let left = |keyspace: &Keyspace| [b"mutex/1", b"mutex/2"].map(|key| keyspace.created(key));
         assert_eq!(front.read(left).await.unwrap(), [Some(2), None]);
+    }
+
+    /// Regression: a client that repeated its call was told that its session had expired.
+    #[tokio::test(start_paused = true)]
+    async fn a_waiter_that_a_late_call_takes_out_may_try_again() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let name = Bytes::from_static(b"mutex");
+        let _holder = front.enter(&name, 0, None).await.unwrap();
+        let grant = LeaseGrantRequest { ttl: 60, id: 7 };
+        front.clone().grant_lease(grant).await.unwrap();
+
+        let waiter = front.enter(&name, 7, None).await.unwrap();
+        drop(front.enter(&name, 7, None).await.unwrap());
+        let overtaken = front.await_turn(waiter).await.unwrap_err();
+        let waiter = front.enter(&name, 7, None).await.unwrap();
+        front
+            .clone()
+            .delete_range(delete(&waiter.place.1))
+            .await
+            .unwrap();
+        let deleted = front.await_turn(waiter).await.unwrap_err();
+
+        assert_eq!(overtaken.code(), tonic::Code::Unavailable);
+        assert_eq!(deleted, EtcdError::SessionExpired, "as in etcd");
     }
 
     /// A waiter whose predecessor gives up waits for the one before.
