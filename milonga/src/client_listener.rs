@@ -205,8 +205,8 @@ fn check_hosts(credentials: &Credentials) -> Outcome {
     let (role, name) = (caller.role, caller.name);
     Err(Failure::usage(format!(
         "the certificate of {name} has no host name for clients to verify; issue one \
-         with `milonga certs issue --role {role} --name {name} --host HOST --force`, or serve \
-         without encryption: `--plaintext`"
+         with `milonga certs issue --dir DIR --role {role} --name {name} --host HOST --force`, or serve \
+         without encryption: `--plaintext`, without `--tls`"
     )))
 }
 
