@@ -30,6 +30,8 @@ struct WatchSession {
     /// Shared only while the session waits for a change.
     watchers: Arc<Watchers>,
     out: mpsc::Sender<Result<WatchResponse, Status>>,
+    /// The revision at which the oldest unanswered progress request arrived.
+    progress_wanted: Option<i64>,
 }
 
 impl Frontend {
@@ -41,6 +43,7 @@ impl Frontend {
                 front,
                 watchers,
                 out,
+                progress_wanted: None,
             };
             session.run(requests)
         })
@@ -54,7 +57,16 @@ impl WatchSession {
         let (subscription, clock) = (self.front.subscribe(), self.front.host().clock.clone());
         let (mut progress, mut round) = (clock.now().plus(PROGRESS), 0);
         loop {
-            let (revision, watchers) = (self.deliver().await?, self.watchers.clone());
+            let revision = self.deliver_some().await?;
+            self.answer_progress_requests(revision).await?;
+            if clock.now() >= progress {
+                round += 1;
+                self.report_progress(revision, round).await?;
+                progress = clock.now().plus(PROGRESS);
+            }
+            // It is woken at once if the stream is behind. Requests come first even then: they may
+            // cancel the watcher that overloads it.
+            let watchers = self.watchers.clone();
             let waiter = subscription.wait_after(revision, move |keys| {
                 !watchers.concerned_by(keys).is_empty()
             });
@@ -78,11 +90,6 @@ impl WatchSession {
             }
             if let Some(request) = request {
                 self.serve(request).await?;
-            }
-            if clock.now() >= progress {
-                round += 1;
-                self.report_progress(round).await?;
-                progress = clock.now().plus(PROGRESS);
             }
         }
     }
@@ -123,17 +130,9 @@ impl WatchSession {
                 }
             }
             Some(WatchCommand::Progress(_)) => {
-                // Only after all events up to that revision.
-                let revision = self.deliver().await?;
-                // Clients apply the response to all their watchers. etcd sends none then, either.
-                if self.watchers.any_starts_after(revision) {
-                    return Ok(());
-                }
-                let progress = WatchResponse {
-                    watch_id: NO_WATCHER,
-                    ..WatchResponse::default()
-                };
-                self.send(progress, revision).await
+                let revision = self.revision();
+                self.progress_wanted.get_or_insert(revision);
+                Ok(())
             }
             None => {
                 let why = "expected a `create_request`, `cancel_request` or `progress_request`";
@@ -146,9 +145,9 @@ impl WatchSession {
         self.front.shared.view.read_stale(Keyspace::revision)
     }
 
-    /// Sends all events up to the newest revision here, and returns it.
-    async fn deliver(&mut self) -> Result<i64, Status> {
-        loop {
+    /// Sends the next events. Returns a revision up to which all watchers have theirs.
+    async fn deliver_some(&mut self) -> Result<i64, Status> {
+        let (events, reached, ended, revision) = loop {
             let revision = self.revision();
             let Some(lowest) = self.watchers.lowest.filter(|lowest| *lowest <= revision) else {
                 return Ok(revision);
@@ -159,26 +158,42 @@ impl WatchSession {
                 let ended = watchers.end_dropped(keyspace.dropped, keyspace.compacted);
                 Some((events, reached, ended, keyspace.revision()))
             });
-            if let Some((events, reached, ended, revision)) = step {
-                for ended in ended {
-                    self.send(ended, revision).await?;
-                }
-                let mut watchers = std::mem::take(&mut self.watchers);
-                for (response, upto) in Arc::make_mut(&mut watchers).distribute(&events, reached) {
-                    self.send(response, upto).await?;
-                }
-                self.watchers = watchers;
-                if reached >= revision {
-                    return Ok(revision);
-                }
+            // No watcher may be added within a revision: it would lack the events found so far.
+            match step {
+                Some(step) => break step,
+                None => tokio::task::yield_now().await,
             }
+        };
+        for ended in ended {
+            self.send(ended, revision).await?;
+        }
+        let mut watchers = std::mem::take(&mut self.watchers);
+        for (response, upto) in Arc::make_mut(&mut watchers).distribute(&events, reached) {
+            self.send(response, upto).await?;
+        }
+        self.watchers = watchers;
+        if reached < revision {
             // Hundreds of streams may catch up at once, and find nothing to send.
             tokio::task::yield_now().await;
         }
+        Ok(reached)
     }
 
-    async fn report_progress(&mut self, round: u64) -> Result<(), Status> {
-        let revision = self.deliver().await?;
+    /// Answers all progress requests so far at once, if `revision` has reached the first of them.
+    async fn answer_progress_requests(&mut self, revision: i64) -> Result<(), Status> {
+        let is_due = self.progress_wanted.take_if(|it| *it <= revision).is_some();
+        // Clients apply the response to all their watchers, also to those that start later.
+        if !is_due || self.watchers.any_starts_after(revision) {
+            return Ok(());
+        }
+        let progress = WatchResponse {
+            watch_id: NO_WATCHER,
+            ..WatchResponse::default()
+        };
+        self.send(progress, revision).await
+    }
+
+    async fn report_progress(&self, revision: i64, round: u64) -> Result<(), Status> {
         let ids = self.watchers.due_for_progress(revision, round);
         for watch_id in ids {
             let progress = WatchResponse {
@@ -208,7 +223,9 @@ mod tests {
     use super::*;
     use crate::kv::revision_of;
     use crate::leases::tests::frontend;
-    use crate::proto::{CompactionRequest, Empty, PutRequest, WatchCreateRequest};
+    use crate::proto::{
+        CompactionRequest, Empty, PutRequest, WatchCancelRequest, WatchCreateRequest,
+    };
 
     /// A client may go on from its revision with another watch.
     #[tokio::test(start_paused = true)]
@@ -238,6 +255,80 @@ mod tests {
             let answer = answers.next().await.unwrap().unwrap();
             assert_eq!((answer.watch_id, answer.events.len()), (id, events));
         }
+    }
+
+    /// Regression: it served no request before it had caught up, so the client could not cancel the
+    /// watcher that overloaded it.
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_that_is_behind_serves_requests() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let (to, mut requests) = mpsc::channel(2);
+        let mut answers = front
+            .clone()
+            .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
+        let send = |request| {
+            to.try_send(Ok(WatchRequest {
+                request: Some(request),
+            }))
+            .unwrap()
+        };
+        for _ in 0..3 * RESPONSES_WAITING {
+            let put = PutRequest {
+                key: "a".into(),
+                value: vec![0; RESPONSE_BYTES / 2].into(),
+                ..PutRequest::default()
+            };
+            front.clone().put(put).await.unwrap();
+        }
+        send(WatchCommand::Create(watch("a", 2)));
+        assert!(answers.next().await.unwrap().unwrap().created);
+        assert!(!answers.next().await.unwrap().unwrap().events.is_empty());
+
+        send(WatchCommand::Progress(Empty::default()));
+        send(WatchCommand::Cancel(WatchCancelRequest { watch_id: 0 }));
+
+        let mut events = 1;
+        while let Some(answer) = answers
+            .next()
+            .await
+            .map(Result::unwrap)
+            .filter(|it| !it.canceled)
+        {
+            assert_eq!(answer.watch_id, 0, "progress before all events (ETCD-11)");
+            events += answer.events.len();
+        }
+        assert!(events < 2 * RESPONSES_WAITING, "{events}");
+        let progress = answers.next().await.unwrap().unwrap();
+        assert_eq!(progress.watch_id, NO_WATCHER);
+    }
+
+    /// ETCD-11.
+    #[tokio::test(start_paused = true)]
+    async fn progress_waits_for_a_watcher_that_is_added_after_its_request() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for _ in 0..8 {
+            let put = PutRequest {
+                key: "a".into(),
+                value: vec![0; RESPONSE_BYTES / 2].into(),
+                ..PutRequest::default()
+            };
+            front.clone().put(put).await.unwrap();
+        }
+        let (late, progress) = (
+            WatchCommand::Create(watch("a", 2)),
+            WatchCommand::Progress(Empty::default()),
+        );
+        let requests =
+            [late.clone(), progress, late].map(|it| Ok(WatchRequest { request: Some(it) }));
+
+        let answers = front.watch(iter(requests).boxed()).map(Result::unwrap);
+        let answers: Vec<_> = answers.take(2 + 2 * 8 + 1).collect().await;
+
+        let last = answers.last().unwrap();
+        assert_eq!(
+            (last.watch_id, revision_of(last.header.clone())),
+            (NO_WATCHER, 9)
+        );
     }
 
     /// Kubernetes compacts every five minutes.
