@@ -270,7 +270,7 @@ mod tests {
             to.try_send(Ok(WatchRequest {
                 request: Some(request),
             }))
-            .unwrap()
+            .unwrap();
         };
         for _ in 0..3 * RESPONSES_WAITING {
             let put = PutRequest {
