@@ -7,8 +7,9 @@
 #   apt install etcd-server redis-server zookeeper g++ make
 #   deploy/bench/compare.sh --concurrency 1,64,256 --dir /var/tmp
 #   deploy/bench/compare.sh --help
+#   MILONGA=$(deploy/release/optimise.sh) deploy/bench/compare.sh      # the program of a release
 set -eu
 cd "$(dirname "$0")/../.."
-cargo build --quiet --profile dist -p milonga
+[ -n "${MILONGA:-}" ] || cargo build --quiet --profile dist -p milonga
 cargo build --quiet --release --manifest-path deploy/bench/compare/Cargo.toml --target-dir target/compare
-exec target/compare/release/compare --milonga target/dist/milonga "$@"
+exec target/compare/release/compare --milonga "${MILONGA:-target/dist/milonga}" "$@"

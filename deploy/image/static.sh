@@ -1,10 +1,10 @@
 #!/bin/sh
-# Builds a static program, and prints its path.
+# Builds a static program, and prints its path. Arguments are further flags for the compiler.
 set -eu
 cd "$(dirname "$0")/../.."
 target=$(rustc -vV | sed -n 's/^host: //p')
 # `--target` keeps the flags from build scripts. In a root without devices, the system call is the
 # only source of randomness.
-RUSTFLAGS='-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"' \
+RUSTFLAGS='-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom" '$* \
     cargo build --locked --profile dist -p milonga --target "$target" >&2
 echo "${CARGO_TARGET_DIR:-target}/$target/dist/milonga"

@@ -4,7 +4,7 @@
 #
 #   deploy/release/build.sh [DIR]        # DIR: output folder, by default `target/packages`
 #
-# Needs Rust, and: cargo install --locked cargo-deb cargo-cyclonedx
+# Needs Rust, the tools of `optimise.sh`, and: cargo install --locked cargo-deb cargo-cyclonedx
 set -eu
 cd "$(dirname "$0")/../.."
 to=${1:-target/packages}
@@ -13,7 +13,7 @@ version=$(cargo pkgid -p milonga | sed 's/.*[#@]//')
 machine=$(uname -m)
 name=milonga-$version-$machine-linux
 
-program=$(deploy/image/static.sh)
+program=$(deploy/release/optimise.sh)
 files=$assets/$name
 rm -rf "$assets" "$to"
 mkdir -p "$to" "$files/man" "$files/completions"
