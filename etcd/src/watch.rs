@@ -30,8 +30,8 @@ struct WatchSession {
     /// Shared only while the session waits for a change.
     watchers: Arc<Watchers>,
     out: mpsc::Sender<Result<WatchResponse, Status>>,
-    /// The revision at which the oldest unanswered progress request arrived.
-    progress_wanted: Option<i64>,
+    /// The revisions at which the oldest and the newest unanswered progress request arrived.
+    progress_wanted: Option<(i64, i64)>,
 }
 
 impl Frontend {
@@ -101,6 +101,11 @@ impl WatchSession {
     async fn serve(&mut self, request: WatchRequest) -> Result<(), Status> {
         match request.request {
             Some(WatchCommand::Create(request)) => {
+                // A series of such requests would restart a catch-up, for which all watchers wait.
+                let start = Some(request.start_revision).filter(|start| *start != 0);
+                if start.is_some() && start < self.watchers.lowest {
+                    self.catch_up().await?;
+                }
                 // Events from before this request must not come.
                 let read = |keyspace: &Keyspace| {
                     // During an import, all its history would count as new.
@@ -131,7 +136,7 @@ impl WatchSession {
             }
             Some(WatchCommand::Progress(_)) => {
                 let revision = self.revision();
-                self.progress_wanted.get_or_insert(revision);
+                self.progress_wanted.get_or_insert((revision, revision)).1 = revision;
                 Ok(())
             }
             None => {
@@ -179,13 +184,28 @@ impl WatchSession {
         Ok(reached)
     }
 
-    /// Answers all progress requests so far at once, if `revision` has reached the first of them.
-    async fn answer_progress_requests(&mut self, revision: i64) -> Result<(), Status> {
-        let is_due = self.progress_wanted.take_if(|it| *it <= revision).is_some();
-        // Clients apply the response to all their watchers, also to those that start later.
-        if !is_due || self.watchers.any_starts_after(revision) {
-            return Ok(());
+    /// Sends all events up to the present revision, however many follow meanwhile.
+    async fn catch_up(&mut self) -> Result<(), Status> {
+        let target = self.revision();
+        loop {
+            let reached = self.deliver_some().await?;
+            // The revision falls if the keyspace is loaded again after a loss.
+            if reached >= target.min(self.revision()) {
+                return self.answer_progress_requests(reached).await;
+            }
         }
+    }
+
+    /// Answers the progress requests that arrived up to `revision`, with one response.
+    async fn answer_progress_requests(&mut self, revision: i64) -> Result<(), Status> {
+        // Clients apply the response to all their watchers, also to those that start later.
+        let is_due = |(oldest, _): &(i64, i64)| {
+            *oldest <= revision && !self.watchers.any_starts_after(revision)
+        };
+        let Some((_, newest)) = self.progress_wanted.filter(is_due) else {
+            return Ok(());
+        };
+        self.progress_wanted = (newest > revision).then_some((newest, newest));
         let progress = WatchResponse {
             watch_id: NO_WATCHER,
             ..WatchResponse::default()
@@ -214,7 +234,7 @@ impl WatchSession {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join_all;
+    use futures_util::future::{join_all, ready};
     use futures_util::stream::{iter, poll_fn};
     use miniature::Cluster;
 
@@ -235,10 +255,6 @@ mod tests {
         let mut answers = front
             .clone()
             .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
-        let command = |request| {
-            let request = Some(request);
-            Ok(WatchRequest { request })
-        };
         to.try_send(command(WatchCommand::Create(watch("a", 0))))
             .unwrap();
         assert!(answers.next().await.unwrap().unwrap().created);
@@ -266,20 +282,8 @@ mod tests {
         let mut answers = front
             .clone()
             .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
-        let send = |request| {
-            to.try_send(Ok(WatchRequest {
-                request: Some(request),
-            }))
-            .unwrap();
-        };
-        for _ in 0..3 * RESPONSES_WAITING {
-            let put = PutRequest {
-                key: "a".into(),
-                value: vec![0; RESPONSE_BYTES / 2].into(),
-                ..PutRequest::default()
-            };
-            front.clone().put(put).await.unwrap();
-        }
+        let send = |request| to.try_send(command(request)).unwrap();
+        put_large(&front, 3 * RESPONSES_WAITING).await;
         send(WatchCommand::Create(watch("a", 2)));
         assert!(answers.next().await.unwrap().unwrap().created);
         assert!(!answers.next().await.unwrap().unwrap().events.is_empty());
@@ -302,11 +306,9 @@ mod tests {
         assert_eq!(progress.watch_id, NO_WATCHER);
     }
 
-    /// ETCD-11.
-    #[tokio::test(start_paused = true)]
-    async fn progress_waits_for_a_watcher_that_is_added_after_its_request() {
-        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
-        for _ in 0..8 {
+    /// Puts values of which two fill a step of a catch-up.
+    async fn put_large(front: &Frontend, count: usize) {
+        for _ in 0..count {
             let put = PutRequest {
                 key: "a".into(),
                 value: vec![0; RESPONSE_BYTES / 2].into(),
@@ -314,21 +316,68 @@ mod tests {
             };
             front.clone().put(put).await.unwrap();
         }
-        let (late, progress) = (
-            WatchCommand::Create(watch("a", 2)),
-            WatchCommand::Progress(Empty::default()),
-        );
-        let requests =
-            [late.clone(), progress, late].map(|it| Ok(WatchRequest { request: Some(it) }));
+    }
 
-        let answers = front.watch(iter(requests).boxed()).map(Result::unwrap);
-        let answers: Vec<_> = answers.take(2 + 2 * 8 + 1).collect().await;
+    fn command(request: WatchCommand) -> Result<WatchRequest, Status> {
+        let request = Some(request);
+        Ok(WatchRequest { request })
+    }
 
-        let last = answers.last().unwrap();
-        assert_eq!(
-            (last.watch_id, revision_of(last.header.clone())),
-            (NO_WATCHER, 9)
-        );
+    /// ETCD-11. Otherwise a series of late watchers would starve the others.
+    #[tokio::test(start_paused = true)]
+    async fn a_catch_up_ends_before_it_starts_over_for_another_watcher() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        put_large(&front, 8).await;
+        let late = || command(WatchCommand::Create(watch("a", 2)));
+        let requests = [
+            late(),
+            command(WatchCommand::Progress(Empty::default())),
+            late(),
+        ];
+
+        let answers = front.watch(iter(requests).boxed());
+        let ids: Vec<_> = answers
+            .take(11)
+            .map(|it| it.unwrap().watch_id)
+            .collect()
+            .await;
+
+        assert_eq!(ids, [&[0; 1 + 8][..], &[NO_WATCHER, 1]].concat());
+    }
+
+    /// A client may ask once, and wait for the revision of its last write.
+    #[tokio::test(start_paused = true)]
+    async fn the_last_progress_request_of_a_stream_that_is_behind_gets_its_revision() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let (to, mut requests) = mpsc::channel(3);
+        let answers = front
+            .clone()
+            .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
+        let ask = || {
+            to.try_send(command(WatchCommand::Progress(Empty::default())))
+                .unwrap()
+        };
+        put_large(&front, 2 * RESPONSES_WAITING).await;
+        to.try_send(command(WatchCommand::Create(watch("a", 2))))
+            .unwrap();
+        ask();
+        put_large(&front, 8).await;
+        ask();
+
+        let progress = answers
+            .map(Result::unwrap)
+            .filter(|it| ready(it.watch_id == NO_WATCHER));
+        let progress = progress
+            .map(|it| revision_of(it.header))
+            .take(2)
+            .collect::<Vec<_>>();
+        let progress = front
+            .host()
+            .clock
+            .within(Duration::from_secs(60), progress)
+            .await;
+
+        assert!(matches!(progress.unwrap()[..], [33..41, 41]));
     }
 
     /// Kubernetes compacts every five minutes.
@@ -355,14 +404,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_header_is_ahead_of_a_watcher_that_catches_up() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-        for _ in 0..4 {
-            let put = PutRequest {
-                key: "a".into(),
-                value: vec![0; RESPONSE_BYTES / 2].into(),
-                ..PutRequest::default()
-            };
-            front.clone().put(put).await.unwrap();
-        }
+        put_large(&front, 4).await;
         let request = Some(WatchCommand::Create(watch("a", 3)));
         let mut answers = front
             .clone()
