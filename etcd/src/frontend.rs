@@ -165,7 +165,7 @@ impl Frontend {
             leases: Mutex::default(),
             compacted_bytes: Mutex::default(),
             snapshots: Semaphore::new(SNAPSHOTS_MAX),
-            request_memory: RequestMemory::default(),
+            request_memory: RequestMemory::new(&log.host().clock),
             stopping: CancellationToken::new(),
             view,
             info,

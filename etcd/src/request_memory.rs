@@ -1,25 +1,33 @@
 //! Reads the bodies of requests, within a limit for all of them together.
 //!
-//! - ETCD-13 Large requests in flight have [`BYTES_MAX`] together. One that does not fit is refused
-//!   without effect. Small ones, such as those of leases and locks, are not counted.
+//! - ETCD-13 Large requests that wait for their answer have [`BYTES_MAX`] together. One that does
+//!   not fit is refused without effect. Small ones, such as those of leases and locks, and the
+//!   messages of streams are not counted.
 //!
 //! Requests do not wait for memory: their unread parts would fill the window of their connection,
 //! and block those that have been admitted.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use http_body_util::BodyExt;
+use milonga_host::Clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Each byte has several copies on its way to the log.
 const BYTES_MAX: usize = 256 << 20;
 /// Largest request that is not counted: a frame of HTTP/2.
 const SMALL_BYTES: usize = 16 << 10;
+/// Longest pause of a sender whose request holds memory.
+const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Memory for the requests of one front end. Clones share it.
-#[derive(Clone, Debug)]
-pub struct RequestMemory(Arc<Semaphore>);
+#[derive(Clone)]
+pub struct RequestMemory {
+    free: Arc<Semaphore>,
+    clock: Clock,
+}
 
 /// The share of one request in a [`RequestMemory`]. Keep it until the request is answered.
 #[derive(Debug, Default)]
@@ -34,20 +42,18 @@ pub enum BodyError {
     /// Other requests hold the memory. A later attempt may succeed.
     #[error("too many large requests are in flight; try again")]
     Busy,
-    /// Its sender stopped before its end.
+    /// Its sender stopped or stalled before its end.
     #[error("the body is incomplete")]
     Incomplete,
 }
 
-impl Default for RequestMemory {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BYTES_MAX)))
-    }
-}
-
 impl RequestMemory {
-    /// Reads a body of up to `bytes_max`. It is counted as it arrives, so a slow sender holds
-    /// little.
+    pub(crate) fn new(clock: &Clock) -> Self {
+        let (free, clock) = (Arc::new(Semaphore::new(BYTES_MAX)), clock.clone());
+        Self { free, clock }
+    }
+
+    /// Reads a body of up to `bytes_max`. It is counted as it arrives.
     ///
     /// # Errors
     /// [`BodyError`].
@@ -57,7 +63,14 @@ impl RequestMemory {
         bytes_max: usize,
     ) -> Result<(Bytes, MemoryShare), BodyError> {
         let (mut length, mut kept) = (0, Ok((vec![], MemoryShare::default())));
-        while let Some(frame) = body.frame().await {
+        loop {
+            let frame = if length > SMALL_BYTES {
+                let frame = Box::pin(self.clock.within(STALL_MAX, body.frame())).await;
+                frame.or(Err(BodyError::Incomplete))?
+            } else {
+                body.frame().await
+            };
+            let Some(frame) = frame else { break };
             let frame = frame.or(Err(BodyError::Incomplete))?;
             let part = frame.into_data().unwrap_or_default();
             length += part.len();
@@ -88,7 +101,7 @@ impl RequestMemory {
             .as_ref()
             .map_or(0, OwnedSemaphorePermit::num_permits);
         let missing = u32::try_from(bytes.saturating_sub(held)).unwrap_or(u32::MAX);
-        let more = Arc::clone(&self.0).try_acquire_many_owned(missing);
+        let more = Arc::clone(&self.free).try_acquire_many_owned(missing);
         let more = more.or(Err(BodyError::Busy))?;
         match &mut share.0 {
             Some(held) => held.merge(more),
@@ -113,12 +126,30 @@ mod tests {
     use std::convert::Infallible;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use futures_util::stream::{StreamExt, iter, pending};
+
     use super::*;
+
+    fn memory() -> RequestMemory {
+        RequestMemory::new(&Clock::simulated(0, 0))
+    }
+
+    /// A few clients that hang would lock all large requests out.
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_that_stalls_loses_its_share() {
+        let (memory, start) = (memory(), [Ok::<_, Infallible>(vec![0; SMALL_BYTES + 1])]);
+        let read = memory.read(Body::from_stream(iter(start).chain(pending())), 1 << 20);
+
+        let read = memory.clock.within(2 * STALL_MAX, read).await;
+
+        assert_eq!(read.unwrap().unwrap_err(), BodyError::Incomplete);
+        assert_eq!(memory.free.available_permits(), BYTES_MAX);
+    }
 
     /// ETCD-13.
     #[tokio::test]
     async fn a_body_that_does_not_fit_is_read_to_its_end_and_holds_nothing() {
-        let (memory, sent) = (RequestMemory::default(), Arc::new(AtomicUsize::new(0)));
+        let (memory, sent) = (memory(), Arc::new(AtomicUsize::new(0)));
         let _others = memory.fill(3 * SMALL_BYTES);
         let read = |count: u8| {
             let sent = Arc::clone(&sent);
@@ -126,10 +157,7 @@ mod tests {
                 sent.fetch_add(1, Ordering::Relaxed);
                 Ok::<_, Infallible>(vec![number; SMALL_BYTES])
             });
-            memory.read(
-                Body::from_stream(futures_util::stream::iter(parts)),
-                1 << 20,
-            )
+            memory.read(Body::from_stream(iter(parts)), 1 << 20)
         };
 
         assert_eq!(read(9).await.unwrap_err(), BodyError::Busy);

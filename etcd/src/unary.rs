@@ -103,7 +103,7 @@ mod tests {
     const BYTES_MAX: usize = 64;
 
     async fn read(request: impl Into<Body>) -> Result<RangeRequest, Status> {
-        let memory = RequestMemory::default();
+        let memory = RequestMemory::new(&milonga_host::Clock::simulated(0, 0));
         Ok(read_message(&memory, request.into(), BYTES_MAX).await?.0)
     }
 
