@@ -7,8 +7,8 @@ use std::sync::Arc;
 use milonga_client::control::{self, Genesis, SavedLog};
 use milonga_client::{Log, Position};
 use milonga_kafka::Frontend;
-use milonga_objects::Objects;
 use milonga_objects::retention::{Retention, RetentionPolicy, RetentionState, RetentionUpdate};
+use milonga_objects::{Objects, OpenError};
 use milonga_wire::DecidedLayout;
 
 use crate::backup::BackupProgress;
@@ -55,14 +55,7 @@ impl PendingRestore {
             ));
         }
         if control::is_restored(log, saved.identity(), end).await {
-            // Their topics may have new limits, which an operator has set on purpose.
-            let served = Frontend::served_namespaces(&Objects::new(log)).await?;
-            for name in served.iter().filter(|_| self.keeps_all) {
-                notice(format_args!(
-                    "the Kafka namespace `{name}` is in use; its topics keep their `retention.ms`"
-                ));
-            }
-            self.finish(log, &served).await;
+            self.finish(log, true).await;
             return Ok(None);
         }
         if self.keeps_all && end > Position::FIRST {
@@ -73,13 +66,12 @@ impl PendingRestore {
             log.append_batch(&[record], &[policy.stream()]).await?;
         }
         let restored = control::init_from_backup(log, genesis, saved, end, progress).await?;
-        self.finish(log, &[]).await;
+        self.finish(log, false).await;
         Ok(Some(restored))
     }
 
-    /// The steps after the copy. Each may be repeated, also in a cluster that is in use. Kafka's
-    /// namespaces in `served` stay unchanged.
-    async fn finish(&mut self, log: &Log, served: &[String]) {
+    /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
+    async fn finish(&mut self, log: &Log, is_repeated: bool) {
         let policy = RetentionPolicy::of(&Objects::new(log));
         // A stream that begins above `end` seems to have had records below the trim point.
         match policy.remove_lost().await {
@@ -94,7 +86,7 @@ impl PendingRestore {
         let retention = policy.read(RetentionState::retention).await;
         let kafka = Frontend::parts(policy.objects()).await;
         if self.keeps_all {
-            let kept = Box::pin(Frontend::keep_old_records(policy.objects(), served)).await;
+            let kept = Box::pin(keep_old_records(policy.objects(), is_repeated)).await;
             if let Err(why) = kept {
                 notice(format_args!(
                     "warning: Kafka's topics may have kept their `retention.ms` ({why}); repeat the command before a front end deletes their old records"
@@ -109,4 +101,19 @@ impl PendingRestore {
             ));
         }
     }
+}
+
+/// Removes the age limits of Kafka's topics. A repeated restore skips the namespaces that are in
+/// use: their limits may have been set since, on purpose.
+async fn keep_old_records(objects: &Objects, is_repeated: bool) -> Result<(), OpenError> {
+    let mut served = vec![];
+    if is_repeated {
+        served = Frontend::served_namespaces(objects).await?;
+    }
+    for name in &served {
+        notice(format_args!(
+            "the Kafka namespace `{name}` is in use; its topics keep their `retention.ms`"
+        ));
+    }
+    Frontend::keep_old_records(objects, &served).await
 }
