@@ -17,6 +17,10 @@ for tool in curl h2load kcat; do
     command -v "$tool" >/dev/null || missing "$tool"
 done
 counts=$(realpath -m "${CARGO_TARGET_DIR:-target}/profile")
+case $counts in *[[:space:]]*)
+    echo "error: $counts has a blank, which compiler flags cannot; set CARGO_TARGET_DIR" >&2
+    exit 1
+esac
 rm -rf "$counts"
 
 program=$(deploy/image/static.sh -C profile-generate)

@@ -292,7 +292,7 @@ async fn a_lower_end_of_another_admin_is_not_reported_as_success() {
                 Ok(decided) => assert!(decided.layout.open_segment().start >= Position(end)),
                 Err(error) => {
                     let error = error.to_string();
-                    assert!(error.contains("another change came first"), "{error}");
+                    assert!(error.contains("a concurrent change"), "{error}");
                     refused += 1;
                 }
             }

@@ -246,7 +246,7 @@ async fn plan_reset(context: &CommandContext, address: &Address) -> Outcome {
     let plan = printed! { name, sole_copies };
     context.output.one(&plan, || match &plan.sole_copies {
         Some(at) => format!(
-            "{} holds records that the log lacks, at {at}; `--append` would append them again, `--force-lose-data` discard them; nothing was changed",
+            "{} holds records that the log lacks, at {at}; `--append` would append them again, except snapshots, roll-backs and changes of names or retention; `--force-lose-data` would discard them; nothing was changed",
             plan.name
         ),
         None => format!("{} can be emptied without a loss; nothing was changed", plan.name),
