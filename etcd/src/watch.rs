@@ -254,7 +254,7 @@ mod tests {
         let (to, mut requests) = mpsc::channel(1);
         let mut answers = front
             .clone()
-            .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
+            .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
         to.try_send(command(WatchCommand::Create(watch("a", 0))))
             .unwrap();
         assert!(answers.next().await.unwrap().unwrap().created);
@@ -281,7 +281,7 @@ mod tests {
         let (to, mut requests) = mpsc::channel(2);
         let mut answers = front
             .clone()
-            .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
+            .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
         let send = |request| to.try_send(command(request)).unwrap();
         put_large(&front, 3 * RESPONSES_WAITING).await;
         send(WatchCommand::Create(watch("a", 2)));
@@ -318,9 +318,9 @@ mod tests {
         }
     }
 
-    fn command(request: WatchCommand) -> Result<WatchRequest, Status> {
+    fn command(request: WatchCommand) -> WatchRequest {
         let request = Some(request);
-        Ok(WatchRequest { request })
+        WatchRequest { request }
     }
 
     /// ETCD-11. Otherwise a series of late watchers would starve the others.
@@ -335,7 +335,7 @@ mod tests {
             late(),
         ];
 
-        let answers = front.watch(iter(requests).boxed());
+        let answers = front.watch(iter(requests).map(Ok).boxed());
         let ids: Vec<_> = answers
             .take(11)
             .map(|it| it.unwrap().watch_id)
@@ -352,10 +352,10 @@ mod tests {
         let (to, mut requests) = mpsc::channel(3);
         let answers = front
             .clone()
-            .watch(poll_fn(move |cx| requests.poll_recv(cx)).boxed());
+            .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
         let ask = || {
             to.try_send(command(WatchCommand::Progress(Empty::default())))
-                .unwrap()
+                .unwrap();
         };
         put_large(&front, 2 * RESPONSES_WAITING).await;
         to.try_send(command(WatchCommand::Create(watch("a", 2))))
