@@ -102,13 +102,10 @@ impl Span {
         Self::new(self.start.max(other.start), self.end.min(other.end))
     }
 
-    /// Adds it at the end of `spans`. If it starts within the last one or at its end, both are
-    /// merged.
+    /// Adds it at the end of `spans`. If it starts where the last one ends, both are merged.
     pub fn add_to(self, spans: &mut Vec<Self>) {
         match spans.last_mut() {
-            Some(last) if (last.start..=last.end).contains(&self.start) => {
-                last.end = last.end.max(self.end);
-            }
+            Some(last) if last.end == self.start => last.end = self.end,
             Some(_) | None => spans.push(self),
         }
     }

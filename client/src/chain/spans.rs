@@ -14,7 +14,10 @@ pub(crate) fn of_positions(positions: &[Position]) -> Vec<Span> {
 /// Adds `span`, which starts at or above the last one. Spans that touch are merged.
 pub(crate) fn push(spans: &mut Vec<Span>, span: Span) {
     debug_assert!(spans.last().is_none_or(|last| last.start <= span.start));
-    span.add_to(spans);
+    match spans.last_mut() {
+        Some(last) if span.start <= last.end => last.end = last.end.max(span.end),
+        Some(_) | None => spans.push(span),
+    }
 }
 
 /// The positions in both lists. Quick if one is long and the other is a part of it.
