@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use metrics::{describe_gauge, gauge};
-use milonga_client::{Log, Options, control};
-use milonga_host::{Clock, CredentialFiles, Host, Moment};
+use milonga_client::control::{CheckOutcome, ClusterWatchdog};
+use milonga_client::{Log, Options};
+use milonga_host::{Clock, CredentialFiles, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
@@ -25,31 +26,17 @@ use tokio::sync::watch;
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
 use crate::placement::SequencerPlacement;
-use crate::probe::{
-    CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, ClusterFingerprint, ClusterProbe, MetricValues,
-};
+use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, MetricValues};
 use crate::status::ClusterStatus;
 
-/// Interval between two checks, before jitter.
-const INTERVAL: Duration = Duration::from_millis(500);
-/// Longest random pause before a new term, so that one of several caretakers is first.
-const JITTER_MAX: Duration = Duration::from_millis(400);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// First and longest pause before a repeated attempt; it doubles while nothing changes.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+/// Pause before the work of a caretaker that panicked begins again.
+const RESTART_PAUSE: Duration = Duration::from_secs(15);
 /// Time without a read of the layout after which `cluster status` names the caretaker.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// Interval between two updates of the metrics of the cluster's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Most positions resolved per report; readers report the rest again.
 const RESOLVED_MAX: u64 = 65_536;
-
-/// A failed attempt, or one that may have had no effect.
-struct FailedAttempt {
-    view: ClusterFingerprint,
-    until: Moment,
-    pause: Duration,
-}
 
 /// Tells `cluster status` of a caretaker's own problems.
 pub(crate) struct CaretakerHealth {
@@ -62,9 +49,7 @@ pub(crate) struct CaretakerHealth {
 pub(crate) struct Caretaker {
     log: Log,
     reports: Arc<ReportList>,
-    failed: Option<FailedAttempt>,
-    /// Number of damaged positions per unit that no other unit could replace.
-    lost: BTreeMap<ServerName, u64>,
+    watchdog: ClusterWatchdog,
     placement: SequencerPlacement,
     health: CaretakerHealth,
     /// Time of the last read of the layout, or of the last excuse.
@@ -105,10 +90,9 @@ impl Caretaker {
             options,
         );
         Ok(Self {
+            watchdog: ClusterWatchdog::new(&log),
             log,
             reports,
-            failed: None,
-            lost: BTreeMap::new(),
             placement: SequencerPlacement::default(),
             health,
             last_read: node.host.clock.now(),
@@ -130,14 +114,18 @@ impl Caretaker {
 
     async fn supervise(&mut self) {
         loop {
-            let pause = self.log.host().random.jittered(INTERVAL);
+            let pause = self.log.host().random.jittered(ClusterWatchdog::INTERVAL);
             let clock = &self.log.host().clock;
             let reports = clock.within(pause, self.reports.next()).await;
             let (suspects, holes) = split_reports(reports.into_iter().flatten());
             for suspect in suspects {
-                self.start_term(None, Some(&suspect)).await;
+                self.watchdog.check_suspect(&suspect).await;
             }
-            self.check().await;
+            let outcome = self.watchdog.check().await;
+            self.publish_health(outcome);
+            if outcome == CheckOutcome::Serving {
+                self.placement.check(&self.log).await;
+            }
             for span in holes {
                 if let Err(error) = self.resolve_holes(span).await {
                     tracing::debug!(%error, %span, "reported holes were not filled");
@@ -146,73 +134,14 @@ impl Caretaker {
         }
     }
 
-    async fn check(&mut self) {
-        let Some(probe) = self.probe().await else {
-            return;
-        };
-        let now = self.log.host().clock.now();
-        let waits =
-            |failed: &FailedAttempt| failed.view == probe.fingerprint() && now < failed.until;
-        if !probe.needs_new_term() {
-            if !probe.lacks_copy() && !probe.has_trimmed_segments {
-                self.failed = None;
-            } else if !self.failed.as_ref().is_some_and(waits) {
-                control::replace_failed_units(&self.log);
-                self.back_off(probe.fingerprint());
-            }
-            if probe.has_lagging_server()
-                && let Err(error) = control::catch_up(&self.log).await
-            {
-                tracing::info!(%error, "layout servers still lack the newest layout");
-            }
-            control::maintain(&self.log);
-            self.repair(probe.damaged()).await;
-            self.placement.check(&self.log).await;
-        } else if !self.failed.as_ref().is_some_and(waits) {
-            self.check_again().await;
-        }
-    }
-
-    /// Repairs, from replicas, the damaged records that a scrub or a reader found.
-    async fn repair(&mut self, damaged: Vec<(ServerName, u64)>) {
-        for (name, count) in damaged {
-            if self.lost.get(&name) == Some(&count) {
-                continue;
-            }
-            match control::repair(&self.log, &name).await {
-                Ok(repaired) => {
-                    let lost: u64 = repaired.lost.iter().map(|span| span.len()).sum();
-                    tracing::info!(%name, restored = repaired.restored, lost, "repaired");
-                    self.lost.insert(name, lost);
-                }
-                Err(error) => tracing::info!(%error, %name, "repair failed"),
-            }
-        }
-    }
-
-    /// Pauses for other caretakers, then starts a term if it is still needed.
-    async fn check_again(&mut self) {
-        let Host { clock, random, .. } = self.log.host();
-        let pause = Duration::from_millis(random.below(JITTER_MAX.as_millis() as u64));
-        clock.sleep(pause).await;
-        if let Some(probe) = self.probe().await
-            && probe.needs_new_term()
-        {
-            let suspect = probe.failed_unit();
-            self.start_term(Some(probe.fingerprint()), suspect.as_ref())
-                .await;
-        }
-    }
-
-    /// Probes all servers; `None` if the cluster is not initialised or has no quorum, which a
-    /// caretaker cannot repair.
-    async fn probe(&mut self) -> Option<ClusterProbe> {
-        let quick = self.log.with_deadline(INTERVAL);
-        let decided = quick.newest_layout().await.ok();
+    /// Tells `cluster status` if this caretaker cannot read the layout, now or soon.
+    fn publish_health(&mut self, outcome: CheckOutcome) {
         let now = self.log.host().clock.now();
         // Not held across an await: it would keep the directory of a stopped server locked.
         let server = || self.health.server.upgrade();
-        if decided.is_some() || server().is_none_or(|server| server.ready().is_err()) {
+        if outcome != CheckOutcome::NoLayout
+            || server().is_none_or(|server| server.ready().is_err())
+        {
             self.last_read = now;
         }
         let failing = Some(now.since(self.last_read));
@@ -223,37 +152,6 @@ impl Caretaker {
                 failing.filter(|it| *it >= REPORTED_AFTER),
             ),
         ]);
-        Some(ClusterProbe::of(&self.log, &decided?.layout, ANSWER_TIMEOUT).await)
-    }
-
-    /// Starts a new term because of `view`, or checks a server that a client suspects.
-    async fn start_term(&mut self, view: Option<ClusterFingerprint>, suspect: Option<&ServerName>) {
-        let why = match suspect {
-            Some(name) => format!("{name} was reported as failed"),
-            None => "a server restarted or failed, or a term was in progress".to_owned(),
-        };
-        match control::reconfigure(&self.log, &why, suspect).await {
-            Ok(decided) => {
-                tracing::info!(term = %decided.layout.term, "a new term was started");
-                self.failed = None;
-            }
-            Err(error) => {
-                let Some(view) = view else {
-                    return tracing::info!(%error, why, "no new term was started");
-                };
-                let pause = self.back_off(view);
-                tracing::info!(%error, again_in = ?pause, "the new term failed");
-            }
-        }
-    }
-
-    /// Doubles the pause while the cluster looks the same.
-    fn back_off(&mut self, view: ClusterFingerprint) -> Duration {
-        let before = self.failed.take().filter(|failed| failed.view == view);
-        let pause = before.map_or(BACKOFF.0, |failed| (failed.pause * 2).min(BACKOFF.1));
-        let until = self.log.host().clock.now().plus(pause);
-        self.failed = Some(FailedAttempt { view, until, pause });
-        pause
     }
 
     /// Reading a hole fills it.
@@ -315,8 +213,8 @@ async fn export_status(log: &Log) {
 /// layout servers if all caretakers met the same bug.
 async fn restart_after_panic(clock: &Clock, mut work: impl AsyncFnMut()) {
     while AssertUnwindSafe(work()).catch_unwind().await.is_err() {
-        tracing::error!(again_in = ?BACKOFF.1, "the caretaker panicked; please report this bug");
-        clock.sleep(BACKOFF.1).await;
+        tracing::error!(again_in = ?RESTART_PAUSE, "the caretaker panicked; please report this bug");
+        clock.sleep(RESTART_PAUSE).await;
     }
 }
 

@@ -5,6 +5,7 @@ mod issues;
 use std::fmt;
 use std::time::Duration;
 
+use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
 use milonga_client::{Log, control};
 use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, Spread};
 use serde::Serialize;
@@ -16,7 +17,7 @@ use self::issues::{
 };
 use crate::failure::Outcome;
 use crate::front_ends::FrontEndRow;
-use crate::probe::{self, ClusterProbe, ProbedServer, ServerMetrics, probe_all};
+use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -38,6 +38,7 @@ mod maintenance;
 mod mirror;
 mod plan;
 mod preview;
+mod probe;
 mod relocate;
 mod repair;
 mod request;
@@ -52,6 +53,7 @@ mod supervisor;
 mod survey;
 mod translate;
 mod trimmed_segments;
+mod watchdog;
 
 pub use apply_request::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use backup::{
@@ -66,6 +68,7 @@ pub use health::{describe, is_empty, listed_servers, metrics};
 pub use lost::{found_lost, token_holder};
 pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 pub use plan::{LayoutEdit, PlanError, SealAnswers, next};
+pub use probe::{ClusterProbe, ProbedServer, probe_all};
 pub use relocate::relocate;
 pub use repair::{RepairError, RepairResult, repair};
 pub use reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};
@@ -76,6 +79,7 @@ pub use stream_tails::{streams, streams_below};
 pub(crate) use supervisor::supervise;
 pub use supervisor::{changes, maintain, replace_failed_units};
 pub use trimmed_segments::trimmed_segments_end;
+pub use watchdog::{CheckOutcome, ClusterWatchdog};
 
 pub use crate::cluster::phases::ChangeTimings;
 pub use preview::{ChangePreview, CopyCount, NeededCopy, RequiredServer};

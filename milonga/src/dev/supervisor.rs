@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use milonga_client::control::ClusterProbe;
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
@@ -20,7 +21,6 @@ use super::thread::ServerThread;
 use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, or_dash};
-use crate::probe::ClusterProbe;
 use crate::restore::PendingRestore;
 use crate::serve::ServerRole;
 

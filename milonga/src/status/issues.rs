@@ -5,16 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use milonga_client::control::{ClusterProbe, ProbedServer};
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
 use milonga_wire::{
     CLOCK_MS, Chain, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term, UNISSUED_WRITES,
 };
 use serde::Serialize;
 
-use crate::probe::{
-    CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, CERTIFICATE_ENDS_IN, ClusterProbe, ProbedServer,
-    ServerMetrics,
-};
+use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, CERTIFICATE_ENDS_IN, ServerMetrics};
 
 /// Busy time of disks, per mille, from which chains limit throughput: the rest is needed for
 /// receiving.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use indicatif::BinaryBytes;
 use milonga_client::control;
+use milonga_client::control::{ClusterProbe, ProbedServer};
 use milonga_objects::Objects;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
@@ -19,7 +20,6 @@ use crate::entry::INTERNAL_STREAMS;
 use crate::entry::kind_name;
 use crate::failure::Outcome;
 use crate::output::{printed, with_former_keys};
-use crate::probe::{ClusterProbe, ProbedServer};
 
 pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
 
