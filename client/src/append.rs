@@ -8,15 +8,17 @@ pub(crate) mod outcome;
 pub(crate) mod producer;
 pub(crate) mod queue;
 pub(crate) mod resume;
+pub(crate) mod resumed_input;
 pub(crate) mod room;
 pub(crate) mod saved;
 mod search;
 
 use bytes::Bytes;
+use milonga_host::BoxFuture;
 use milonga_wire::limits::{
     BATCH_RECORDS_MAX, ENTRY_BYTES_MAX, SLICE_BYTES_MAX, STREAMS_PER_ENTRY_MAX,
 };
-use milonga_wire::{Position, Refusal, StreamId};
+use milonga_wire::{Position, Refusal, Stamp, StreamId};
 
 use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedOutcome};
 use crate::cluster::retry::Unavailable;
@@ -81,8 +83,8 @@ impl Log {
         Ok((appended.await?, None))
     }
 
-    /// [`Log::append_batch`], but a record is in the log only if all earlier ones are. Shares no
-    /// token with other appends. [`Log::producer`] keeps the order of more than one batch.
+    /// [`Log::append_batch`], but the records keep their order, as those of a
+    /// [`Producer`](crate::Producer) do. Shares no token with other appends.
     ///
     /// # Errors
     /// [`AppendError`].
@@ -94,6 +96,21 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         check_records(records, streams)?;
         self.append_alone(records, streams, RecordOrder::Kept).await
+    }
+
+    /// [`Log::append_in_order`] under a given stamp. The records must be proved not to be in the
+    /// log.
+    pub(crate) fn append_as<'a>(
+        &'a self,
+        stamp: Stamp,
+        records: &'a [Bytes],
+        streams: &'a [StreamId],
+    ) -> BoxFuture<'a, Result<Appended, AppendError>> {
+        Box::pin(async move {
+            check_records(records, streams)?;
+            let outcome = self.write_batch_as(stamp, records, streams).await;
+            outcome.part(0, records.len())
+        })
     }
 
     async fn append_alone(

@@ -16,7 +16,8 @@
 //! to streams, which can be read on their own.
 //!
 //! # Guarantees
-//! - C1 An acknowledged record is synced to disk by every replica of its chain.
+//! - C1 An acknowledged record is synced to disk by every replica of its chain, and by at least
+//!   `min-replicas` units.
 //! - C2 Replicas do not contradict each other: at a position they hold the same, or nothing.
 //! - C3 An append puts its record into the log at most once, however often the client or
 //!   [`Log::resume`] retries it. A retry takes new positions only after the old ones are proved not
@@ -56,6 +57,7 @@ pub mod verify;
 
 pub use append::outcome::{AppendError, Appended, SharedBatch, StreamsBefore};
 pub use append::producer::Producer;
+pub use append::resumed_input::{ResumeError, ResumedInput};
 pub use append::saved::{RecordOutcome, SavedAppend};
 pub use cluster::calls::ServerFailure;
 pub use cluster::config::{ClusterConfig, ConfigError};

@@ -122,7 +122,7 @@ fn a_writer_of_one_stream_learns_where_to_continue() {
         milonga cluster rebuild-sequencer >/dev/null; sed s/admin[.]/shop./ milonga.toml >shop.toml
         seq 3 | milonga --cluster shop.toml log append --stream s --lines - \
             --resume 01010101010101010101010101010101-7@0:5000+1/0,2";
-    shell(&dev, "milonga.toml", line).refused(1, &["first 2 records", "without --resume"]);
+    shell(&dev, "milonga.toml", line).refused(1, &["has lines 1 to 2", "without --resume"]);
 }
 
 #[test]

@@ -264,8 +264,8 @@ impl<O: Object> View<O> {
     }
 
     /// Appends updates that [`View::record`] has encoded, in order and as one batch, and replays up
-    /// to them. An update is in the log only if all earlier ones are. Returns the position and
-    /// outcome of each, or its error.
+    /// to them. Returns the position and outcome of each, or its error. After the failure of a log
+    /// unit, an update may be in the log although an earlier one is not.
     pub async fn update_batch(
         &self,
         records: &[Bytes],

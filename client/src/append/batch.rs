@@ -29,7 +29,7 @@ use milonga_wire::{
 };
 
 use crate::append::early::PostedBatch;
-use crate::append::outcome::{AppendError, BatchOutcome, RecordOrder, StreamsBefore};
+use crate::append::outcome::{BatchOutcome, RecordOrder, StreamsBefore};
 use crate::append::saved::{RecordOutcome, RecordRange};
 use crate::chain::WriteResult;
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -116,20 +116,18 @@ impl Log {
         Box::pin(BatchAppend::new(self, records, streams, deadline).write_all(order))
     }
 
-    /// Appends a record under its earlier stamp. It must be proved not to be in the log.
-    pub(crate) async fn append_as(
+    /// Appends one ordered batch under a given stamp.
+    pub(crate) async fn write_batch_as(
         &self,
         stamp: Stamp,
-        record: Bytes,
+        records: &[Bytes],
         streams: &[StreamId],
-    ) -> Result<Position, AppendError> {
-        let records = [record];
+    ) -> BatchOutcome {
         let append = BatchAppend {
             stamp,
-            ..BatchAppend::new(self, &records, streams, self.options.deadline)
+            ..BatchAppend::new(self, records, streams, self.options.deadline)
         };
-        let appended = append.write_all(RecordOrder::Kept).await.part(0, 1)?;
-        Ok(appended.positions[0])
+        Box::pin(append.write_all(RecordOrder::Kept)).await
     }
 }
 
@@ -198,6 +196,9 @@ impl<'a> BatchAppend<'a> {
                     let end = resolve_slice(self.log, &self.backoff, &slice, None).await;
                     let mut unfinished = Unfinished::default();
                     self.note_outcomes(&slice, end, &mut unfinished);
+                    if let RecordOrder::Kept = order {
+                        self.keep_order(&slice, to, &mut unfinished);
+                    }
                     unfinished
                 }
             };
@@ -305,23 +306,40 @@ impl<'a> BatchAppend<'a> {
             let end = write_slice(self.log, backoff, decided, slice, payload, is_sent).await;
             let mut unfinished = Unfinished::default();
             self.note_outcomes(slice, end, &mut unfinished);
-            if let Some((from, _)) = unfinished.absent.first().copied() {
-                // The records behind it must not be appended again if some of them are in the log.
-                let behind = &self.positions[from as usize..to as usize];
-                if behind.iter().any(Option::is_some) {
-                    let why =
-                        "an earlier record lost its position, but later ones of its slice did not"
-                            .to_owned();
-                    unfinished.stop.get_or_insert(Unavailable::Protocol(why));
-                } else {
-                    unfinished.absent = vec![(from, to)];
-                }
-            }
+            self.keep_order(slice, to, &mut unfinished);
             if !unfinished.absent.is_empty() || !unfinished.unknown.is_empty() {
                 return unfinished;
             }
         }
         Unfinished::default()
+    }
+
+    /// Decides how an ordered append of the records below `to` goes on after `slice`.
+    fn keep_order(&self, slice: &BatchSlice, to: u32, unfinished: &mut Unfinished) {
+        if !unfinished.unknown.is_empty() {
+            // A resume takes all records before the saved ones for appended, and all behind them
+            // for absent. That holds only for whole slices (4.6).
+            unfinished.unknown = vec![self.range_of(slice)];
+        } else if let Some((from, _)) = unfinished.absent.first().copied() {
+            let behind = &self.positions[from as usize..to as usize];
+            if behind.iter().any(Option::is_some) {
+                let why =
+                    "an earlier record lost its position, but later ones of its slice did not";
+                unfinished
+                    .stop
+                    .get_or_insert(Unavailable::Protocol(why.to_owned()));
+            } else {
+                unfinished.absent = vec![(from, to)];
+            }
+        }
+    }
+
+    /// The records of `slice`, numbered within this batch.
+    fn range_of(&self, slice: &BatchSlice) -> RecordRange {
+        RecordRange {
+            record: slice.stamp.record - self.stamp.record,
+            ..place_of(slice)
+        }
     }
 
     /// Notes the outcome of each record of a slice.
@@ -331,10 +349,7 @@ impl<'a> BatchAppend<'a> {
         end: SliceOutcome,
         unfinished: &mut Unfinished,
     ) {
-        let all = RecordRange {
-            record: slice.stamp.record - self.stamp.record,
-            ..place_of(slice)
-        };
+        let all = self.range_of(slice);
         for (index, outcome) in (0..).zip(end.outcomes) {
             let record = all.record + index;
             match outcome {

@@ -70,8 +70,10 @@ impl Log {
         payload: impl FnOnce() -> Payload,
     ) -> Option<PostedBatch> {
         let (calls, host) = (&self.calls, &self.shared.host);
-        // A record that is appended again by itself keeps its number, which may be above 0.
-        let decided = self.shared.layouts.known().filter(|_| stamp.record == 0)?;
+        // Records that are appended again under a given stamp are never posted: a late request for
+        // their positions could store them after the next attempt has looked for them.
+        let is_new = stamp.session == self.session() && stamp.record == 0;
+        let decided = self.shared.layouts.known().filter(|_| is_new)?;
         let layout = &decided.layout;
         let [chain] = &layout.open_segment().chains[..] else {
             return None;

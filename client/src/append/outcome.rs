@@ -71,10 +71,21 @@ pub enum AppendError {
     },
 }
 
+impl AppendError {
+    /// The position of each record that is known to be in the log; empty if none is. Records with a
+    /// position may follow ones without, so their number does not tell where to continue.
+    pub fn positions(&self) -> &[Option<Position>] {
+        match self {
+            Self::NotAppended { .. } => &[],
+            Self::Partly { positions, .. } | Self::Unknown { positions, .. } => positions,
+        }
+    }
+}
+
 /// The order that the records of a batch keep.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RecordOrder {
-    /// A record may be in the log only if all earlier ones are.
+    /// No record gets a higher position than a later one.
     Kept,
     /// Each record is independent.
     None,

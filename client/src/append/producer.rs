@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use milonga_wire::limits::{BATCH_RECORDS_MAX, SLICE_BYTES_MAX};
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, Stamp, StreamId};
 
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
@@ -19,8 +19,12 @@ impl Log {
     }
 }
 
-/// Appends records in order. One slice is undecided at a time, so a record is in the log only if
-/// all earlier ones are. Throughput comes from large batches, not from concurrency.
+/// Appends records in order. One slice is undecided at a time, so throughput comes from large
+/// batches, not from concurrency.
+///
+/// After an error, all earlier slices are in the log and no later one is. Of the failed slice
+/// itself any records may be, if a unit failed while a reader had completed only those.
+/// [`Log::resume_input`] continues correctly in every case.
 #[derive(Clone)]
 pub struct Producer {
     log: Log,
@@ -39,6 +43,16 @@ impl Producer {
     /// outcome the producer refuses further appends, because it could not keep their order. Resume
     /// the saved append, then create a new producer.
     pub async fn append(&mut self, records: &[Bytes]) -> Result<Vec<Position>, AppendError> {
+        self.append_stamped(records, None).await
+    }
+
+    /// [`Producer::append`]. With `first`, each batch has that stamp, its request number raised by
+    /// the number of records before it.
+    pub(crate) async fn append_stamped(
+        &mut self,
+        records: &[Bytes],
+        first: Option<Stamp>,
+    ) -> Result<Vec<Position>, AppendError> {
         if let Some(saved) = &self.broken {
             let why = format!("an earlier append of this producer {saved}; create a new one");
             return Err(AppendError::NotAppended {
@@ -59,7 +73,14 @@ impl Producer {
         while !rest.is_empty() {
             let count = batch_length(rest, records_max);
             let (batch, behind) = rest.split_at(count);
-            let appended = self.log.append_in_order(batch, &self.streams).await;
+            let appended = match first {
+                None => self.log.append_in_order(batch, &self.streams).await,
+                Some(first) => {
+                    let request = first.request + positions.len() as u64;
+                    let stamp = Stamp { request, ..first };
+                    self.log.append_as(stamp, batch, &self.streams).await
+                }
+            };
             match appended {
                 Ok(appended) => positions.extend(appended.positions),
                 Err(error) => return Err(self.extend_error(&positions, records.len(), error)),

@@ -3,7 +3,7 @@
 //! C3 depends on this: a new token is taken only for records that are proved not to be in the log.
 
 use milonga_host::BoxFuture;
-use milonga_wire::{Span, Stamp};
+use milonga_wire::{Position, Span, Stamp};
 
 use crate::append::saved::{RecordOutcome, RecordRange, SavedAppend};
 use crate::cluster::retry::{Backoff, Unavailable};
@@ -13,7 +13,8 @@ use crate::read::entry::EntryKind;
 impl Log {
     /// Finds the outcome of each record of a saved append, in the order in which they were saved.
     /// Each comes with its index in the records of the failed call.
-    /// Partial writes are completed on the way, so the answer is final.
+    /// Partial writes are completed on the way, so the answer is final. A record counts as
+    /// appended only once `min-replicas` units hold it.
     ///
     /// # Errors
     /// [`Unavailable`]: the outcome is still unknown.
@@ -45,7 +46,44 @@ impl Log {
         stamp: Stamp,
     ) -> Result<Vec<RecordOutcome>, Unavailable> {
         let mut retries = self.backoff();
-        self.resolve_within(placed, stamp, &mut retries).await
+        let outcomes = self.resolve_within(placed, stamp, &mut retries).await?;
+        for outcome in &outcomes {
+            if let RecordOutcome::Appended(position) = outcome {
+                self.await_replicas(*position).await?;
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Waits until the layout lists at least `min-replicas` units for `position`, which this client
+    /// has read. All of them hold it then. Call it before reporting a record that was found in the
+    /// log as stored: after failures, one unit may have the only copy until healing makes another.
+    ///
+    /// # Errors
+    /// [`Unavailable`]: the record is in the log, but may still be lost with one disk.
+    pub(crate) fn await_replicas(
+        &self,
+        position: Position,
+    ) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            let mut backoff = self.backoff();
+            let mut decided = self.layout().await?;
+            loop {
+                let (chain, _) = decided.layout.chain_of(position);
+                let has = chain.units.len();
+                let needed = usize::from(decided.layout.settings.needed());
+                if has >= needed {
+                    return Ok(());
+                }
+                let why = || {
+                    format!(
+                        "position {position} has {has} of the {needed} copies that min-replicas asks for, until healing makes more"
+                    )
+                };
+                backoff.pause(why).await?;
+                decided = self.newest_layout().await?;
+            }
+        })
     }
 
     async fn resolve_within(

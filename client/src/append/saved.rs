@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use milonga_wire::{Position, Session, Span, Term};
+use milonga_wire::{Position, Session, Span, StreamId, Term};
 
 /// Consecutive records of one append, at the positions of their last token.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -61,6 +61,15 @@ pub struct SavedAppend {
     /// Records of the same input that earlier batches have appended.
     /// [`Log::resume`](crate::Log::resume) adds this to the numbers in `placed`.
     pub before: u64,
+}
+
+impl SavedAppend {
+    /// The stream that records join if [`Log::resume_input`](crate::Log::resume_input) appends
+    /// them. A certificate that is limited to other streams cannot append them.
+    pub fn resume_stream(&self) -> StreamId {
+        let name = format!("resumed/{}-{}.{}", self.session, self.request, self.first);
+        StreamId::of_name(&name)
+    }
 }
 
 /// The outcome of one record.

@@ -92,7 +92,7 @@ pub fn reappend_records<'a>(
                         let streams: Vec<_> = head.streams.iter().map(|link| link.stream).collect();
                         let payload = payload.into_bytes();
                         if wanted(&streams, &payload) {
-                            log.append_as(head.stamp, payload, &streams).await?;
+                            log.append_as(head.stamp, &[payload], &streams).await?;
                             count += 1;
                         }
                     }

@@ -109,6 +109,26 @@ impl LineReader {
     }
 }
 
+/// Says which lines of an input are in the log: the first `before`, and those with the ascending
+/// indexes `later`. A count alone would mislead, since a batch may survive with gaps.
+pub(super) fn lines_in_log(before: u64, later: impl Iterator<Item = u64>) -> String {
+    let mut ranges = Vec::from_iter((before > 0).then_some(0..before));
+    for index in later {
+        match ranges.last_mut() {
+            Some(last) if last.end == index => last.end += 1,
+            Some(_) | None => ranges.push(index..index + 1),
+        }
+    }
+    if ranges.is_empty() {
+        return "no line is in the log".to_owned();
+    }
+    let texts = ranges.iter().map(|range| match range.start + 1 {
+        only if only == range.end => format!("line {only}"),
+        first => format!("lines {first} to {}", range.end),
+    });
+    format!("the log has {}", texts.collect::<Vec<_>>().join(", "))
+}
+
 /// The error for an input with fewer lines than the log has of it already.
 pub(super) fn short_input(lines: u64) -> Failure {
     Failure::failed(format!(
@@ -130,6 +150,12 @@ mod tests {
         assert_eq!(first.len(), BATCH_LINES);
         assert_eq!(first.len() + second.len(), 4_999);
         assert!(third.is_empty());
+    }
+
+    #[test]
+    fn gaps_in_a_batch_are_named() {
+        let text = lines_in_log(2, [2, 4, 6, 7].into_iter());
+        assert_eq!(text, "the log has lines 1 to 3, line 5, lines 7 to 8");
     }
 
     fn of(text: Vec<u8>, skip: u64) -> LineReader {

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::context::CommandContext;
 use super::encoding::{ByteEncoding, encode};
 use super::input::given_value;
-use super::lines::read_ahead;
+use super::lines::{lines_in_log, read_ahead};
 use super::lock::this_process;
 use super::object::{check_not_removed, open_user_object, unless_removed};
 use crate::failure::{Failure, FailureKind, Outcome};
@@ -263,16 +263,12 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
             let records: Vec<Bytes> = records.collect::<Result<_, _>>()?;
             let streams = [queue.stream()];
             let appended = queue.log().append_in_order(&records, &streams).await;
-            match &appended {
-                Ok(_) => pushed += records.len(),
-                Err(AppendError::NotAppended { .. }) => {}
-                Err(
-                    AppendError::Partly { positions, .. } | AppendError::Unknown { positions, .. },
-                ) => {
-                    pushed += positions.iter().flatten().count();
-                }
-            }
-            appended.map_err(push_failure)
+            let before = pushed as u64;
+            pushed += match &appended {
+                Ok(_) => records.len(),
+                Err(error) => error.positions().iter().flatten().count(),
+            };
+            appended.map_err(|error| push_failure(error, before))
         };
         let appended = appended.await;
         appended.map_err(|why| why.about(format!("stopped after {pushed} elements")))?;
@@ -285,15 +281,22 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
     })
 }
 
-fn push_failure(error: AppendError) -> Failure {
+/// The failure of a batch that followed `before` lines of the input.
+fn push_failure(error: AppendError, before: u64) -> Failure {
     match error {
-        AppendError::NotAppended { why } | AppendError::Partly { why, .. } => why.into(),
-        AppendError::Unknown { saved, why, .. } => Failure::new(
-            FailureKind::Unknown,
-            format!(
-                "the outcome of the next ones is unknown: {why}; `milonga log append --resume {saved}`, without input, counts those that were pushed; then push the lines after them"
-            ),
-        ),
+        AppendError::NotAppended { why } => why.into(),
+        AppendError::Partly { positions, why } => {
+            let numbered = (before..).zip(positions);
+            let lines = numbered.filter_map(|(line, position)| position.map(|_| line));
+            Failure::from(why).about(lines_in_log(before, lines))
+        }
+        AppendError::Unknown { mut saved, why, .. } => {
+            saved.before += before;
+            let text = format!(
+                "the outcome of the next ones is unknown: {why}; `milonga log append --resume {saved}`, without input, says which of them were pushed; then push the other lines"
+            );
+            Failure::new(FailureKind::Unknown, text)
+        }
     }
 }
 

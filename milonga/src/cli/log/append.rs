@@ -1,22 +1,24 @@
 //! `milonga log append`: one record, or the lines of a file in order, and the outcome of an
 //! interrupted append.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use milonga_client::{
-    AppendError, EntryKind, Log, Position, Producer, RecordOutcome, SavedAppend, control,
+    AppendError, Log, Position, Producer, RecordOutcome, ResumeError, ResumedInput, SavedAppend,
+    control,
 };
-use milonga_wire::{Span, StreamId, Term};
+use milonga_wire::StreamId;
 use serde::Serialize;
 
 use crate::cli::arguments::StreamArgument;
 use crate::cli::context::CommandContext;
 use crate::cli::input::given_value;
-use crate::cli::lines::{read_ahead, short_input};
+use crate::cli::lines::{lines_in_log, read_ahead, short_input};
 use crate::entry::check_not_internal;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::progress;
+use crate::output::{notice, progress};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("input").args(["data", "lines"]))]
@@ -44,306 +46,318 @@ struct AppendSummary {
     outcome: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stamp: Option<String>,
-    /// The stamp being resumed. Records appended by a resume are found again by the same stamp.
-    #[serde(skip)]
-    resumes: Option<String>,
-    /// The `--stream` flags that a resume needs: a stamp has no streams.
-    #[serde(skip)]
-    stream_flags: String,
-    /// True if the certificate does not permit the stream of a resume.
-    #[serde(skip)]
-    is_resume_forbidden: bool,
+    /// After a resume, the outcome of each record that was in doubt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    records: Vec<ResumedRecord>,
 }
 
-/// Stream of the records that resumes of this stamp append.
-fn resume_stream(stamp: &SavedAppend) -> StreamId {
-    let (session, request, first) = (stamp.session, stamp.request, stamp.first);
-    StreamId::of_name(&format!("resumed/{session}-{request}.{first}"))
+/// The outcome of a record that was in doubt.
+#[derive(Clone, Debug, Serialize)]
+struct ResumedRecord {
+    /// Its number in the input, from 0.
+    record: u64,
+    outcome: &'static str,
+    position: Option<Position>,
+}
+
+/// The way of the input's lines into the log.
+enum LineWriter {
+    New(Producer),
+    Resumed(ResumedInput),
+}
+
+/// An input that is being appended.
+struct InputAppend<'a> {
+    arguments: &'a AppendArguments,
+    log: &'a Log,
+    writer: LineWriter,
+    /// The lines up to this number are in the log.
+    lines_done: u64,
+    summary: AppendSummary,
 }
 
 impl AppendArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        if self.data.is_none() && self.lines.is_none() && self.resume.is_none() {
+        let has_input = self.data.is_some() || self.lines.is_some();
+        if !has_input && self.resume.is_none() {
             return Err(Failure::usage(
                 "nothing to append; expected DATA or --lines FILE; try `milonga log append --help`",
             ));
         }
         crate::output::ignore_closed_stdout();
-        check_not_internal(&self.stream_ids())?;
+        let streams: Vec<StreamId> = self.streams.iter().map(|stream| stream.0).collect();
+        check_not_internal(&streams)?;
         let log = context.cluster.connect()?;
-        let mut done = AppendSummary {
-            stream_flags: self.streams.iter().map(StreamArgument::flag).collect(),
-            ..AppendSummary::default()
+        let (lines_done, writer) = match &self.resume {
+            None => (0, LineWriter::New(log.producer(&streams))),
+            Some(stamp) if !has_input => return print_outcome(context, &log, stamp).await,
+            Some(stamp) => {
+                let input = log.resume_input(stamp, &streams).await;
+                let input = input.map_err(|error| resume_failure(error, stamp))?;
+                (input.first_missing(), LineWriter::Resumed(input))
+            }
         };
-        let skip = match &self.resume {
-            Some(stamp) => match done.resume(&log, stamp).await? {
-                lines if self.has_input() => lines + done.resumed_before(&log, stamp).await?,
-                _ => return done.end(context, &log, stamp).await,
-            },
-            None => 0,
+        let mut append = InputAppend {
+            arguments: &self,
+            log: &log,
+            writer,
+            lines_done,
+            summary: AppendSummary::default(),
         };
         let names: Vec<String> = self
             .streams
             .iter()
             .filter_map(StreamArgument::name)
             .collect();
-        done.is_resume_forbidden = self
-            .resume
-            .as_ref()
-            .is_some_and(|stamp| !log.caller().may_write_to(resume_stream(stamp)));
-        let (outcome, _) = tokio::join!(
-            self.append(&log, skip, &mut done),
-            control::name_streams(&log, &names)
-        );
+        let (outcome, _) = tokio::join!(append.append_all(), control::name_streams(&log, &names));
+        let summary = append.finish();
         match outcome {
-            Ok(()) => context.output.one(&done, || done.text()),
-            Err(failure) if done.has_results() => {
-                context.output.detail(&done);
+            Ok(()) => context.output.one(&summary, || summary.text()),
+            Err(failure) => {
+                if summary.stamp.is_some() || summary.appended > 0 {
+                    context.output.detail(&summary);
+                }
                 Err(failure)
             }
-            Err(failure) => Err(failure),
         }
     }
 
-    fn stream_ids(&self) -> Vec<StreamId> {
-        self.streams.iter().map(|stream| stream.0).collect()
+    /// The advice to continue with `stamp`, which does not name the streams itself.
+    fn resume_advice(&self, stamp: &SavedAppend) -> String {
+        let flags: String = self.streams.iter().map(StreamArgument::flag).collect();
+        format!("try `milonga log append --resume {stamp}{flags}`, with the same input to continue")
+    }
+}
+
+impl InputAppend<'_> {
+    /// Appends the lines of the input that are not in the log.
+    async fn append_all(&mut self) -> Outcome {
+        match (&self.arguments.data, &self.arguments.lines, self.lines_done) {
+            (_, Some(file), _) => self.append_file(file).await,
+            (Some(data), None, 0) => self.append_batch(&[given_value(data.clone())?]).await,
+            (Some(_), None, 1) | (None, None, _) => Ok(()),
+            (Some(_), None, lines) => Err(short_input(lines)),
+        }
     }
 
-    fn has_input(&self) -> bool {
-        self.data.is_some() || self.lines.is_some()
+    async fn append_file(&mut self, file: &Path) -> Outcome {
+        let mut batches = read_ahead(file, self.lines_done)?;
+        let bar = progress(None, "records");
+        let shutdown = crate::serve::catch_signals()?;
+        let mut ending = std::pin::pin!(shutdown.requested(&self.log.host().tasks));
+        let ended = loop {
+            let batch = tokio::select! {
+                biased;
+                signal = &mut ending => break Err(self.interrupted(signal)),
+                batch = batches.recv() => batch,
+            };
+            let batch = match batch {
+                None => break Ok(()),
+                Some(Err(failure)) => break Err(failure),
+                Some(Ok(batch)) => batch,
+            };
+            // Finish the batch in flight, so that its outcome is known.
+            let signal = {
+                let mut work = std::pin::pin!(self.append_batch(&batch));
+                tokio::select! {
+                    biased;
+                    outcome = &mut work => { outcome?; None }
+                    signal = &mut ending => { work.await?; Some(signal) }
+                }
+            };
+            bar.set_position(self.lines_done);
+            if let Some(signal) = signal {
+                break Err(self.interrupted(signal));
+            }
+        };
+        bar.finish_and_clear();
+        ended.map_err(|failure| match self.lines_done {
+            0 => failure,
+            lines => failure.about(format!("stopped after {lines} lines, which are in the log")),
+        })
     }
 
-    /// Appends the input after its first `skip` lines.
-    async fn append(self, log: &Log, skip: u64, done: &mut AppendSummary) -> Outcome {
-        let mut streams = self.stream_ids();
-        streams.extend(self.resume.iter().map(resume_stream));
-        let mut producer = log.producer(&streams);
-        let mut before = skip;
-        match (self.data, self.lines) {
-            (Some(data), _) if skip == 0 => {
-                let record = given_value(data)?;
-                done.batch(&mut producer, &[record], &mut before).await
+    /// A signal before the end of the input.
+    fn interrupted(&self, signal: &str) -> Failure {
+        Failure::failed(match &self.arguments.resume {
+            Some(stamp) => format!("{signal}; {}", self.arguments.resume_advice(stamp)),
+            None => format!(
+                "{signal}; nothing else was appended; to continue, append the remaining lines"
+            ),
+        })
+    }
+
+    async fn append_batch(&mut self, lines: &[Bytes]) -> Outcome {
+        self.check_may_resume()?;
+        let appended = match &mut self.writer {
+            LineWriter::Resumed(input) => input.append(self.lines_done, lines).await,
+            LineWriter::New(producer) => {
+                let appended = producer.append(lines).await;
+                match &appended {
+                    Ok(positions) => self.summary.note(positions.iter().copied()),
+                    Err(error) => self
+                        .summary
+                        .note(error.positions().iter().flatten().copied()),
+                }
+                appended.map(drop)
             }
-            (_, Some(file)) => {
-                let mut batches = read_ahead(&file, skip)?;
-                let bar = progress(None, "records");
-                let shutdown = crate::serve::catch_signals()?;
-                let mut ending = std::pin::pin!(shutdown.requested(&log.host().tasks));
-                let ended = loop {
-                    let batch = tokio::select! {
-                        biased;
-                        signal = &mut ending => break Err(interrupted(signal)),
-                        batch = batches.recv() => batch,
-                    };
-                    let batch = match batch {
-                        None => break Ok(()),
-                        Some(Err(failure)) => break Err(failure),
-                        Some(Ok(batch)) => batch,
-                    };
-                    // Finish the batch in flight, so that its outcome is known.
-                    let signal = {
-                        let mut work =
-                            std::pin::pin!(done.batch(&mut producer, &batch, &mut before));
-                        tokio::select! {
-                            biased;
-                            outcome = &mut work => { outcome?; None }
-                            signal = &mut ending => { work.await?; Some(signal) }
-                        }
-                    };
-                    bar.set_position(done.appended);
-                    if let Some(signal) = signal {
-                        break Err(interrupted(signal));
-                    }
-                };
-                bar.finish_and_clear();
-                ended.map_err(|failure| match before {
-                    0 => failure,
-                    lines => {
-                        failure.about(format!("stopped after {lines} lines, which are in the log"))
-                    }
-                })
+        };
+        appended.map_err(|error| self.append_failure(error))?;
+        self.lines_done += lines.len() as u64;
+        Ok(())
+    }
+
+    /// Refuses to continue if the certificate does not permit the stream of resumed records.
+    fn check_may_resume(&self) -> Outcome {
+        if let LineWriter::Resumed(input) = &self.writer
+            && let Some(stamp) = &self.arguments.resume
+            && !self.log.caller().may_write_to(stamp.resume_stream())
+        {
+            let records = input.positions().map(|(record, _)| record);
+            return Err(Failure::failed(format!(
+                "this certificate is limited to streams; {}; append the others without --resume",
+                lines_in_log(input.doubtful().start, records)
+            )));
+        }
+        Ok(())
+    }
+
+    fn append_failure(&mut self, error: AppendError) -> Failure {
+        match (error, &self.arguments.resume) {
+            (AppendError::Unknown { mut saved, why, .. }, resumed) => {
+                saved.before += self.lines_done;
+                // Records that a resume appends are found again by the original stamp.
+                let stamp = resumed.as_ref().unwrap_or(&saved);
+                self.summary.outcome = Some("unknown");
+                self.summary.stamp = Some(stamp.to_string());
+                let advice = self.arguments.resume_advice(stamp);
+                let text = format!("the outcome of the append is unknown: {why}; {advice}");
+                Failure::new(FailureKind::Unknown, text)
             }
-            (Some(_), None) if skip > 1 => Err(short_input(skip)),
-            (_, None) => Ok(()),
+            (error, Some(_)) => {
+                Failure::from(error).about("the resume is unfinished, and can be repeated")
+            }
+            (error, None) if self.summary.appended == 0 => error.into(),
+            (error, None) => {
+                let numbered = (self.lines_done..).zip(error.positions());
+                let records = numbered.filter_map(|(record, position)| position.map(|_| record));
+                let lines = lines_in_log(self.lines_done, records);
+                let count = self.summary.appended;
+                Failure::from(error).about(format!("stopped after {count} records ({lines})"))
+            }
+        }
+    }
+
+    fn finish(mut self) -> AppendSummary {
+        if let LineWriter::Resumed(input) = &self.writer {
+            let positions = || input.positions().map(|(_, position)| position);
+            self.summary.note(positions());
+            if self.summary.stamp.is_none() {
+                self.summary.records = doubtful_records(input);
+            }
+            if !positions().is_sorted() {
+                notice(
+                    "some lines had survived the interruption without earlier ones, which now lie behind them in the log",
+                );
+            }
+        }
+        self.summary
+    }
+}
+
+/// Prints the outcome of each record of `stamp`, and appends nothing.
+async fn print_outcome(context: &CommandContext, log: &Log, stamp: &SavedAppend) -> Outcome {
+    let records = find_outcomes(log, stamp).await;
+    let records = records.map_err(|error| resume_failure(error, stamp))?;
+    let saved = records.len() as u64;
+    let mut summary = AppendSummary::default();
+    summary.note(records.iter().filter_map(|record| record.position));
+    let missing = saved - summary.appended;
+    let outcome = match (summary.appended, missing) {
+        (_, 0) => "appended",
+        (0, _) => "not appended",
+        _ => "partly appended",
+    };
+    summary.outcome = Some(outcome);
+    summary.records = records;
+    context.output.one(&summary, || {
+        let mut text = format!("{outcome}: {} of {saved} records", summary.appended);
+        if summary.appended > 0 && missing > 0 {
+            text.extend(summary.records.iter().map(|record| format!("\n{record}")));
+        }
+        text
+    })?;
+    if missing == 0 {
+        return Ok(());
+    }
+    Err(Failure::not_found(format!(
+        "{missing} of {saved} records are not in the log and never will be; append them again"
+    )))
+}
+
+async fn find_outcomes(log: &Log, stamp: &SavedAppend) -> Result<Vec<ResumedRecord>, ResumeError> {
+    let mut records = vec![];
+    for (record, outcome) in log.resume(stamp).await? {
+        records.push(match outcome {
+            RecordOutcome::Appended(position) => ResumedRecord::new(record, Some(position)),
+            RecordOutcome::NotAppended => ResumedRecord::new(record, None),
+            RecordOutcome::Unknown => return Err(ResumeError::RecordUnknown(record)),
+        });
+    }
+    if records.iter().all(|record| record.position.is_some()) {
+        return Ok(records);
+    }
+    // A resume with input may have appended the others since.
+    match log.resume_input(stamp, &[]).await {
+        Ok(input) => Ok(doubtful_records(&input)),
+        Err(ResumeError::Unordered) => Ok(records),
+        Err(error) => Err(error),
+    }
+}
+
+fn doubtful_records(input: &ResumedInput) -> Vec<ResumedRecord> {
+    input
+        .doubtful()
+        .map(|record| ResumedRecord::new(record, input.position_of(record)))
+        .collect()
+}
+
+fn resume_failure(error: ResumeError, stamp: &SavedAppend) -> Failure {
+    match error {
+        ResumeError::Unavailable(why) => why.into(),
+        ResumeError::Unordered => Failure::usage(error.to_string()),
+        ResumeError::RecordUnknown(_) | ResumeError::ResumeUnknown(_) => Failure::new(
+            FailureKind::Unknown,
+            format!("{error}; the stamp is {stamp}"),
+        ),
+    }
+}
+
+impl ResumedRecord {
+    fn new(record: u64, position: Option<Position>) -> Self {
+        Self {
+            record,
+            outcome: position.map_or("not appended", |_| "appended"),
+            position,
         }
     }
 }
 
-/// A lower bound of the positions that were issued after those of `saved`, up to the term `newest`.
-/// A later term may have started below the saved positions.
-async fn lowest_issued_after(log: &Log, saved: &SavedAppend, newest: Term) -> Position {
-    let tokens = saved.placed.iter().map(|it| (it.term, it.first));
-    let (term, first) = tokens.max().unwrap_or_default();
-    if term == newest {
-        return first;
+impl fmt::Display for ResumedRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}: {}", self.record + 1, self.outcome)?;
+        self.position
+            .map_or(Ok(()), |position| write!(f, " at {position}"))
     }
-    let next = log.layout_of(term.next()).await;
-    next.map_or(Position::FIRST, |it| {
-        it.layout.open_segment().start.min(first)
-    })
-}
-
-/// A signal before the end of the input.
-fn interrupted(signal: &str) -> Failure {
-    Failure::failed(format!(
-        "{signal}; nothing else was appended; to continue, append the remaining lines"
-    ))
 }
 
 impl AppendSummary {
-    /// Appends a batch; `before` counts the input lines in the log.
-    async fn batch(
-        &mut self,
-        producer: &mut Producer,
-        lines: &[Bytes],
-        before: &mut u64,
-    ) -> Outcome {
-        if self.is_resume_forbidden {
-            return Err(Failure::failed(format!(
-                "this certificate is limited to streams; skip the first {before} records of the input, and append the others without --resume"
-            )));
+    fn note(&mut self, positions: impl Iterator<Item = Position>) {
+        for Position(position) in positions {
+            self.appended += 1;
+            self.first = Some(self.first.map_or(position, |first| first.min(position)));
+            self.last = self.last.max(Some(position));
         }
-        match producer.append(lines).await {
-            Ok(positions) => {
-                for position in positions {
-                    self.note(position);
-                }
-                *before += lines.len() as u64;
-                Ok(())
-            }
-            Err(error) => {
-                let positions = match &error {
-                    AppendError::NotAppended { .. } => &[][..],
-                    AppendError::Partly { positions, .. }
-                    | AppendError::Unknown { positions, .. } => positions,
-                };
-                positions
-                    .iter()
-                    .flatten()
-                    .for_each(|position| self.note(*position));
-                Err(self.append_failure(error, *before))
-            }
-        }
-    }
-
-    /// Tells whether there is more to print than the error.
-    fn has_results(&self) -> bool {
-        self.stamp.is_some() || self.appended > 0
-    }
-
-    fn note(&mut self, position: Position) {
-        self.appended += 1;
-        self.first = Some(self.first.map_or(position.0, |first| first.min(position.0)));
-        self.last = Some(self.last.map_or(position.0, |last| last.max(position.0)));
-    }
-
-    fn append_failure(&mut self, error: AppendError, before: u64) -> Failure {
-        let AppendError::Unknown { mut saved, why, .. } = error else {
-            let failure = Failure::from(error);
-            return match self.appended {
-                0 => failure,
-                appended => failure.about(format!("stopped after {appended} records")),
-            };
-        };
-        saved.before += before;
-        let stamp = self.resumes.clone().unwrap_or_else(|| saved.to_string());
-        self.outcome = Some("unknown");
-        self.stamp = Some(stamp.clone());
-        Failure::new(
-            FailureKind::Unknown,
-            format!(
-                "the outcome of the append is unknown: {why}; try `milonga log append --resume {stamp}{}`, with the same input to continue",
-                self.stream_flags
-            ),
-        )
-    }
-
-    /// Resolves the saved records and returns the number of input lines in the log.
-    async fn resume(&mut self, log: &Log, stamp: &SavedAppend) -> Outcome<u64> {
-        let outcomes = log.resume(stamp).await?;
-        let (mut missing, mut behind) = (None, 0);
-        for (record, outcome) in outcomes {
-            match outcome {
-                RecordOutcome::Appended(position) => {
-                    self.note(position);
-                    behind = record + 1;
-                }
-                RecordOutcome::NotAppended => missing = missing.or(Some(record)),
-                RecordOutcome::Unknown => {
-                    self.outcome = Some("unknown");
-                    self.stamp = Some(stamp.to_string());
-                    return Err(Failure::new(
-                        FailureKind::Unknown,
-                        format!(
-                            "the outcome of record {record} cannot be found: it was trimmed, or lost on every unit; the stamp is {stamp}"
-                        ),
-                    ));
-                }
-            }
-        }
-        Ok(missing.unwrap_or(behind))
-    }
-
-    /// Counts the missing records that earlier resumes of this stamp appended. They have a stream
-    /// of their own, in order, so that repeated resumes append each record once.
-    async fn resumed_before(&mut self, log: &Log, stamp: &SavedAppend) -> Outcome<u64> {
-        self.resumes = Some(stamp.to_string());
-        let stream = resume_stream(stamp);
-        let end = log.end_of(&[stream]).await?;
-        // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
-        let lowest = lowest_issued_after(log, stamp, end.term).await;
-        let span = Span::new(log.trimmed().await?.min(lowest), end.counter);
-        let last = end.streams.first().map(|link| &link.backpointers);
-        let mut found = 0;
-        for entry in log.read_stream(stream, span, last).await? {
-            match entry.kind {
-                EntryKind::Data { .. } => {
-                    self.note(entry.position);
-                    found += 1;
-                }
-                EntryKind::Junk { .. } => {}
-                EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {
-                    return Err(Failure::new(
-                        FailureKind::Unknown,
-                        format!(
-                            "the records of an earlier resume cannot be found: position {} is trimmed or lost; the stamp is {stamp}",
-                            entry.position
-                        ),
-                    ));
-                }
-            }
-        }
-        Ok(found)
-    }
-
-    /// Prints the outcome of a resume without input.
-    async fn end(mut self, context: &CommandContext, log: &Log, stamp: &SavedAppend) -> Outcome {
-        let saved: u64 = stamp
-            .placed
-            .iter()
-            .map(|placed| u64::from(placed.count))
-            .sum();
-        if self.appended < saved {
-            // A resume with input may have appended them, and later lines.
-            self.resumed_before(log, stamp).await?;
-            self.appended = self.appended.min(saved);
-        }
-        let outcome = match self.appended {
-            0 => "not appended",
-            appended if appended == saved => "appended",
-            _ => "partly appended",
-        };
-        self.outcome = Some(outcome);
-        context.output.one(&self, || {
-            format!("{outcome}: {} of {saved} records", self.appended)
-        })?;
-        if self.appended == saved {
-            return Ok(());
-        }
-        let missing = saved - self.appended;
-        Err(Failure::not_found(format!(
-            "{missing} of {saved} records are not in the log and never will be; append them again"
-        )))
     }
 
     fn text(&self) -> String {
