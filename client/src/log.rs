@@ -84,6 +84,8 @@ pub(crate) struct LogState {
     checked_term: AtomicU64,
     /// Set while this client restores full replication.
     pub(crate) maintaining: AtomicBool,
+    /// The last time at which too few units answered for any new term, and the term then.
+    pub(crate) outage_seen: Mutex<Option<(Term, Moment)>>,
     /// Time of the last report of a suspect.
     suspect_reported: Mutex<Option<Moment>>,
     /// Time of the last report of damage.
@@ -129,6 +131,7 @@ impl Log {
             changes: ChangeHistory::default(),
             checked_term: AtomicU64::new(u64::MAX),
             maintaining: AtomicBool::new(false),
+            outage_seen: Mutex::new(None),
             suspect_reported: Mutex::new(None),
             damage_reported: Mutex::new(None),
             reads_begun: AtomicU64::new(0),

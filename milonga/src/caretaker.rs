@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use metrics::{describe_gauge, gauge};
-use milonga_client::control::{CheckOutcome, ClusterWatchdog};
+use milonga_client::control::{CheckOutcome, ClusterWatchdog, replace_slow_units};
 use milonga_client::{Log, Options};
 use milonga_host::{Clock, CredentialFiles, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
@@ -107,6 +107,7 @@ impl Caretaker {
         tokio::join!(
             biased;
             restart_after_panic(&clock, async || self.supervise().await),
+            restart_after_panic(&clock, async || replace_slow_units(&log).await),
             restart_after_panic(&clock, retention),
             restart_after_panic(&clock, async || export_status(&log).await)
         );

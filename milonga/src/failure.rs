@@ -248,6 +248,7 @@ impl From<ChangeError> for Failure {
             | ChangeError::Layouts(_)
             | ChangeError::NoSequencer(_)
             | ChangeError::Outranked
+            | ChangeError::LayoutsForgotten { .. }
             | ChangeError::Copy(_)
             | ChangeError::Unconfirmed(_)
             | ChangeError::Unproved(_)

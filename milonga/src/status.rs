@@ -22,7 +22,7 @@ use crate::probe::{self, ServerMetrics};
 /// Timeout of a server's description, and of the confirmation of the end.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Codes of the issues that stop the log until a server is back, or is given up.
-const OUTAGES: [&str; 3] = ["no-end", "chain-down", "waits"];
+const OUTAGES: [&str; 4] = ["no-end", "chain-down", "waits", "too-few-units"];
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ClusterStatus {

@@ -158,8 +158,15 @@ async fn metrics_follow_the_status_of_the_cluster() {
     // A unit keeps the last bytes that it read; after a scrub, they are of this record.
     dev.run(&["log", "append", &"x".repeat(100_000)]).done();
     dev.run(&["cluster", "set", "min-replicas=2"]).done();
-    dev.run(&["cluster", "remove", "unit", "unit-2", "--now"])
-        .done();
+    dev.run(&[
+        "cluster",
+        "remove",
+        "unit",
+        "unit-2",
+        "--now",
+        "--force-lose-data",
+    ])
+    .done();
     let short = r#"milonga_cluster_issues{code="short-chain"}"#;
 
     shows(

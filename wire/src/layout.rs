@@ -166,8 +166,8 @@ pub struct ClusterSettings {
     /// Units a chain must have for positions to be issued, at most 255. None: the default of
     /// [`ClusterSettings::needed`].
     pub min_replicas: Option<u16>,
-    /// True if a restarted unit whose store shows every batch as synced counts as complete: its
-    /// disk is assumed to be honest.
+    /// True if two restarted units may continue their chain without the others. That loses records
+    /// if their machines came back with older data, so by default the chain waits for all.
     pub trust_restarted: bool,
     /// Places that the units of each chain must cover.
     pub spread: Spread,
@@ -181,7 +181,7 @@ impl ClusterSettings {
         Self {
             replicas,
             min_replicas: None,
-            trust_restarted: true,
+            trust_restarted: false,
             spread: Spread::default(),
             mirror: false,
         }
@@ -333,6 +333,18 @@ impl Layout {
     /// True if clients write to all units at once in this term.
     pub fn is_parallel(&self) -> bool {
         self.open_segment().is_parallel()
+    }
+
+    /// Number of units that the open chains lack, in all, to have `min-replicas` each. No position
+    /// is issued unless it is 0.
+    pub fn replica_shortfall(&self) -> usize {
+        let chains = &self.open_segment().chains;
+        chains.iter().map(|chain| self.shortfall_of(chain)).sum()
+    }
+
+    /// Number of units that `chain` lacks to have `min-replicas`.
+    pub fn shortfall_of(&self, chain: &Chain) -> usize {
+        usize::from(self.settings.needed()).saturating_sub(chain.units.len())
     }
 
     /// Segment that holds `position`.
@@ -657,7 +669,7 @@ pub(crate) mod tests {
             let bytes = postcard::to_stdvec(&settings).unwrap();
             assert_eq!(postcard::from_bytes(&bytes), Ok(settings.clone()));
             let read = postcard::from_bytes::<(u16, bool)>(&bytes);
-            assert_eq!(read == Ok((3 | 2 << 8, true)), former);
+            assert_eq!(read == Ok((3 | 2 << 8, false)), former);
         }
     }
 

@@ -199,7 +199,7 @@ impl Layouts {
         LayoutsError::Relocated(found)
     }
 
-    /// The decided layout of `term`, if any server of a majority still knows it.
+    /// The decided layout of `term`, if a majority answers and any server still knows it.
     pub(crate) async fn decided_at(
         &self,
         term: Term,
@@ -213,10 +213,22 @@ impl Layouts {
         if let Some(error) = failed {
             return Err(error);
         }
-        Ok(answers.into_iter().find_map(|reply| match reply {
+        let layout_in = |reply| match reply {
             LayoutReply::At { decided } => decided.map(|decided| *decided),
             _ => None,
-        }))
+        };
+        let found = answers.into_iter().find_map(layout_in);
+        if found.is_some() || self.known().is_none_or(|known| known.layout.term < term) {
+            return Ok(found);
+        }
+        // The term was decided, so this majority has a server with an older directory (6.2b).
+        let ask = |address| self.calls.layout_at(address, term, LayoutRequest::At);
+        let all: Vec<_> = asked.iter().map(ask).collect();
+        Ok(join_all(all)
+            .await
+            .into_iter()
+            .flatten()
+            .find_map(layout_in))
     }
 
     /// Keeps `decided` if it is newer than the known layout.

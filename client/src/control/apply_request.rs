@@ -13,6 +13,7 @@ use milonga_wire::{Chain, DecidedLayout, Identity, Layout, ServerEntry, ServerKi
 
 use crate::control::drive::{make_layout, reconfigure};
 use crate::control::effect::{is_already_set, took_effect};
+use crate::control::expected_seals::ServerDescriptions;
 use crate::control::finish::recover_closed;
 use crate::control::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
@@ -21,7 +22,7 @@ use crate::control::health::listed_servers;
 use crate::control::lookup::is_named;
 use crate::control::maintenance::return_removed_now;
 use crate::control::plan::{LayoutEdit, PlanError, closed_chains, is_closed_only};
-use crate::control::preview::{ChangePreview, ServerDescriptions, positions_in, preview};
+use crate::control::preview::{ChangePreview, positions_in, preview};
 use crate::control::request::{ChangeRequest, ChangeRequestError};
 use crate::control::translate::translate;
 use crate::control::trimmed_segments::drop_trimmed_segments;
@@ -77,6 +78,8 @@ pub fn apply_request<'a>(
         match request {
             ChangeRequest::Drain { unit } => return drain(log, request, unit, why).await,
             ChangeRequest::Heal => {
+                // Copies need a term whose units all answer.
+                reconfigure(log, why, None).await?;
                 heal_all(log, why).await?;
                 return Ok(log.newest_layout().await?);
             }
@@ -366,6 +369,7 @@ fn explain_refusal(layout: &Layout, change: &LayoutEdit, error: PlanError) -> Ch
     let PlanError::NoCompleteUnit { chain, missing } = &error else {
         return match error {
             PlanError::Refused(why) => ChangeRequestError::Precondition(why),
+            PlanError::TooFewReplicas { .. } => ChangeRequestError::Precondition(error.to_string()),
             error => ChangeRequestError::Change(error.into()),
         };
     };

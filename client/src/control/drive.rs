@@ -36,8 +36,10 @@ use crate::log::Log;
 
 /// Pause between two surveys.
 const PAUSE: Duration = Duration::from_millis(300);
-/// Time given to silent servers while others have just restarted.
-const RESTART_GRACE: Duration = Duration::from_secs(5);
+/// Time given to silent servers while others have just come back. Appends wait meanwhile.
+const RESTART_GRACE: Duration = Duration::from_millis(1_500);
+/// Time for which a client remembers that too few units answered for any new term.
+const OUTAGE_MEMORY: Duration = Duration::from_secs(5);
 /// Time after which returning servers no longer extend [`RESTART_GRACE`].
 const RESTART_GRACE_MAX: Duration = Duration::from_secs(15);
 /// Pause of a proposer after another one came first; it doubles with each attempt.
@@ -99,15 +101,21 @@ async fn reconfigure_once(
     suspect: Option<&ServerName>,
 ) -> Result<Arc<DecidedLayout>, ChangeError> {
     let host = log.host();
+    let began = host.clock.now();
     let (mut known, mut survey) = survey_cluster(log, suspect).await?;
     let term = known.layout.term;
-    let began = host.clock.now();
     let mut waited_since = began;
     // Another proposer may be at work, or the whole cluster may be starting: wait, and look again
     // (H19). Each needed server that comes back gives the others the same time once more, up to a
     // limit.
-    while survey.unfinished_term || survey.servers_returned && survey.lacks_needed_servers() {
-        let timeout = if survey.servers_returned {
+    let outage = *log.shared.outage_seen.lock();
+    let follows_outage =
+        outage.is_some_and(|(of, at)| of == term && began.since(at) < OUTAGE_MEMORY);
+    let expects_more = |survey: &HealthSurvey| {
+        (survey.servers_returned || follows_outage) && survey.lacks_needed_servers()
+    };
+    while survey.unfinished_term || expects_more(&survey) {
+        let timeout = if expects_more(&survey) {
             RESTART_GRACE
         } else {
             Duration::ZERO
@@ -137,10 +145,16 @@ async fn reconfigure_once(
         activate(log, &known, &survey.down).await?;
         return Ok(Arc::new(known));
     }
-    let change = LayoutEdit {
+    let mut change = LayoutEdit {
         heal: true,
         ..LayoutEdit::default()
     };
+    if let Some(error) = survey.missing_units(&known.layout, &change) {
+        *log.shared.outage_seen.lock() = Some((term, host.clock.now()));
+        if let PlanError::TooFewReplicas { .. } = error {
+            change.returning = survey.count_returning(log, &known.layout).await;
+        }
+    }
     make_layout_with(log, term, &change, why, Some(survey)).await
 }
 
@@ -210,15 +224,24 @@ async fn make_layout_with(
             number: highest.map_or(0, |rank| rank.number).saturating_add(1),
             proposer: host.random.id(),
         };
-        own = Some(rank);
         // Seals stop service, so failures are confirmed, and the change is checked, before anything
         // is promised.
         let old = &known.decided.layout;
-        let survey = match &survey {
+        let survey = match &mut survey {
             Some(survey) => survey,
             None => survey.insert(HealthSurvey::collect(log, &known.decided, None).await),
         };
+        let mut is_newest = Ok(());
+        if let Some(doubt) = survey.doubt(old, change) {
+            is_newest = servers::find_forgotten_layouts(log, old, doubt, highest.is_some()).await;
+            if log.is_newer_than(from) {
+                continue;
+            }
+        }
+        survey.add_arrivals(log, change).await;
         survey.check_change(old, change)?;
+        is_newest?;
+        own = Some(rank);
         if let Some(servers) = &change.layout_servers {
             servers::send_history(log, servers, &known.decided).await?;
             stream_names::copy_names(log, servers, old.term).await;

@@ -42,6 +42,14 @@ pub enum ChangeError {
         "this client cannot reach {0}, but the layout servers do not confirm that it is down; nothing was changed; check the network between them"
     )]
     Unconfirmed(String),
+    /// These layout servers are silent, and may know layouts that the others have forgotten. A
+    /// second layout for such a term could issue acknowledged positions again.
+    #[error(
+        "the layout servers that answer cannot prove that they know the newest layout; start {}; \
+         `milonga cluster heal --trust-restarted` goes on without, but loses records if a machine came back with older data",
+        .0.join(", ")
+    )]
+    LayoutsForgotten(Vec<String>),
     /// Other proposers came first in every attempt.
     #[error("other proposers came first {TRIES} times; try again")]
     Outranked,

@@ -16,8 +16,8 @@ use futures_util::future::join;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{
-    ConfirmedEnd, DecidedLayout, Identity, Layout, Position, Segment, ServerEntry, ServerKind,
-    Span, Stripes, UnitRequest, WriteKind,
+    Chain, ConfirmedEnd, DecidedLayout, Identity, Layout, Position, Segment, ServerEntry,
+    ServerKind, Span, Stripes, UnitRequest, WriteKind,
 };
 
 use crate::chain::{ChainClient, UnitContent, closed_end, spans};
@@ -25,7 +25,7 @@ use crate::control::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::drive::make_layout;
 use crate::control::error::ChangeError;
 use crate::control::finish::trim_unit;
-use crate::control::health::{describe_writable, is_empty};
+use crate::control::health::{describe_soon, describe_writable, is_empty};
 use crate::control::plan::{LayoutEdit, closed_chains, is_closed_only};
 use crate::control::seal::can_be_sealed;
 use crate::control::stream_tails::{reaches_below, read_stream_tails, send_streams};
@@ -42,6 +42,8 @@ const BUSY_PAUSE: u32 = 4;
 const PACE_STEPS: u32 = 8;
 /// After this long without progress another client may take the copy over.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while appends wait for the copy.
+const URGENT_CLAIM_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A closed range with too few copies, and the unit that should get one.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -141,33 +143,79 @@ fn has_short_chain(layout: &Layout) -> bool {
 }
 
 /// A unit of closed segments only that can be freed for an open chain, if one lacks a unit and
-/// there is no spare. It joins as a new unit (P8), once others hold its data in as many copies as
-/// now. Units of `failed` do not count as copies.
+/// no spare answers. It joins as a new unit (P8), once others hold its data. Units of `failed` do
+/// not count as copies.
+///
+/// If possible, the data keeps as many copies as it has now. With no more units than replicas that
+/// is never possible. Then it keeps as many as the short chain has units, if appends have stopped,
+/// or if the unit copies it back once it has joined that chain.
 fn find_unit_to_free(layout: &Layout, failed: &BTreeSet<Identity>) -> Option<Identity> {
-    if !has_short_chain(layout) || !layout.spares.is_empty() {
+    let has_spare = layout
+        .spares
+        .iter()
+        .any(|it| !failed.contains(&it.identity));
+    if !has_short_chain(layout) || has_spare {
         return None;
     }
     let replicas = usize::from(layout.settings.replicas);
-    let idle = layout
-        .units
-        .iter()
-        .filter(|unit| is_closed_only(layout, unit));
-    let mut idle = idle
-        .map(|unit| unit.identity)
-        .filter(|unit| !failed.contains(unit));
-    idle.find(|unit| {
+    let open = &layout.open_segment().chains;
+    let short = open.iter().min_by_key(|chain| chain.units.len())?;
+    let fewest_copies = |closed: &Chain| {
+        let gets_copy_back = closed.units.iter().any(|unit| short.units.contains(unit));
+        let is_worth_it =
+            layout.shortfall_of(short) > 0 || gets_copy_back && layout.lost.is_empty();
+        if is_worth_it {
+            short.units.len()
+        } else {
+            replicas
+        }
+    };
+    find_dispensable(layout, failed, |_| replicas)
+        .or_else(|| find_dispensable(layout, failed, fewest_copies))
+}
+
+/// A unit of closed segments only without which each of its chains can keep its number of copies,
+/// or as many as are `enough` for it.
+fn find_dispensable(
+    layout: &Layout,
+    failed: &BTreeSet<Identity>,
+    enough: impl Fn(&Chain) -> usize,
+) -> Option<Identity> {
+    let is_dispensable = |unit: &Identity| {
         let mut without = failed.clone();
         without.insert(*unit);
         let gaps = gaps_without(layout, &without);
         closed_chains(layout).all(|(name, chain, _)| {
             let here = |gap: &&MissingCopy| (gap.segment, gap.chain) == name;
-            let held = chain.units.iter().filter(|held| !failed.contains(held));
-            let held = held.count();
+            let held = chain
+                .units
+                .iter()
+                .filter(|held| !failed.contains(held))
+                .count();
             !chain.units.contains(unit)
                 || !chain.unreachable
-                    && held - 1 + gaps.iter().filter(here).count() >= held.min(replicas)
+                    && held - 1 + gaps.iter().filter(here).count() >= held.min(enough(chain))
         })
-    })
+    };
+    layout
+        .units
+        .iter()
+        .filter(|unit| is_closed_only(layout, unit) && !failed.contains(&unit.identity))
+        .map(|unit| unit.identity)
+        .find(is_dispensable)
+}
+
+/// A spare with an unfinished copy, if an open chain lacks a unit. It can join only after a reset
+/// (P8), and no copy is finished while an open chain waits for a spare.
+async fn find_used_spare(log: &Log, layout: &Layout) -> Option<Identity> {
+    if !may_take_spares(layout) {
+        return None;
+    }
+    let used = join_all(layout.spares.iter().map(|spare| async move {
+        let now = describe_soon(log, spare, ServerKind::LogUnit).await?;
+        (now.identity == spare.identity && !is_empty(&now)).then_some(spare.identity)
+    }));
+    used.await.into_iter().flatten().next()
 }
 
 /// True if every position has as many copies as wanted, and can be read.
@@ -231,8 +279,9 @@ pub(super) async fn heal_scope(
     let failed = find_unnoticed_failures(log, layout).await;
     let (mut list, mut first_error) = (find_survivors(log, layout, &failed).await, None);
     let mut leave = BTreeSet::new();
-    if !any_removed_answers(log, layout).await {
-        leave.extend(find_unit_to_free(layout, &failed));
+    if has_short_chain(layout) && !any_removed_answers(log, layout).await {
+        let used = find_used_spare(log, layout).await;
+        leave.extend(used.or_else(|| find_unit_to_free(layout, &failed)));
     }
     for gap in gaps_without(layout, &failed.union(&leave).copied().collect()) {
         match copy_gap(log, &newest, &gap, scope).await {
@@ -371,7 +420,13 @@ async fn is_unclaimed(log: &Log, layout: &Layout, gap: &MissingCopy) -> bool {
     let chain = &layout.segment_of(gap.segment).chains[gap.chain];
     let chain = log.chain(layout, chain);
     let before = chain.watermark_of(&gap.unit, gap.stripes).await.ok();
-    log.pause(CLAIM_TIMEOUT).await;
+    let is_urgent = layout.shortfall_of(chain.chain) > 0 || layout.replica_shortfall() > 0;
+    let timeout = if is_urgent {
+        URGENT_CLAIM_TIMEOUT
+    } else {
+        CLAIM_TIMEOUT
+    };
+    log.pause(timeout).await;
     let after = chain.watermark_of(&gap.unit, gap.stripes).await.ok();
     before.is_some() && before == after
 }

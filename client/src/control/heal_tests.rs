@@ -6,6 +6,7 @@ use bytes::Bytes;
 use milonga_wire::{Backpointers, Position, Request, Role, StreamId, UnitRequest};
 
 use super::maintenance::maintain;
+use super::request_tests::done;
 use super::tests::{dead, fill_up, numbers, open, records, with_spare};
 use super::*;
 use crate::log::Log;
@@ -47,6 +48,7 @@ async fn a_spare_takes_a_dead_units_place_and_is_copied_to() {
     assert_eq!(heal(&log, "again").await.unwrap(), None);
 
     // It can serve the log alone.
+    done(&log, ChangeRequest::MinReplicas(1)).await;
     dead(&cluster, "u-00");
     fill_up(&log, 50, 55).await;
     dead(&cluster, "u-02");
@@ -487,9 +489,9 @@ async fn a_spare_on_an_empty_directory_is_listed_again() {
 }
 
 /// Found by review: the only unit with a closed range was removed before its copy was listed, and
-/// each attempt was a term that failed. It stays, or there would be one copy.
+/// each attempt was a term that failed. Only afterwards does it return to the open chain.
 #[tokio::test(start_paused = true)]
-async fn the_only_holder_of_a_closed_range_stays_when_it_is_copied() {
+async fn the_only_holder_of_a_closed_range_stays_until_it_is_copied() {
     let cluster = Cluster::new(1, 2, 1);
     let (log, _) = with_spare(&cluster).await;
     fill_up(&log, 0, 10).await;
@@ -515,8 +517,8 @@ async fn the_only_holder_of_a_closed_range_stays_when_it_is_copied() {
     maintain(&log).await;
 
     let layout = cluster.layout();
-    assert_eq!(of_closed(&cluster, 0), ["u-00", "s-0"]);
-    assert_eq!(open(&cluster), ["s-0"]);
+    assert_eq!(of_closed(&cluster, 0), ["s-0", "u-00"]);
+    assert_eq!(open(&cluster), ["s-0", "u-00"]);
     assert!(layout.term.0 < term.0 + 8, "{}", layout.term);
     assert_eq!(records(&log).await, numbers(14));
 }

@@ -44,9 +44,18 @@ pub fn metrics<'a>(
 
 /// True if a server answers soon. Only for servers that nothing depends on.
 pub(super) async fn answers_soon(log: &Log, server: &ServerEntry, kind: ServerKind) -> bool {
+    describe_soon(log, server, kind).await.is_some()
+}
+
+/// The description of the server at the address of `server`, if it comes soon.
+pub(super) async fn describe_soon(
+    log: &Log,
+    server: &ServerEntry,
+    kind: ServerKind,
+) -> Option<ServerDescription> {
     let description = pin!(log.calls.describe(server, kind));
     let soon = within_short_timeout(log, server, kind, description).await;
-    soon.is_some_and(|description| description.is_ok())
+    soon?.ok()
 }
 
 /// Result of `description`, asked of `server`, if it comes soon. Distant servers get more time.

@@ -6,16 +6,18 @@
 //! lacks (`sole_copies.rs`). A flapping link costs one such return in that time
 //! ([`crate::Options::return_after`]) at most. While any data of the cluster is missing, no unit is
 //! emptied automatically: it may hold the last copy.
+//!
+//! While a chain is below `min-replicas`, as many units as appends need return without waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use milonga_host::{Moment, join_all};
+use milonga_host::{Host, Moment, join_all};
 use milonga_wire::{Identity, Layout, ServerEntry, ServerKind, Span, Term};
 
 use crate::control::drive;
 use crate::control::heal::{CopyScope, heal_scope, needs_healing};
-use crate::control::health::{describe_writable, is_empty};
+use crate::control::health::{describe_soon, describe_writable, is_empty};
 use crate::control::plan::LayoutEdit;
 use crate::control::reset::{ResetError, reset_unit};
 use crate::control::sole_copies::describe_sound;
@@ -37,6 +39,8 @@ const RETURNS_MAX: u32 = 5;
 const STAYS: u32 = 2;
 /// The longest pause between two checks of a removed unit that answers.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Interval at which a pause looks at the newest known layout.
+const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// True if [`maintain`] has something to do.
 pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
@@ -45,6 +49,51 @@ pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
 
 /// Heals until nothing more can be done.
 pub(crate) async fn maintain(log: &Log) {
+    // Appends must not wait for a copy, which may take hours.
+    tokio::select! {
+        biased;
+        () = heal_and_return(log) => {}
+        () = refill_stopped_chains(log) => {}
+    }
+}
+
+/// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
+async fn refill_stopped_chains(log: &Log) {
+    loop {
+        if let Some(known) = log.shared.layouts.known()
+            && known.layout.replica_shortfall() > 0
+        {
+            let began = log.host().clock.now();
+            relist_spares(log, &known.layout).await;
+            if !return_removed_while(log, |layout| layout.replica_shortfall() > 0).await {
+                // A comparison with the log may have been long, and is not repeated at once.
+                log.pause(log.host().clock.now().since(began)).await;
+            }
+        }
+        log.pause(WAKE_INTERVAL).await;
+    }
+}
+
+/// Waits for about `time`, or until a later term than `term` is known: that may have other needs.
+async fn pause_in_term(log: &Log, term: Term, time: Duration) {
+    let Host { clock, random, .. } = log.host();
+    let until = clock.now().plus(random.jittered(time));
+    loop {
+        log.pause(WAKE_INTERVAL).await;
+        if clock.now() >= until || log.is_newer_than(term) {
+            return;
+        }
+    }
+}
+
+async fn heal_and_return(log: &Log) {
+    let known_term = || {
+        log.shared
+            .layouts
+            .known()
+            .map_or(Term::GENESIS, |it| it.layout.term)
+    };
+    let mut term = known_term();
     let clock = &log.host().clock;
     let mut pause = PAUSE_MIN;
     let mut answering_since = BTreeMap::new();
@@ -52,7 +101,11 @@ pub(crate) async fn maintain(log: &Log) {
     let longest = log.options.return_after.saturating_mul(1 << RETURNS_MAX);
     let limit = longest.saturating_mul(2).saturating_add(TIME_MAX);
     while pause <= PAUSE_MAX && clock.now().since(began) < limit {
-        log.pause(pause).await;
+        pause_in_term(log, term, pause).await;
+        if log.is_newer_than(term) {
+            term = known_term();
+            pause = PAUSE_MIN;
+        }
         let healed = heal_scope(
             log,
             "the cluster was under-replicated",
@@ -116,6 +169,7 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
 /// address is not ours to empty.
 async fn removed_that_answer<'a>(log: &Log, layout: &'a Layout) -> Vec<&'a ServerEntry> {
     let answers = join_all(layout.removed.iter().map(|unit| async move {
+        describe_soon(log, unit, ServerKind::LogUnit).await?;
         let description = describe_writable(log, unit, layout.term).await?;
         (description.identity == unit.identity || is_empty(&description)).then_some(unit)
     }));
@@ -125,8 +179,8 @@ async fn removed_that_answer<'a>(log: &Log, layout: &'a Layout) -> Vec<&'a Serve
 /// Lists spares whose directories were replaced by empty ones, as the new units that they are.
 async fn relist_spares(log: &Log, layout: &Layout) {
     for spare in &layout.spares {
-        let description = log.calls.describe(spare, ServerKind::LogUnit).await;
-        if description.is_ok_and(|now| now.identity != spare.identity && is_empty(&now))
+        let description = describe_soon(log, spare, ServerKind::LogUnit).await;
+        if description.is_some_and(|now| now.identity != spare.identity && is_empty(&now))
             && let Err(error) = reset_and_list(log, spare).await
         {
             tracing::info!(%error, unit = %spare.name, "a spare has a new identity, and could not be listed yet");
@@ -168,12 +222,26 @@ fn return_reason(unit: &ServerEntry) -> String {
 
 /// Returns all removed units that answer now, without waiting. True if any returned.
 pub(super) async fn return_removed_now(log: &Log) -> bool {
+    return_removed_while(log, |_| true).await
+}
+
+/// Returns removed units that answer now, for as long as the newest layout `needs_more`. True if
+/// any returned.
+async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> bool {
     let Ok(known) = log.shared.layouts.read().await else {
         return false;
     };
     let layout = &known.decided.layout;
     let mut any = false;
     for unit in removed_that_answer(log, layout).await {
+        if !log
+            .shared
+            .layouts
+            .known()
+            .is_some_and(|now| needs_more(&now.layout))
+        {
+            break;
+        }
         if may_hold_missed_data(log, layout, unit).await {
             continue;
         }
@@ -207,6 +275,12 @@ async fn reset_and_list(
     unit: &ServerEntry,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let reset = reset_unit(log, &unit.address, Some(unit.identity), false).await?;
+    let newest = log.shared.layouts.read().await?.decided.layout;
+    let mut waiting = newest.removed.iter().chain(&newest.spares);
+    if !waiting.any(|it| it.identity == unit.identity) {
+        // Another client has listed it, or an operator has dismissed it.
+        return Ok(());
+    }
     let change = LayoutEdit {
         spares: vec![reset.unit],
         // The layout may still list it as a spare, under its old identity.
@@ -214,6 +288,6 @@ async fn reset_and_list(
         heal: true,
         ..LayoutEdit::default()
     };
-    drive::change(log, &change, &return_reason(unit)).await?;
+    drive::make_layout(log, newest.term, &change, &return_reason(unit)).await?;
     Ok(())
 }

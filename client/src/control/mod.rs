@@ -9,6 +9,8 @@
 //!   layout servers confirm it, `copies.rs` asks what the units hold, `plan.rs` (pure) computes the
 //!   layout, `drive.rs` gets it decided, `finish.rs` puts it into effect. `genesis.rs` writes the
 //!   first one.
+//! - Supervision: `watchdog.rs` is the caretakers' periodic check, from the answers that `probe.rs`
+//!   collects; `slow_units.rs` replaces units whose disks hold their chains up.
 //! - Change requests: `request.rs` lists them, `lookup.rs` finds the servers that they name,
 //!   `translate.rs` computes the change, `preview.rs` (pure) shows it, `apply_request.rs` makes it,
 //!   `effect.rs` (pure) tells whether it was made.
@@ -28,6 +30,7 @@ mod decide_if_dead;
 mod drive;
 mod effect;
 mod error;
+mod expected_seals;
 mod finish;
 mod genesis;
 mod heal;
@@ -45,6 +48,7 @@ mod request;
 mod reset;
 mod seal;
 mod servers;
+mod slow_units;
 mod sole_copies;
 mod stream_names;
 mod stream_tails;
@@ -73,6 +77,7 @@ pub use relocate::relocate;
 pub use repair::{RepairError, RepairResult, repair};
 pub use reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};
 pub use servers::catch_up;
+pub use slow_units::replace_slow_units;
 pub use sole_copies::{ReappendError, find_sole_copies, reappend_records};
 pub use stream_names::{name_streams, stream_names};
 pub use stream_tails::{streams, streams_below};
@@ -91,6 +96,8 @@ mod heal_tests;
 mod loss_tests;
 #[cfg(test)]
 mod mirror_tests;
+#[cfg(test)]
+mod outage_tests;
 #[cfg(test)]
 mod reach_tests;
 #[cfg(test)]

@@ -7,9 +7,9 @@
 //!   - A mirror is opened above what *all* units of a chain hold: the copier writes the rest again,
 //!     and is the only writer there.
 //! - P2 Every unit of the new open segment is sealed in its term.
-//! - P3 A unit leaves a chain only if a sealed one that stays is complete there; or, if disks are
-//!   trusted, if two restarted ones stay. One alone may have lost what the missing units hold: a
-//!   directory does not show whether it is the newest.
+//! - P3 A unit leaves a chain only if a sealed one that stays is complete there; or, at an operator's
+//!   risk, if two restarted ones stay. Those may have lost what the missing units hold: a directory
+//!   does not show whether it is the newest.
 //! - P4 An open segment in which nothing was written is replaced, not closed; no segment is empty.
 //! - P5 Merging closed segments moves no position: width, and number and order of chains and of
 //!   units are equal.
@@ -27,6 +27,9 @@
 //! - P10 Trimmed segments go to the chains of the open segment only if all their units have the
 //!   trim point, and have learnt the trimmed streams without a restart since (H39); or if an admin
 //!   gives up all other units that knew those streams.
+//! - P11 No change takes an open chain below `min-replicas`, or further below it, unless an admin
+//!   gives data up, or units that answer can join in the next term. Silent units that stay listed
+//!   serve again the moment they return; removed ones must be emptied first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,6 +91,11 @@ pub struct LayoutEdit {
     pub min_replicas: Option<u16>,
     /// True if two restarted units together can vouch for their chain (P3).
     pub trust_restarted: Option<bool>,
+    /// The same for this change alone; the setting stays.
+    pub trusts_once: bool,
+    /// Number of units that answer, and can join the open chains once this term has let them be
+    /// emptied (P11).
+    pub returning: usize,
     /// Places that the units of each chain must cover.
     pub spread: Option<Spread>,
     /// True to take records from another cluster only, false to end that.
@@ -122,6 +130,11 @@ impl LayoutEdit {
     /// True if `unit` leaves its chains, with or without a replacement.
     pub fn leaves(&self, unit: &Identity) -> bool {
         self.leave.contains(unit) || self.replace.contains_key(unit)
+    }
+
+    /// True if an admin accepts the loss of records with this change (P7).
+    pub(super) fn gives_data_up(&self) -> bool {
+        !self.force.is_empty() || !self.lost.is_empty()
     }
 
     /// The new log units.
@@ -191,6 +204,22 @@ pub enum PlanError {
         chain: Vec<String>,
         /// Units that must answer.
         missing: Vec<String>,
+    },
+    /// The change would stop all appends (P11).
+    #[error(
+        "chain {chain} would have {has} of the {needed} units that min-replicas asks for, which stops all appends; \
+         {}add units with `milonga cluster add spare ADDRESS,…`, or accept fewer copies with `milonga cluster set min-replicas={has}`",
+        if silent.is_empty() { String::new() } else { format!("start {}, ", silent.join(" or ")) }
+    )]
+    TooFewReplicas {
+        /// The number of the chain in the refused layout.
+        chain: usize,
+        /// Its units there.
+        has: usize,
+        /// The value of `min-replicas` there.
+        needed: u16,
+        /// Its present units that do not answer.
+        silent: Vec<String>,
     },
     /// A unit that is to join holds entries (P8).
     #[error(
@@ -264,15 +293,7 @@ pub fn next(
         sequencer: sequencer.clone(),
         segments,
         lost: merge_lost(old, change, start, given_up)?,
-        settings: ClusterSettings {
-            replicas: wanted_replicas(old, change),
-            min_replicas: change.min_replicas.or(old.settings.min_replicas),
-            trust_restarted: change
-                .trust_restarted
-                .unwrap_or(old.settings.trust_restarted),
-            spread: change.spread.unwrap_or(old.settings.spread),
-            mirror: change.mirror.unwrap_or(old.settings.mirror),
-        },
+        settings: next_settings(old, change),
         origin,
         ..old.clone()
     };
@@ -294,6 +315,7 @@ pub fn next(
     layout
         .validate()
         .map_err(|invalid| PlanError::Refused(invalid.why))?;
+    check_min_replicas(old, change, seals, &layout)?;
     Ok(layout)
 }
 
@@ -330,8 +352,50 @@ fn removed_units(
     removed
 }
 
-fn wanted_replicas(old: &Layout, change: &LayoutEdit) -> u16 {
-    change.replicas.unwrap_or(old.settings.replicas)
+fn next_settings(old: &Layout, change: &LayoutEdit) -> ClusterSettings {
+    ClusterSettings {
+        replicas: change.replicas.unwrap_or(old.settings.replicas),
+        min_replicas: change.min_replicas.or(old.settings.min_replicas),
+        trust_restarted: change
+            .trust_restarted
+            .unwrap_or(old.settings.trust_restarted),
+        spread: change.spread.unwrap_or(old.settings.spread),
+        mirror: change.mirror.unwrap_or(old.settings.mirror),
+    }
+}
+
+/// P11.
+fn check_min_replicas(
+    old: &Layout,
+    change: &LayoutEdit,
+    seals: &SealAnswers,
+    new: &Layout,
+) -> Result<(), PlanError> {
+    // No unit is emptied while a listed one is silent: it may hold what that one has.
+    let can_empty = new
+        .units
+        .iter()
+        .all(|it| seals.units.contains_key(&it.identity));
+    if change.gives_data_up() || new.replica_shortfall() <= change.returning && can_empty {
+        return Ok(());
+    }
+    for (number, chain) in new.open_segment().chains.iter().enumerate() {
+        let is_same = |other: &&Chain| other.units.iter().any(|unit| chain.units.contains(unit));
+        let before = old.open_segment().chains.iter().find(is_same);
+        if new.shortfall_of(chain) > before.map_or(0, |before| old.shortfall_of(before)) {
+            let silent = before
+                .into_iter()
+                .flat_map(|before| old.units_of(before))
+                .filter(|unit| !seals.units.contains_key(&unit.identity));
+            return Err(PlanError::TooFewReplicas {
+                chain: number,
+                has: chain.units.len(),
+                needed: new.settings.needed(),
+                silent: silent.map(|unit| unit.name.to_string()).collect(),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// The start of the open segment: P1, or the admin's choice.
@@ -426,7 +490,11 @@ fn open_chains(
     for chain in &change.chains {
         chains.push(chain.iter().map(new).collect::<Result<_, _>>()?);
     }
-    if change.heal {
+    // A chain that takes no appends as it is gets spares with any change.
+    let needed = usize::from(next_settings(old, change).needed());
+    let is_stopped =
+        |chain: &&Chain| chain.units.iter().filter(|it| is_sealed(it)).count() < needed;
+    if change.heal || kept.iter().any(is_stopped) && chains.iter().any(|it| it.len() < needed) {
         take_spares(old, change, seals, &mut chains);
     }
     let names = |units: &[Identity]| units.iter().map(|unit| unit_name(old, *unit)).collect();
@@ -473,7 +541,7 @@ fn take_spares(
     let known = listable_units(old, change);
     let spread = change.spread.unwrap_or(old.settings.spread);
     while let Some(chain) = chains.iter_mut().min_by_key(|chain| chain.len())
-        && chain.len() < usize::from(wanted_replicas(old, change))
+        && chain.len() < usize::from(next_settings(old, change).replicas)
     {
         let held: Vec<&ServerEntry> = chain.iter().filter_map(|unit| known.get(unit)).collect();
         let Some(best) = spread.choose(&held, ready.iter().copied()) else {
@@ -832,7 +900,7 @@ fn remaining_units(
     // one must be known to hold everything.
     let has_no_loss = |unit: &Identity| seals.units.get(unit).is_some_and(|sealed| sealed.synced);
     let is_pair = !is_closed
-        && old.settings.trust_restarted
+        && (change.trusts_once || next_settings(old, change).trust_restarted)
         && staying.len() >= 2
         && staying.iter().any(has_no_loss);
     let is_removed =

@@ -5,22 +5,19 @@
 //! chain acknowledged. So its refusals are final, but a change that it allows may still fail
 //! because a unit lost something.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use milonga_wire::{
-    Chain, Identity, Layout, LayoutOrigin, Position, SealReply, ServerDescription, ServerEntry,
-    ServerKind, Span, Stripes,
+    Chain, Identity, Layout, LayoutOrigin, Position, ServerEntry, ServerKind, Span, Stripes,
 };
 use serde::Serialize;
 
 use crate::chain::spans;
+use crate::control::expected_seals::{ServerDescriptions, expected_seals};
 use crate::control::heal::{MissingCopy, gaps_without};
 use crate::control::health::listed_servers;
-use crate::control::plan::{LayoutEdit, PlanError, SealAnswers, closed_chains, lists, next};
+use crate::control::plan::{LayoutEdit, PlanError, next};
 use crate::control::summary;
-
-/// Descriptions of the servers that answer with their listed identity, by identity.
-pub(super) type ServerDescriptions = BTreeMap<Identity, ServerDescription>;
 
 /// The number of complete copies of one chain's part of a segment.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -139,60 +136,6 @@ pub(super) fn preview(
         change: summary::summarize(old, &layout),
         layout,
     })
-}
-
-/// The expected answers to the seals.
-fn expected_seals(
-    layout: &Layout,
-    descriptions: &ServerDescriptions,
-    change: &LayoutEdit,
-) -> SealAnswers {
-    let units = layout
-        .units
-        .iter()
-        .chain(&layout.spares)
-        .chain(change.arrivals());
-    let units = units.filter_map(|unit| {
-        let description = descriptions.get(&unit.identity)?;
-        let segments = layout.segments.iter();
-        let mut listing = segments.filter(|segment| lists(segment, &unit.identity));
-        let sealed = SealReply {
-            identity: unit.identity,
-            incarnation: description.incarnation,
-            end: description.end,
-            trimmed: description.trimmed,
-            member_from: listing.next().map(|segment| segment.start),
-            synced: true,
-            watermark: Position::FIRST,
-            held: vec![],
-            announced: None,
-        };
-        Some((unit.identity, sealed))
-    });
-    let units: BTreeMap<Identity, SealReply> = units.collect();
-    let is_damaged = |unit: &&Identity| {
-        let description = descriptions.get(*unit);
-        description.is_some_and(|description| description.damaged > 0)
-    };
-    let damaged: BTreeSet<Identity> = units.keys().filter(is_damaged).copied().collect();
-    let mut full_copies: BTreeSet<(Position, usize, Identity)> =
-        change.list.iter().copied().collect();
-    for ((start, number), chain, _) in closed_chains(layout) {
-        let answering = chain.units.iter().filter(|unit| units.contains_key(unit));
-        let answering = answering.filter(|unit| !damaged.contains(unit));
-        full_copies.extend(answering.map(|unit| (start, number, *unit)));
-    }
-    // A restarted sequencer has no counter.
-    let counter = descriptions.get(&layout.sequencer.identity);
-    let counter =
-        counter.filter(|description| description.incarnation == layout.sequencer.incarnation);
-    SealAnswers {
-        units,
-        counter: counter.map(|description| description.end),
-        full_copies,
-        damaged,
-        ..SealAnswers::default()
-    }
 }
 
 /// The server that would issue positions.

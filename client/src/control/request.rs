@@ -67,7 +67,7 @@ pub enum ChangeRequest {
     },
     /// Adds a spare log unit.
     AddSpare {
-        /// The unit.
+        /// The unit; or several, `A,B`, for chains that take no appends without all of them.
         unit: String,
     },
     /// Removes a unit once others hold everything that it holds.
@@ -77,6 +77,9 @@ pub enum ChangeRequest {
     },
     /// Lets short chains take spares, and copies closed ranges with too few copies.
     Heal,
+    /// Lets chains whose units have all restarted go on with two of them, this once. Records are
+    /// lost, and their positions issued again, if those came back with older data.
+    ContinueOnTrust,
     /// Makes a standby issue positions.
     MoveSequencer {
         /// The standby.
@@ -122,19 +125,24 @@ pub enum ChangeRequest {
 impl ChangeRequest {
     /// The least role that may ask for it. Only admins may lose data.
     pub fn needs(&self) -> Role {
-        match self {
-            Self::Evict { force: true, .. }
-            | Self::Replace { force: true, .. }
-            | Self::LoseChains { .. }
-            | Self::Beyond { .. }
-            | Self::DeclareLost(_) => Role::Admin,
-            _ => Role::Control,
+        let trusts = matches!(self, Self::ContinueOnTrust | Self::TrustRestarted(true));
+        if self.may_lose() || trusts {
+            Role::Admin
+        } else {
+            Role::Control
         }
     }
 
-    /// True if the request may lose data.
+    /// True if the request gives positions up.
     pub fn may_lose(&self) -> bool {
-        self.needs() == Role::Admin
+        matches!(
+            self,
+            Self::Evict { force: true, .. }
+                | Self::Replace { force: true, .. }
+                | Self::LoseChains { .. }
+                | Self::Beyond { .. }
+                | Self::DeclareLost(_)
+        )
     }
 }
 

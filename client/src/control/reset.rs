@@ -131,8 +131,14 @@ pub(super) fn reset_unit<'a>(
         if found.blank && only != Some(found.identity) {
             return Ok(EmptyUnit { unit, before: None });
         }
+        // Another client that returns the same unit may have reset it, and sealed it for the term
+        // that lists it. A second reset would have that term lose a healthy unit.
+        let has_new_identity = only.is_some_and(|only| only != found.identity);
+        if has_new_identity && is_empty(&found) && found.term <= layout.term.next() {
+            return Ok(EmptyUnit { unit, before: None });
+        }
         let of = found.identity;
-        if only.is_some_and(|only| only != of) && !is_empty(&found) {
+        if has_new_identity && !is_empty(&found) {
             return Err(ResetError::WrongIdentity(found.name));
         }
         if !give_up && !is_empty(&found) {
@@ -302,6 +308,21 @@ mod tests {
         change(&log, &join, "a test").await.unwrap();
         let position = log.append("more").await.unwrap();
         assert!(cluster.slot("u-02", position.0).is_some());
+    }
+
+    /// H68: two clients return the same unit, and the first has sealed it for its term already.
+    #[tokio::test(start_paused = true)]
+    async fn a_unit_that_another_client_is_listing_is_not_reset_again() {
+        let (cluster, log, unit) = with_removed("u-02").await;
+        let reset = || reset_unit(&log, &unit.address, Some(unit.identity), false);
+        let first = reset().await.unwrap().unit;
+        let next = cluster.layout().term.next();
+        log.calls
+            .unit(&first, next, UnitRequest::Seal)
+            .await
+            .unwrap();
+
+        assert_eq!(reset().await.unwrap().unit, first);
     }
 
     /// H14: a unit that any segment or the list of spares names is not emptied, by any client.

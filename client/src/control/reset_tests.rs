@@ -29,6 +29,7 @@ async fn late_unit(showing: &[&str]) -> (Cluster, Log, ServerEntry) {
         cluster.put("u-01", position, None);
     }
     dead(&cluster, "u-02");
+    done(&log, ChangeRequest::ContinueOnTrust).await;
     assert_eq!(log.append("new").await.unwrap(), Position(6));
 
     cluster.heal();
@@ -235,6 +236,7 @@ async fn a_chain_that_was_given_up_below_its_first_record_keeps_its_records() {
 async fn a_late_unit_is_compared_if_its_chain_was_removed_without_it() {
     let cluster = Cluster::new(2, 3, 4);
     let log = cluster.client(Role::Admin);
+    done(&log, ChangeRequest::TrustRestarted(true)).await;
     fill_up(&log, 4).await;
     let late = cluster.layout().units[2].clone();
     for unit in ["u-00", "u-01"] {
@@ -262,7 +264,12 @@ async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
         dead(&cluster, "u-01");
         log.append("without it").await.unwrap();
         done(&log, ChangeRequest::Replicas(replicas)).await;
-        done(&log, ChangeRequest::MinReplicas(needed)).await;
+        let edit = LayoutEdit {
+            min_replicas: Some(needed),
+            returning: 1,
+            ..LayoutEdit::default()
+        };
+        change(&log, &edit, "a test").await.unwrap();
         cluster.damage_unnoticed("u-00", 5);
         cluster.heal();
 
@@ -464,6 +471,7 @@ async fn a_late_unit_with_large_records_is_reported_only_if_the_log_lacks_one() 
             lacks_last.then(|| cluster.put(unit, 59, None));
         }
         dead(&cluster, "u-02");
+        done(&log, ChangeRequest::TrustRestarted(true)).await;
         log.append("new").await.unwrap();
         cluster.heal();
 

@@ -13,12 +13,17 @@
 //! Sources: Lamport, *Paxos Made Simple*, "Implementing a State Machine" (the state after command i
 //! decides which servers vote on i + α; here α is 1).
 
-use milonga_host::BoxFuture;
-use milonga_wire::{DecidedLayout, LayoutReply, LayoutRequest, ServerEntry, Term};
+use std::pin::pin;
+
+use milonga_host::{BoxFuture, join_all};
+use milonga_wire::{
+    DecidedLayout, Layout, LayoutReply, LayoutRequest, ServerEntry, ServerKind, Term,
+};
 use tokio::sync::mpsc;
 
 use crate::cluster::calls::unexpected;
 use crate::control::error::ChangeError;
+use crate::control::health::within_short_timeout;
 use crate::log::Log;
 
 /// Brings the layout servers of `decided` up to date; until then they cannot confirm the term
@@ -40,6 +45,61 @@ pub fn catch_up(log: &Log) -> BoxFuture<'_, Result<(), ChangeError>> {
         let known = log.shared.layouts.read().await?;
         catch_up_listed(log, &known.decided).await
     })
+}
+
+/// A reason to ask all layout servers for the newest layout, and not only a majority.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LayoutDoubt {
+    /// No unit or sequencer has kept running, so any machine may have older disks. All must answer.
+    FullRestart,
+    /// A unit or the sequencer is in a later term. A seal follows the promises of a majority, so
+    /// all must answer unless one remembers a promise.
+    ServerAhead,
+    /// An admin goes on with those that answer.
+    RiskAccepted,
+}
+
+/// Looks for layouts after `old` at every layout server (6.2b). A majority may not know them, if
+/// one of its servers came back with an older directory.
+///
+/// # Errors
+/// [`ChangeError::LayoutsForgotten`] if only a silent layout server can end the doubt.
+pub(super) async fn find_forgotten_layouts(
+    log: &Log,
+    old: &Layout,
+    doubt: LayoutDoubt,
+    mut is_promised: bool,
+) -> Result<(), ChangeError> {
+    let answers = join_all(old.layout_servers.iter().map(|server| async move {
+        let newest = pin!(
+            log.calls
+                .layout_at(&server.address, old.term, LayoutRequest::Newest)
+        );
+        within_short_timeout(log, server, ServerKind::Layout, newest).await
+    }));
+    let mut silent = vec![];
+    for (server, answer) in old.layout_servers.iter().zip(answers.await) {
+        let Some(Ok(LayoutReply::Newest { decided, progress })) = answer else {
+            silent.push(server.name.to_string());
+            continue;
+        };
+        if let Some(decided) = decided
+            && decided.layout.cluster == old.cluster
+            && decided.layout.validate().is_ok()
+        {
+            is_promised |= decided.layout.term == old.term && progress.promised.is_some();
+            log.shared.layouts.adopt(*decided);
+        }
+    }
+    let is_explained = match doubt {
+        LayoutDoubt::FullRestart => false,
+        LayoutDoubt::ServerAhead => is_promised,
+        LayoutDoubt::RiskAccepted => true,
+    };
+    if is_explained || silent.is_empty() || log.is_newer_than(old.term) {
+        return Ok(());
+    }
+    Err(ChangeError::LayoutsForgotten(silent))
 }
 
 /// Sends `servers` all layouts up to `decided`. Returns as soon as a majority holds it; the others

@@ -6,15 +6,18 @@ use std::pin::pin;
 use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
-    DecidedLayout, Identity, Layout, ServerDescription, ServerEntry, ServerKind, ServerName,
+    DecidedLayout, Identity, Layout, LayoutOrigin, ServerDescription, ServerEntry, ServerKind,
+    ServerName,
 };
 
 use crate::cluster::calls::ServerFailure;
 use crate::control::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::error::ChangeError;
-use crate::control::health::{answers_soon, within_short_timeout};
-use crate::control::plan::{LayoutEdit, PlanError, is_closed_only};
+use crate::control::expected_seals::{ServerDescriptions, expected_seals};
+use crate::control::health::{describe_soon, describe_writable, is_empty, within_short_timeout};
+use crate::control::plan::{LayoutEdit, PlanError, is_closed_only, next};
 use crate::control::seal::can_be_sealed;
+use crate::control::servers::LayoutDoubt;
 use crate::log::Log;
 
 /// Health of the servers of a layout.
@@ -34,6 +37,8 @@ pub(super) struct HealthSurvey {
     /// Needed servers that do not answer this client, and whose failure the layout servers do not
     /// confirm. None is removed for that, and no term begins for it (H29).
     unconfirmed: Vec<ServerName>,
+    /// Descriptions of the units, spares and sequencer that a seal is expected to reach.
+    descriptions: ServerDescriptions,
 }
 
 /// True if `unit`, listed for closed segments only, took no part in the term of `layout` and might
@@ -78,10 +83,10 @@ impl HealthSurvey {
             .iter()
             .map(|one| (one, ServerKind::Sequencer));
         let spares = layout.spares.iter().map(|one| (one, ServerKind::LogUnit));
-        let ready = join_all(standbys.chain(spares).map(|(server, kind)| async move {
-            let answers = answers_soon(log, server, kind).await;
-            (server, answers)
-        }));
+        let ready =
+            join_all(standbys.chain(spares).map(|(server, kind)| async move {
+                (server, describe_soon(log, server, kind).await)
+            }));
         let (found, ready) = join(found, ready).await;
         let mut survey = Self::default();
         let mut back = vec![];
@@ -106,6 +111,7 @@ impl HealthSurvey {
             if !is_needed && has_returned(layout, server, &description) {
                 back.push((server, kind));
             }
+            survey.descriptions.insert(server.identity, *description);
         }
         // Only units that a later term can seal: others would seem to return in every term.
         let back = join_all(back.into_iter().map(|(server, kind)| async move {
@@ -113,11 +119,102 @@ impl HealthSurvey {
             verdict == DeathVerdict::Alive && can_be_sealed(log, server, layout.term).await
         }));
         survey.servers_returned |= back.await.contains(&true);
-        let silent = ready.into_iter().filter(|(_, answers)| !answers);
+        for (server, description) in ready {
+            match description {
+                Some(now) if now.identity == server.identity && now.state != "failed" => {
+                    survey.descriptions.insert(server.identity, now);
+                }
+                Some(_) | None => {
+                    survey.down.insert(server.identity);
+                }
+            }
+        }
         survey
-            .down
-            .extend(silent.map(|(server, _)| server.identity));
-        survey
+    }
+
+    /// The reason to doubt that `layout` is the newest, though a majority says so (6.2b).
+    pub(super) fn doubt(&self, layout: &Layout, change: &LayoutEdit) -> Option<LayoutDoubt> {
+        let described = |server: &ServerEntry| self.descriptions.get(&server.identity);
+        let running = |server: &ServerEntry| {
+            described(server).filter(|now| now.incarnation == server.incarnation)
+        };
+        let mut open = layout.units.iter().filter(|it| !is_closed_only(layout, it));
+        let has_witness = open.any(|unit| running(unit).is_some())
+            || running(&layout.sequencer).is_some_and(|now| now.term == layout.term);
+        let is_trusted = change
+            .trust_restarted
+            .unwrap_or(layout.settings.trust_restarted);
+        let mut serving = layout
+            .units
+            .iter()
+            .chain([&layout.sequencer])
+            .filter_map(described);
+        if change.trusts_once || change.gives_data_up() {
+            Some(LayoutDoubt::RiskAccepted)
+        } else if !has_witness && !is_trusted {
+            Some(LayoutDoubt::FullRestart)
+        } else {
+            serving
+                .any(|now| now.term > layout.term)
+                .then_some(LayoutDoubt::ServerAhead)
+        }
+    }
+
+    /// Adds the new units of `change` that answer.
+    pub(super) async fn add_arrivals(&mut self, log: &Log, change: &LayoutEdit) {
+        let describe = |unit| log.calls.describe_listed(unit, ServerKind::LogUnit);
+        let arrivals: Vec<_> = change.arrivals().map(describe).collect();
+        for description in join_all(arrivals).await.into_iter().flatten() {
+            self.descriptions.insert(description.identity, description);
+        }
+    }
+
+    /// The reason why too few units answer for `change`, if that is so (P3, P11).
+    pub(super) fn missing_units(&self, layout: &Layout, change: &LayoutEdit) -> Option<PlanError> {
+        let seals = expected_seals(layout, &self.descriptions, change);
+        let planned = next(
+            layout,
+            change,
+            &seals,
+            &layout.sequencer,
+            LayoutOrigin::default(),
+        );
+        planned.err().filter(|error| {
+            matches!(
+                error,
+                PlanError::NoCompleteUnit { .. } | PlanError::TooFewReplicas { .. }
+            )
+        })
+    }
+
+    /// Counts the units outside the open chains that answer, and can join them only after a reset
+    /// (P8): removed ones, those of closed segments, used spares, and those with a new, empty disk.
+    pub(super) async fn count_returning(&self, log: &Log, layout: &Layout) -> usize {
+        // No unit is emptied while it may hold what the log has lost.
+        let trimmed = self.descriptions.values().map(|now| now.trimmed).max();
+        if layout.lost.iter().any(|lost| Some(lost.end) > trimmed) {
+            return 0;
+        }
+        let all = layout
+            .units
+            .iter()
+            .chain(&layout.spares)
+            .chain(&layout.removed);
+        let returning = all.map(|unit| async move {
+            let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
+            let needs_reset = if now.identity != unit.identity {
+                is_empty(&now)
+            } else if layout.spares.contains(unit) {
+                !is_empty(&now)
+            } else {
+                is_closed_only(layout, unit)
+            };
+            if !needs_reset {
+                return None;
+            }
+            describe_writable(log, unit, layout.term).await
+        });
+        join_all(returning).await.into_iter().flatten().count()
     }
 
     /// True if something is wrong that only a new term resolves.
@@ -172,7 +269,8 @@ impl HealthSurvey {
                 .map(|server| format!("{} is down", server.name));
             return Err(ChangeError::NoSequencer(names.collect()));
         }
-        Ok(())
+        self.missing_units(layout, change)
+            .map_or(Ok(()), |error| Err(error.into()))
     }
 }
 

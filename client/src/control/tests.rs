@@ -136,8 +136,8 @@ async fn a_unit_that_comes_back_gives_the_others_more_time() {
     let began = clock.now();
     cluster.rule(move |server, _| {
         let starts_after = match server {
-            "u-01" => 4,
-            "u-02" => 8,
+            "u-01" => 1,
+            "u-02" => 2,
             _ => 0,
         };
         let is_down = clock.now().since(began) < Duration::from_secs(starts_after);

@@ -51,6 +51,10 @@ pub(super) async fn translate(
     match request {
         ChangeRequest::Rebuild => {}
         ChangeRequest::Heal => change.heal = true,
+        ChangeRequest::ContinueOnTrust => {
+            change.heal = true;
+            change.trusts_once = true;
+        }
         ChangeRequest::Evict { unit, force } => evict(servers, &mut change, unit, *force)?,
         ChangeRequest::Replace { old, new, force } => {
             replace(servers, &mut change, old, new, *force).await?;
@@ -73,10 +77,11 @@ pub(super) async fn translate(
             lose_chains(servers, &mut change, chains, instead).await?;
         }
         ChangeRequest::AddSpare { unit } => {
-            if let Ok(known) = servers.unit(unit) {
+            let units: Vec<String> = unit.split(',').map(str::to_owned).collect();
+            if let Some(known) = units.iter().find_map(|unit| servers.unit(unit).ok()) {
                 return Err(servers.in_use(known));
             }
-            change.spares = vec![servers.find_joining(unit, &[]).await?];
+            change.spares = servers.find_chain(&units, &[]).await?;
         }
         ChangeRequest::MoveSequencer { to } => {
             change.sequencer = Some(next_sequencer(servers, to).await?);

@@ -20,8 +20,10 @@ use crate::log::Log;
 /// Longest random pause before a new term, so that one of several caretakers is first.
 const JITTER_MAX: Duration = Duration::from_millis(400);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// First and longest pause before a repeated attempt; it doubles while nothing changes.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+/// First pause before a repeated attempt; it doubles while nothing changes.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Longest such pause before copies. Before a term it does not grow, since appends wait for that.
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// A failed attempt, or one that may have had no effect.
 struct FailedAttempt {
@@ -77,6 +79,7 @@ impl ClusterWatchdog {
         let Some(probe) = self.probe().await else {
             return CheckOutcome::NoLayout;
         };
+        maintain(&self.log);
         let now = self.log.host().clock.now();
         let waits =
             |failed: &FailedAttempt| failed.view == probe.fingerprint() && now < failed.until;
@@ -85,19 +88,18 @@ impl ClusterWatchdog {
                 self.failed = None;
             } else if !self.failed.as_ref().is_some_and(waits) {
                 replace_failed_units(&self.log);
-                self.back_off(probe.fingerprint());
+                self.back_off(probe.fingerprint(), BACKOFF_MAX);
             }
             if probe.has_lagging_server()
                 && let Err(error) = catch_up(&self.log).await
             {
                 tracing::info!(%error, "layout servers still lack the newest layout");
             }
-            maintain(&self.log);
             self.repair(probe.damaged()).await;
             return CheckOutcome::Serving;
         }
         if !self.failed.as_ref().is_some_and(waits) {
-            self.check_again().await;
+            self.start_term_unless_begun(&probe).await;
         }
         CheckOutcome::NeededTerm
     }
@@ -119,14 +121,12 @@ impl ClusterWatchdog {
         }
     }
 
-    /// Pauses for other caretakers, then starts a term if it is still needed.
-    async fn check_again(&mut self) {
+    /// Pauses for other caretakers, then starts a term unless one of them has.
+    async fn start_term_unless_begun(&mut self, probe: &ClusterProbe) {
         let Host { clock, random, .. } = self.log.host();
         let pause = Duration::from_millis(random.below(JITTER_MAX.as_millis() as u64));
         clock.sleep(pause).await;
-        if let Some(probe) = self.probe().await
-            && probe.needs_new_term()
-        {
+        if self.log.shared.layouts.read().await.is_ok() && !self.log.is_newer_than(probe.term) {
             let suspect = probe.failed_unit();
             self.start_term(Some(probe.fingerprint()), suspect.as_ref())
                 .await;
@@ -149,23 +149,24 @@ impl ClusterWatchdog {
         };
         match reconfigure(&self.log, &why, suspect).await {
             Ok(decided) => {
-                tracing::info!(term = %decided.layout.term, "a new term was started");
+                tracing::info!(term = %decided.layout.term, why, "the term is in effect");
+                maintain(&self.log);
                 self.failed = None;
             }
             Err(error) => {
                 let Some(view) = view else {
                     return tracing::info!(%error, why, "no new term was started");
                 };
-                let pause = self.back_off(view);
+                let pause = self.back_off(view, BACKOFF_MIN);
                 tracing::info!(%error, again_in = ?pause, "the new term failed");
             }
         }
     }
 
     /// Doubles the pause while the cluster looks the same.
-    fn back_off(&mut self, view: ClusterFingerprint) -> Duration {
+    fn back_off(&mut self, view: ClusterFingerprint, longest: Duration) -> Duration {
         let before = self.failed.take().filter(|failed| failed.view == view);
-        let pause = before.map_or(BACKOFF.0, |failed| (failed.pause * 2).min(BACKOFF.1));
+        let pause = before.map_or(BACKOFF_MIN, |failed| (failed.pause * 2).min(longest));
         let until = self.log.host().clock.now().plus(pause);
         self.failed = Some(FailedAttempt { view, until, pause });
         pause

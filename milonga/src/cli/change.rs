@@ -29,6 +29,7 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
     Add {
         part: ClusterPart,
         /// Address, or the name of a spare. For a chain all its units, head first: `A,B,C`.
+        /// Several spares can be added in the same way.
         #[arg(value_name = "ADDRESS", required = true, value_delimiter = ',')]
         servers: Vec<String>,
         /// Number of the chain that a unit joins, from 0, in the order of `cluster status`.
@@ -117,6 +118,10 @@ to their successors while they run.")]
     #[command(after_help = "Example:
   milonga cluster heal --wait")]
     Heal {
+        /// After all units of a chain were down, goes on with two of them instead of waiting for
+        /// all. Loses acknowledged records if their machines came back with older data (admin).
+        #[arg(long)]
+        trust_restarted: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -296,7 +301,11 @@ impl ChangeCommand {
                 let words = [vec![setting], values].concat();
                 (parse_setting(&words.join(","))?, options)
             }
-            Self::Heal { options } => (ChangeRequest::Heal, options),
+            Self::Heal {
+                trust_restarted: true,
+                options,
+            } => (ChangeRequest::ContinueOnTrust, options),
+            Self::Heal { options, .. } => (ChangeRequest::Heal, options),
             Self::RebuildSequencer { options } => (ChangeRequest::Rebuild, options),
             Self::DeclareLost {
                 span, end, options, ..
@@ -318,7 +327,9 @@ fn add(part: ClusterPart, servers: Vec<String>, chain: Option<usize>) -> Outcome
             unit: unit.clone(),
         },
         (ClusterPart::Chain, _, None) => ChangeRequest::AddChain { units: servers },
-        (ClusterPart::Spare, [unit], None) => ChangeRequest::AddSpare { unit: unit.clone() },
+        (ClusterPart::Spare, _, None) => ChangeRequest::AddSpare {
+            unit: servers.join(","),
+        },
         (ClusterPart::Standby, [sequencer], None) => ChangeRequest::AddStandby {
             sequencer: sequencer.clone(),
         },

@@ -172,6 +172,13 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
             .chain(closed.iter().map(|it| it.1));
         let without = if chains.any(|chain| chain.units.contains(identity)) {
             "its whole chain is down".to_owned()
+        } else if layout
+            .open_segment()
+            .chains
+            .iter()
+            .any(|chain| chain.units.contains(identity) && !has_witness(layout, probe, chain))
+        {
+            "its chain waits for it".to_owned()
         } else {
             named(probed, commands)
         };
@@ -192,6 +199,9 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(probe.units.iter().filter_map(damaged_unit));
     found.extend(idle_server(&probe.sequencer, probe));
     found.extend(blocked_chains(layout, probe, &down));
+    found.extend(restarted_chains(layout, probe));
+    found.extend(restarted_cluster(layout, probe));
+    found.extend(stopped_chains(layout, probe));
     found.extend(unreachable_chains(layout, probe, &closed));
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
@@ -255,14 +265,99 @@ fn blocked_chains(
         issue("chain-down", format!("chain {}", numbers(down)), text, fix)
     });
     let waiting = waiting.iter().filter_map(|(_, chain)| {
+        let silent = silent_units(layout, probe, chain);
+        let (joint, which) = if layout.settings.trust_restarted {
+            (" or ", "one of them".to_owned())
+        } else {
+            (" and ", silent.join(" and "))
+        };
         let text = format!(
             "was restarted, and cannot prove alone that it has every acknowledged record: its chain waits for {}",
-            silent_units(layout, probe, chain).join(" or ")
+            silent.join(joint)
         );
         let name = waiting_unit(layout, probe, chain)?.name.as_str();
-        Some(issue("waits", name, text, format!("start one of them; {otherwise}")))
+        Some(issue("waits", name, text, format!("start {which}; {otherwise}")))
     });
     down.into_iter().chain(waiting).collect()
+}
+
+/// Open chains in which several units answer, but wait for the others since all have restarted.
+fn restarted_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
+    let chains = layout.open_segment().chains.iter().enumerate();
+    let issues = chains.filter_map(|(number, chain)| {
+        let silent = silent_units(layout, probe, chain);
+        let has_pair = chain.units.len() - silent.len() >= 2;
+        if silent.is_empty() || !has_pair || has_witness(layout, probe, chain) || layout.settings.trust_restarted {
+            return None;
+        }
+        let silent = silent.join(" and ");
+        let text = format!(
+            "waits for {silent}: all its units were down, and those that are back cannot prove that they have the newest records"
+        );
+        Some(issue("waits", format!("chain {number}"), text, trust_advice(&silent)))
+    });
+    issues.collect()
+}
+
+/// A cluster that has all its units back after a full restart, but not all layout servers.
+fn restarted_cluster(layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIssue> {
+    let has_restarted =
+        |chain| silent_units(layout, probe, chain).is_empty() && !has_witness(layout, probe, chain);
+    let silent: Vec<&str> = probe
+        .layout_servers
+        .iter()
+        .filter(|it| it.answer().is_none())
+        .map(|it| it.listed.name.as_str())
+        .collect();
+    let waits = layout.open_segment().chains.iter().all(has_restarted)
+        && !probe.sequencer.runs_as_listed()
+        && !layout.settings.trust_restarted
+        && !silent.is_empty();
+    let silent = silent.join(" and ");
+    let text = format!(
+        "waits for {silent}: after a full restart, the other layout servers cannot prove that they know the newest layout"
+    );
+    waits.then(|| issue("waits", "the cluster", text, trust_advice(&silent)))
+}
+
+fn trust_advice(silent: &str) -> String {
+    format!(
+        "start {silent}; or go on without: `milonga cluster heal --trust-restarted`, at the risk that acknowledged records are lost and their positions issued again, if a machine came back with older data"
+    )
+}
+
+/// Open chains that keep their silent units, since the others are fewer than `min-replicas`.
+fn stopped_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
+    let needed = usize::from(layout.settings.needed());
+    let chains = layout.open_segment().chains.iter().enumerate();
+    let issues = chains.filter_map(|(number, chain)| {
+        let can_write = |unit: &&ServerEntry| {
+            let answer = probe.unit(unit).and_then(ProbedServer::answer);
+            answers(probe, unit) && answer.is_some_and(|now| now.state != "failed")
+        };
+        let (working, failed): (Vec<_>, Vec<_>) = layout.units_of(chain).partition(can_write);
+        let has = working.len();
+        if failed.is_empty() || has == 0 || has >= needed {
+            return None;
+        }
+        let names: Vec<&str> = failed.iter().map(|unit| unit.name.as_str()).collect();
+        let text = format!(
+            "has {has} of the {needed} working units that min-replicas asks for: appends wait, and so may reads"
+        );
+        let fix = format!(
+            "start {}; or add units with `milonga cluster add spare ADDRESS,…`; or accept fewer copies with `milonga cluster set min-replicas={has}`",
+            names.join(" or ")
+        );
+        has_witness(layout, probe, chain).then(|| issue("too-few-units", format!("chain {number}"), text, fix))
+    });
+    issues.collect()
+}
+
+/// True if a unit of `chain` has run since it was listed, and so has all acknowledged records.
+fn has_witness(layout: &Layout, probe: &ClusterProbe, chain: &Chain) -> bool {
+    layout
+        .units_of(chain)
+        .any(|unit| probe.unit(unit).is_some_and(ProbedServer::runs_as_listed))
 }
 
 fn give_up_advice(command: &str) -> String {

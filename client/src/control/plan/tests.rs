@@ -154,6 +154,7 @@ fn a_unit_that_was_not_sealed_leaves() {
 #[test]
 fn a_restarted_unit_alone_is_no_survivor_and_two_are() {
     let mut old = old();
+    old.settings.trust_restarted = true;
     let refused = PlanError::NoCompleteUnit {
         chain: vec!["s-10".to_owned(), "s-11".to_owned()],
         missing: vec!["s-11".to_owned()],
@@ -586,7 +587,7 @@ fn standbys_come_and_go_and_settings_change() {
         retire: BTreeSet::from([server(3).name]),
         replicas: Some(3),
         min_replicas: None,
-        trust_restarted: Some(false),
+        trust_restarted: Some(true),
         layout_servers: Some(vec![server(1), server(6), server(7)]),
         ..LayoutEdit::default()
     };
@@ -594,7 +595,7 @@ fn standbys_come_and_go_and_settings_change() {
     assert_eq!(next.standbys, vec![server(5)]);
     assert_eq!(next.layout_servers.len(), 3);
     let settings = (next.settings.replicas, next.settings.trust_restarted);
-    assert_eq!(settings, (3, false));
+    assert_eq!(settings, (3, true));
 }
 
 /// Impossible layouts are refused with a reason, before anything is proposed.
