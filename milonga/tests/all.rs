@@ -27,6 +27,7 @@ mod mistakes;
 mod moved;
 mod network;
 mod observers;
+mod outages;
 mod quotas;
 mod readiness;
 mod regions;

@@ -1,7 +1,8 @@
 //! A fixed set of simulated runs for every change. `.ci/run` runs new seeds.
 
 use tests::scenarios;
-use tests::sim::{Level, Profile, run};
+use tests::scenarios::outages::{Outage, play_outage};
+use tests::sim::{Level, Profile, Scenario, run};
 
 /// Runs seeds `from..to` of a scenario.
 fn hold(scenario: &str, profile: &str, from: u64, to: u64) {
@@ -200,4 +201,144 @@ fn changes_by_an_admin_move_no_position() {
     for profile in ["calm", "swarm", "crash"] {
         hold("admin_changes", profile, 1, 8);
     }
+}
+
+/// Runs one kind of outage in one write mode, which the parity of its seeds selects.
+fn outlives(play: Scenario, first_seed: u64) {
+    for seed in (first_seed..).step_by(2).take(6) {
+        let outcome = run(seed, "calm", Level::Calls, play, false).expect("a profile of that name");
+        assert!(
+            outcome.violations.is_empty(),
+            "seed {seed}: {:#?}",
+            outcome.violations
+        );
+    }
+}
+
+const HEAD_TO_TAIL: u64 = 1;
+const PARALLEL: u64 = 2;
+
+/// H62; I3.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn no_record_is_resumed_twice_head_to_tail() {
+    outlives(
+        |world, _| play_outage(world, Outage::PartialBatch),
+        HEAD_TO_TAIL,
+    );
+}
+
+/// H62; I3.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn no_record_is_resumed_twice_in_parallel() {
+    outlives(
+        |world, _| play_outage(world, Outage::PartialBatch),
+        PARALLEL,
+    );
+}
+
+/// H63; I18.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn no_single_copy_is_acknowledged_head_to_tail() {
+    outlives(
+        |world, _| play_outage(world, Outage::TwoUnitsDie),
+        HEAD_TO_TAIL,
+    );
+}
+
+/// H63; I18.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn no_single_copy_is_acknowledged_in_parallel() {
+    outlives(|world, _| play_outage(world, Outage::TwoUnitsDie), PARALLEL);
+}
+
+/// H64; I2, I20.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn an_older_machine_loses_nothing_head_to_tail() {
+    outlives(
+        |world, _| play_outage(world, Outage::OlderMachine),
+        HEAD_TO_TAIL,
+    );
+}
+
+/// H64; I2, I20.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn an_older_machine_loses_nothing_in_parallel() {
+    outlives(
+        |world, _| play_outage(world, Outage::OlderMachine),
+        PARALLEL,
+    );
+}
+
+/// H65; I19.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn the_sources_of_a_copy_serve_again_head_to_tail() {
+    outlives(
+        |world, _| play_outage(world, Outage::SourcesDie),
+        HEAD_TO_TAIL,
+    );
+}
+
+/// H65; I19.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn the_sources_of_a_copy_serve_again_in_parallel() {
+    outlives(|world, _| play_outage(world, Outage::SourcesDie), PARALLEL);
+}
+
+/// H66; I19, P11.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_pause_is_no_outage_head_to_tail() {
+    outlives(|world, _| play_outage(world, Outage::Pause), HEAD_TO_TAIL);
+}
+
+/// H66; I19, P11.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_pause_is_no_outage_in_parallel() {
+    outlives(|world, _| play_outage(world, Outage::Pause), PARALLEL);
+}
+
+/// H66; I19.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_removed_unit_returns_when_needed_head_to_tail() {
+    outlives(
+        |world, _| play_outage(world, Outage::OneAfterAnother),
+        HEAD_TO_TAIL,
+    );
+}
+
+/// H66; I19.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_removed_unit_returns_when_needed_in_parallel() {
+    outlives(
+        |world, _| play_outage(world, Outage::OneAfterAnother),
+        PARALLEL,
+    );
+}
+
+/// H67.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_slow_unit_is_replaced_head_to_tail() {
+    outlives(
+        |world, _| play_outage(world, Outage::SlowDisk),
+        HEAD_TO_TAIL,
+    );
+}
+
+/// H67.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_slow_unit_is_replaced_in_parallel() {
+    outlives(|world, _| play_outage(world, Outage::SlowDisk), PARALLEL);
 }

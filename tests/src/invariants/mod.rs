@@ -27,6 +27,11 @@
 //!   and no record of it behind that ([`prefix`]).
 //! - I17 Only a fault destroys the last copy of a record, and a copy that is left gets back into
 //!   the log (`scenarios/last_copies.rs` searches the disks).
+//! - I18 A record is acknowledged only after `min-replicas` units have been given it
+//!   (`sim/copies.rs` counts them).
+//! - I19 Once faults have stopped, appends go on within five seconds, and the cluster returns to
+//!   full replication without an operator (`scenarios/liveness.rs`).
+//! - I20 All layout servers have the same layout for a term (`scenarios/audit.rs`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

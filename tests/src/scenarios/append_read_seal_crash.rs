@@ -11,6 +11,7 @@ use milonga_wire::Role;
 
 use super::audit::audit;
 use super::cluster::{Cluster, Shape};
+use super::liveness::check_liveness;
 use super::workload::{ClientMachine, Workload};
 use crate::history::History;
 use crate::sim::nemesis::{Nemesis, Targets};
@@ -112,6 +113,10 @@ pub fn play_on(
             world.clock().sleep(Duration::from_millis(200)).await;
         }
         nemesis.stop().await;
+        // Late messages and power failures outlast the nemesis; the audit checks those runs.
+        if profile.network.straggle_ppm == 0 && !profile.torn {
+            check_liveness(&workload, &cluster).await;
+        }
         since = world.clock().now();
         while !is_done() {
             if world.clock().now().since(since) > REST {

@@ -10,6 +10,7 @@ use milonga_wire::{Position, Role, StreamId};
 use super::cluster::{Cluster, log};
 use super::damage::repair;
 use super::inspection::inspect;
+use super::liveness::check_liveness;
 use super::records;
 use super::workload::{Client, STREAMS, Workload};
 use crate::history::{Observation, Operation};
@@ -24,6 +25,7 @@ const PAGE: u64 = 256;
 
 /// Reads everything with new clients, then checks the whole history against all invariants.
 pub async fn audit(world: &World, workload: &Workload, cluster: &Cluster) {
+    check_liveness(workload, cluster).await;
     let auditors = workload.processes.load(Ordering::Relaxed);
     read_everything(world, workload, cluster).await;
     let history = workload.history.operations();
@@ -114,6 +116,19 @@ async fn read_everything(world: &World, workload: &Workload, cluster: &Cluster) 
         {
             let term = newest.layout.term;
             let history = records::history(log.host(), world, &cluster.layout, term).await;
+            for address in &cluster.layout {
+                let own =
+                    records::history(log.host(), world, std::slice::from_ref(address), term).await;
+                if let Some(other) = own
+                    .iter()
+                    .find(|own| history.iter().all(|it| it.layout != own.layout))
+                {
+                    world.violation(format!(
+                        "I20: {address} has another layout of term {}",
+                        other.layout.term
+                    ));
+                }
+            }
             let trimmed = invariants::trim::asked_before(&workload.history.operations(), u64::MAX);
             for violation in invariants::layouts::check(&history, trimmed) {
                 world.violation(violation);

@@ -1,5 +1,5 @@
-//! A control client that keeps the cluster healthy, as a caretaker does: it looks for failures,
-//! recovers and heals in a loop.
+//! A caretaker: the checks that run beside each layout server, with their real pauses. It gets no
+//! reports from clients, so it finds each failure by itself.
 //!
 //! It runs on a machine, so it may crash at any step, and there may be several of them.
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use milonga_client::control::{self, ChangeError, PlanError};
+use milonga_client::control::{self, ChangeError, ClusterWatchdog, PlanError};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_wire::{Caller, Role, ServerName};
@@ -33,6 +33,7 @@ impl Machine for CaretakerMachine {
         );
         let options = Options {
             call: Duration::from_millis(*pick(&host.random, &[200, 1_000])),
+            reconfigure: false,
             ..Options::default()
         };
         let tasks = host.tasks.clone();
@@ -46,20 +47,27 @@ impl Machine for CaretakerMachine {
     fn crashed(&self, _: &Random) {}
 }
 
+/// Takes care of the cluster until the clients are told to stop.
 async fn keep(workload: Workload, log: Log) {
-    let (clock, random) = (log.host().clock.clone(), log.host().random.clone());
-    while !workload.stop.load(Ordering::Relaxed) {
-        let pause = Duration::from_millis(*pick(&random, &[100, 500, 1_500]));
-        clock.sleep(random.jittered(pause)).await;
-        if let Err(error) = control::reconfigure(&log, "it does not serve", None).await {
-            note(&workload, "recover", &error);
-            continue;
+    take_care(&log, || !workload.stop.load(Ordering::Relaxed)).await;
+}
+
+/// Takes care of the cluster for as long as `goes_on` says so after each check.
+pub async fn take_care(log: &Log, goes_on: impl Fn() -> bool) {
+    let Host { clock, random, .. } = log.host();
+    let checks = async {
+        let mut watchdog = ClusterWatchdog::new(log);
+        while goes_on() {
+            clock
+                .sleep(random.jittered(ClusterWatchdog::INTERVAL))
+                .await;
+            watchdog.check().await;
         }
-        match control::heal(&log, "a chain is short").await {
-            Ok(Some(_)) => workload.world.count("healed"),
-            Ok(None) => {}
-            Err(error) => note(&workload, "heal", &error),
-        }
+    };
+    tokio::select! {
+        biased;
+        () = checks => {}
+        () = control::replace_slow_units(log) => {}
     }
 }
 
@@ -84,6 +92,8 @@ pub fn note(workload: &Workload, what: &str, error: &ChangeError) {
         ChangeError::NotHeld { .. } => "change failed: the history is not held",
         ChangeError::NoSequencer(_) => "change failed: no sequencer",
         ChangeError::Unconfirmed(_) => "change failed: unconfirmed",
+        ChangeError::Plan(PlanError::TooFewReplicas { .. }) => "change failed: too few replicas",
+        ChangeError::LayoutsForgotten { .. } => "change failed: layouts are forgotten",
         ChangeError::Outranked => "change failed: outranked",
         ChangeError::NoMajority { .. } => "change failed: no majority",
     });

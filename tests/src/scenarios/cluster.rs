@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use milonga_client::control::{self, Genesis};
 use milonga_client::{Log, Options};
+use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_wire::{Address, Caller, ClusterId, Role, ServerName, Spread};
 
 use super::drive::Drive;
+use super::observed_unit::ObservedUnit;
+use crate::sim::copies::RecordCopies;
 use crate::sim::faults::{flip, pick};
 use crate::sim::{ENTRY_BYTES_MAX, Machine, NodeId, Profile, World};
 
@@ -99,6 +102,7 @@ impl Machine for SequencerMachine {
 struct UnitMachine {
     cluster: ClusterId,
     config: milonga_logunit::UnitConfig,
+    copies: Arc<Mutex<RecordCopies>>,
     drive: Arc<Drive>,
 }
 
@@ -112,7 +116,14 @@ impl Machine for UnitMachine {
             })?;
             let server =
                 milonga_logunit::UnitService::start(&host, None, Box::new(store), cluster, config);
-            Ok(server as Arc<dyn Service>)
+            let observed = ObservedUnit {
+                unit: server,
+                drive: Arc::clone(&self.drive),
+                copies: Arc::clone(&self.copies),
+                clock: host.clock.clone(),
+                tasks: host.tasks.downgrade(),
+            };
+            Ok(Arc::new(observed) as Arc<dyn Service>)
         })
     }
 
@@ -324,6 +335,7 @@ impl Builder<'_> {
             let machine = UnitMachine {
                 cluster: self.world.cluster_of(text),
                 config: self.unit_config(text, file_bytes),
+                copies: Arc::clone(self.world.copies()),
                 drive: Arc::clone(&drive),
             };
             let id = add(

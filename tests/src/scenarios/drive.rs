@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use milonga_host::memory_disk::{DiskOperation, OperationOutcome, SECTOR_BYTES};
 use milonga_host::sync::Mutex;
@@ -40,6 +41,7 @@ struct State {
     astray: AtomicBool,
     /// The contents are damaged, so a server may refuse to start.
     spoilt: AtomicBool,
+    sync_time: Mutex<Duration>,
 }
 
 impl Drive {
@@ -173,6 +175,16 @@ impl Drive {
     /// Makes writes and syncs fail, or work again.
     pub fn set_failing(&self, is_failing: bool) {
         self.state.failing.store(is_failing, Ordering::Relaxed);
+    }
+
+    /// Makes each sync of a log unit take `time`.
+    pub fn set_sync_time(&self, time: Duration) {
+        *self.state.sync_time.lock() = time;
+    }
+
+    /// The time that a sync takes.
+    pub fn sync_time(&self) -> Duration {
+        *self.state.sync_time.lock()
     }
 
     /// Fills the disk, or frees it.

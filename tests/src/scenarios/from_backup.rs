@@ -15,6 +15,8 @@ use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Identity, Role, Session, Stamp, StreamLink};
 
 use super::cluster::{Cluster, Shape, log};
+use super::liveness::check_liveness;
+use super::workload::Workload;
 use crate::sim::faults::{flip, pick};
 use crate::sim::nemesis::{Nemesis, Targets};
 use crate::sim::{Profile, World};
@@ -194,6 +196,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         if let Err(why) = compare(&reader, &saved, end).await {
             world.violation(why);
         }
+        check_liveness(&Workload::new(&world, &cluster.layout, false), &cluster).await;
     })
 }
 

@@ -26,6 +26,7 @@ use super::cluster::{Cluster, Shape, log};
 use super::drive::Drive;
 use super::inspection::inspect_whole;
 use super::late_trims::OldRecords;
+use super::liveness::{check_liveness, missing_replicas};
 use super::workload::{ClientMachine, Workload};
 use super::{damage, records};
 use crate::sim::faults::{flip, pick};
@@ -396,6 +397,7 @@ pub(super) async fn heal_cluster(
     cluster: &Cluster,
     disks: bool,
 ) -> Log {
+    check_liveness(workload, cluster).await;
     let node = world.add_client("healer", Role::Admin, 0);
     let log = log(
         world,
@@ -438,50 +440,5 @@ pub(super) async fn heal_cluster(
             return log;
         }
         world.clock().sleep(Duration::from_millis(500)).await;
-    }
-}
-
-/// Describes why the cluster has fewer replicas than its running units allow.
-async fn missing_replicas(world: &World, log: &Log, layout: &Layout) -> Option<String> {
-    let mut alive: BTreeSet<Identity> = BTreeSet::new();
-    for server in layout.units.iter().chain(&layout.spares) {
-        let found = records::describe(log.host(), world, &server.name).await;
-        alive.extend(found.ok().map(|found| found.identity));
-    }
-    // A failed spare may still be in the layout, but cannot be copied to.
-    let gaps = control::gaps(layout);
-    let is_there = |gap: &&control::MissingCopy| alive.contains(&gap.unit.identity);
-    if let Some(gap) = gaps.iter().find(is_there) {
-        return Some(format!("{} lacks {}", gap.unit.name, gap.stripes.span));
-    }
-    for (chain, stripes) in layout.chains() {
-        if chain.unreachable {
-            return Some(format!("{} is out of reach", stripes.span));
-        }
-        let gone = layout
-            .units_of(chain)
-            .find(|unit| !alive.contains(&unit.identity));
-        if let Some(gone) = gone {
-            let all = layout.units_of(chain).map(|unit| unit.name.as_str());
-            let all = all.collect::<Vec<_>>().join(" > ");
-            return Some(format!(
-                "{} is down and listed for {}: {all}",
-                gone.name, stripes.span
-            ));
-        }
-    }
-    let replicas = usize::from(layout.settings.replicas);
-    let short = layout.open_segment().chains.iter();
-    let short = short.filter(|chain| chain.units.len() < replicas).count();
-    let ready = layout
-        .spares
-        .iter()
-        .find(|spare| alive.contains(&spare.identity));
-    match ready {
-        Some(spare) if short > 0 => Some(format!(
-            "{short} chains are short, and {} is ready",
-            spare.name
-        )),
-        Some(_) | None => None,
     }
 }

@@ -16,11 +16,14 @@ pub mod hostile_writer;
 pub mod inspection;
 pub mod last_copies;
 pub mod late_trims;
+pub mod liveness;
 pub mod lost_region;
 pub mod lost_unit;
 pub mod map_client;
 pub mod maps;
 pub mod mirrored;
+mod observed_unit;
+pub mod outages;
 pub mod records;
 pub mod replaced_sequencer;
 pub mod restarted_sequencer;
@@ -34,7 +37,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 19] = [
+pub const ALL: [(&str, Scenario); 20] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -45,6 +48,7 @@ pub const ALL: [(&str, Scenario); 19] = [
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),
     ("stopped_cluster", stopped_cluster::play),
+    ("outages", outages::play),
     ("last_copies", last_copies::play),
     ("wrong_clocks", wrong_clocks::play),
     ("hostile_writer", hostile_writer::play),

@@ -17,6 +17,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, Role, Span};
 
 use super::cluster::{Cluster, Shape, log};
+use super::liveness::check_liveness;
 use super::workload::{Client, Workload};
 use crate::history::History;
 use crate::invariants;
@@ -138,6 +139,9 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             world.violation(violation);
         }
         check_times(&world, &log.with_deadline(LATE_MAX)).await;
+        world.stop_faults();
+        world.clock().sleep(LATE_MAX).await;
+        check_liveness(&workload, &cluster).await;
     })
 }
 

@@ -14,8 +14,10 @@ use milonga_objects::{Keys, PlayError, SnapshotError};
 use milonga_wire::{Position, Role};
 
 use super::cluster::{Cluster, Shape, log};
+use super::liveness::check_liveness;
 use super::map_client::{MapMachine, Shared};
 use super::maps::{MAPS, Replica, change_of, contents_now};
+use super::workload::Workload;
 use crate::invariants::objects::{self, Truth};
 use crate::object_history::{History, WatchReport};
 use crate::sim::faults::pick;
@@ -80,6 +82,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         }
         nemesis.stop().await;
         world.clock().sleep(QUIET).await;
+        check_liveness(&Workload::new(&world, &cluster.layout, false), &cluster).await;
         audit(&shared, &cluster).await;
     })
 }

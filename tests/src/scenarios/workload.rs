@@ -13,9 +13,9 @@ use milonga_client::{
     AppendError, Entry, EntryKind, Log, Options, Producer, RecordOutcome, SavedAppend,
 };
 use milonga_host::{BoxFuture, Host, Random, Responder, Service, net::NetworkRequest};
-use milonga_wire::{Address, Caller, Position, Refusal, Role, ServerName, Span, StreamId};
+use milonga_wire::{Address, Caller, Position, Refusal, Role, ServerName, Span, StreamId, Term};
 
-use crate::history::{AppendOutcome, Call, Completion, History, Observation, Value};
+use crate::history::{AppendOutcome, Call, Completion, History, Observation, PendingCall, Value};
 use crate::sim::faults::{chance, pick};
 use crate::sim::{ENTRY_BYTES_MAX, Machine, World};
 
@@ -26,6 +26,8 @@ pub const STREAMS: [&str; 2] = ["a", "b"];
 const ENOUGH: u64 = 1_000;
 /// Pause between two operations then.
 const LEISURE: Duration = Duration::from_millis(500);
+/// Attempts to resume an input.
+const RESUMES_MAX: u32 = 3;
 
 /// State shared by all client processes of a run.
 #[derive(Clone)]
@@ -161,7 +163,11 @@ impl Client {
         let mut producers = self.producer << 8;
         while !self.workload.stop.load(Ordering::Relaxed) {
             match self.random.below(20) {
-                0..6 => self.append(1, streams).await,
+                0..5 => self.append(1, streams).await,
+                5 => {
+                    self.append_input(1 + self.random.below(5), streams, |_| async {})
+                        .await
+                }
                 // Now and then a batch so large that a stream is walked, not scanned.
                 6..8 if self.random.below(100) == 0 => {
                     self.append(500 + self.random.below(1_000), streams).await;
@@ -224,23 +230,118 @@ impl Client {
         (values, records): (Vec<Value>, Vec<Bytes>),
         streams: &[StreamId],
     ) {
+        let asked = self.ask_append(values, streams);
+        let told = match self.log.append_batch(&records, streams).await {
+            Ok(appended) => all_at(appended.positions),
+            Err(error) => self.fates(error, records.len()).await.0,
+        };
+        self.acknowledge(&asked, told).await;
+    }
+
+    /// Appends small records with one token, and resumes nothing. True if all were acknowledged.
+    pub async fn try_append(&self, count: u64) -> bool {
+        let values: Vec<Value> = (0..count).map(|_| self.workload.history.value()).collect();
+        let records: Vec<Bytes> = values.iter().map(|value| value.record(0)).collect();
+        let asked = self.ask_append(values, &[]);
+        let Ok(appended) = self.log.append_batch(&records, &[]).await else {
+            return false;
+        };
+        self.acknowledge(&asked, all_at(appended.positions)).await;
+        true
+    }
+
+    /// Appends an input as `milonga log append --lines` does. After each unknown outcome it calls
+    /// `interruption` with their number so far, and goes on as `--resume` does.
+    pub async fn append_input<F: Future<Output = ()>>(
+        &self,
+        count: u64,
+        streams: &[StreamId],
+        interruption: impl Fn(u32) -> F,
+    ) {
+        let (values, records) = self.values(count);
+        let asked = self.ask_append(values, streams);
+        let (saved, positions) = match self.log.producer(streams).append(&records).await {
+            Ok(positions) => return self.acknowledge(&asked, all_at(positions)).await,
+            Err(AppendError::Unknown {
+                saved, positions, ..
+            }) => (saved, positions),
+            Err(error) => {
+                let (told, _) = self.fates(error, records.len()).await;
+                return self.acknowledge(&asked, told).await;
+            }
+        };
+        for number in 1..=RESUMES_MAX {
+            interruption(number).await;
+            if self.workload.stop.load(Ordering::Relaxed) {
+                return;
+            }
+            let Ok(mut input) = self.log.resume_input(&saved, streams).await else {
+                continue;
+            };
+            let missing = input.first_missing();
+            if input.positions().any(|(record, _)| record > missing) {
+                self.workload
+                    .world
+                    .count("resume: a batch survived with a gap");
+            }
+            if input.append(0, &records).await.is_ok() {
+                let found = (0..)
+                    .zip(&positions)
+                    .map(|(record, at)| input.position_of(record).or(*at));
+                let Some(found) = found.collect() else {
+                    let text = "I3: a resume ended without a position for each record";
+                    return self.workload.world.violation(text.to_owned());
+                };
+                return self.acknowledge(&asked, all_at(found)).await;
+            }
+            self.workload.world.count("resume: interrupted");
+        }
+    }
+
+    fn ask_append(&self, values: Vec<Value>, streams: &[StreamId]) -> PendingCall {
         let call = Call::Append {
             producer: None,
             streams: streams.to_vec(),
             values,
         };
-        let asked = self.workload.history.ask(self.process, call);
-        let told = match self.log.append_batch(&records, streams).await {
-            Ok(appended) => Completion::Outcomes(
-                appended
-                    .positions
-                    .into_iter()
-                    .map(AppendOutcome::At)
-                    .collect(),
-            ),
-            Err(error) => self.fates(error, records.len()).await.0,
-        };
-        self.workload.history.tell(&asked, told);
+        self.workload.history.ask(self.process, call)
+    }
+
+    /// Records the outcomes of an append, and counts the copies of what it acknowledges (I18).
+    async fn acknowledge(&self, asked: &PendingCall, told: Completion) {
+        let world = &self.workload.world;
+        let mut counts = vec![];
+        if let Completion::Outcomes(outcomes) = &told {
+            for outcome in outcomes {
+                if let AppendOutcome::At(position) = *outcome {
+                    let (term, copies) = world
+                        .copies()
+                        .lock()
+                        .count(self.log.caller().cluster, position);
+                    counts.push((copies, position, term));
+                }
+            }
+        }
+        self.workload.history.tell(asked, told);
+        if let Some((copies, position, term)) = counts.into_iter().min()
+            && self.is_too_few(copies, term).await == Some(true)
+        {
+            world.violation(format!(
+                "I18: position {position} was acknowledged with {copies} copies"
+            ));
+        }
+    }
+
+    /// True if `min-replicas` was above `copies` in all terms from `since` on.
+    async fn is_too_few(&self, copies: usize, since: Term) -> Option<bool> {
+        let newest = self.log.layout().await.ok()?.layout.term;
+        for term in (since.0..=newest.0).rev() {
+            let settings = self.log.layout_of(Term(term)).await?.layout.settings;
+            if copies >= settings.needed().into() {
+                return Some(false);
+            }
+        }
+        Some(true)
     }
 
     /// Appends records with an ordered producer. Returns false if the producer cannot be used any
@@ -259,13 +360,10 @@ impl Client {
         };
         let asked = self.workload.history.ask(self.process, call);
         let (told, usable) = match producer.append(&records).await {
-            Ok(positions) => {
-                let fates = positions.into_iter().map(AppendOutcome::At).collect();
-                (Completion::Outcomes(fates), true)
-            }
+            Ok(positions) => (all_at(positions), true),
             Err(error) => self.fates(error, records.len()).await,
         };
-        self.workload.history.tell(&asked, told);
+        self.acknowledge(&asked, told).await;
         usable
     }
 
@@ -459,4 +557,8 @@ impl Client {
         };
         self.workload.history.tell(&asked, told);
     }
+}
+
+fn all_at(positions: Vec<Position>) -> Completion {
+    Completion::Outcomes(positions.into_iter().map(AppendOutcome::At).collect())
 }

@@ -10,6 +10,8 @@ use milonga_objects::retention::{Retention, RetentionPolicy, RetentionTask, Rete
 use milonga_wire::{Position, Role};
 
 use super::cluster::{Cluster, Shape, log};
+use super::liveness::check_liveness;
+use super::workload::Workload;
 use crate::sim::faults::{flip, pick};
 use crate::sim::{Level, Profile, World};
 
@@ -86,6 +88,7 @@ pub fn play(world: World, _: Profile) -> BoxFuture<'static, ()> {
         {
             world.violation("no record was deleted by age".to_owned());
         }
+        check_liveness(&Workload::new(&world, &cluster.layout, false), &cluster).await;
     })
 }
 

@@ -15,6 +15,7 @@
 //! and TLS.
 
 mod authority;
+pub mod copies;
 pub mod faults;
 mod inbox;
 pub mod nemesis;

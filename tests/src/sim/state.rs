@@ -12,6 +12,7 @@ use milonga_wire::{Address, Payload, Position, Request, Term};
 use tokio::sync::{Notify, oneshot};
 
 use super::authority::Authority;
+use super::copies::RecordCopies;
 use super::faults::NetworkFaults;
 use super::node::{Node, NodeId};
 use super::trace::Trace;
@@ -26,6 +27,7 @@ pub(super) struct Shared {
     pub(super) tasks: Tasks,
     pub(super) troubled: AtomicBool,
     pub(super) state: Mutex<State>,
+    pub(super) copies: Arc<Mutex<RecordCopies>>,
 }
 
 pub(super) struct State {

@@ -15,6 +15,7 @@ use milonga_wire::{Address, Caller, ClusterId, Request, Role, ServerName};
 use tokio::sync::Notify;
 
 use super::authority::Authority;
+use super::copies::RecordCopies;
 use super::faults::{NetworkFaults, flip};
 use super::inbox::Inbox;
 use super::network::{SimNetwork, deliver_reply, deliver_request};
@@ -61,6 +62,7 @@ impl World {
             earlier: Notify::new(),
             tasks: Tasks::new(),
             troubled: AtomicBool::new(false),
+            copies: Arc::default(),
             state: Mutex::new(State {
                 random: seeded(seed, "network", 0),
                 faults: NetworkFaults::none(),
@@ -89,6 +91,11 @@ impl World {
     /// The seed of the run.
     pub fn seed(&self) -> u64 {
         self.0.seed
+    }
+
+    /// The units that have been given each record.
+    pub fn copies(&self) -> &Arc<Mutex<RecordCopies>> {
+        &self.0.copies
     }
 
     /// The simulated layer.
