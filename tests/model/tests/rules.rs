@@ -287,7 +287,12 @@ fn without_6_4_starts_an_unwritten_segment_takes_the_log_back() {
 /// 6.8; H15: copied before its resolution, a partial write is taken for a hole.
 #[test]
 fn without_6_8_resolving_a_copy_holds_junk_for_an_entry() {
-    caught(Guard::CopyFollowsResolving, &Scope::healing(), AGREEMENT, 13);
+    caught(
+        Guard::CopyFollowsResolving,
+        &Scope::healing(),
+        AGREEMENT,
+        13,
+    );
 }
 
 /// 6.8; H15: listed before it holds the range, the unit denies acknowledged entries.
