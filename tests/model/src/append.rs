@@ -16,6 +16,9 @@ use crate::witness::Event;
 
 impl State {
     pub(super) fn token(&mut self, rules: &Rules<'_>, index: usize) -> Option<()> {
+        if !self.may_issue(rules, self.writers[index].view) {
+            return None;
+        }
         if rules.scope.writes.are_parallel(self.writers[index].view) {
             return self.send(rules, index);
         }
@@ -88,12 +91,13 @@ impl State {
         let Some((id, _)) = append_of(rules.scope, index, writer) else {
             return;
         };
-        self.acknowledged[usize::from(id)] = Some(position);
-        if writer.view > 0 {
+        let view = writer.view;
+        if view > 0 {
             rules.witness.saw(Event::AcknowledgedInLaterTerm);
         }
         writer.done += 1;
         writer.step = Step::Token;
+        self.acknowledge_record(rules, view, position, id);
     }
 
     pub(super) fn refresh(&mut self, rules: &Rules<'_>, index: usize) -> Option<()> {

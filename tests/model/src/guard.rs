@@ -73,6 +73,11 @@ pub enum Guard {
     EndConfirmed,
     /// 8.1 Where a listed unit was silent at bootstrap, backpointers say unknown.
     BackpointersSayUnknown,
+    /// 4.4 A sequencer issues nothing while the open chain has fewer units than `min-replicas`.
+    ShortChainIssuesNothing,
+    /// 4.4 A record that a resolution finds is acknowledged only once its chain has `min-replicas`
+    /// units.
+    ResolvedWaitsForCopies,
     /// PAR-1 An append is acknowledged only after the last unit has it.
     AcknowledgedByAll,
     /// PAR-2 A slice with a fenced position is refused as a whole.
@@ -143,6 +148,8 @@ impl Guard {
         Guard::BootstrapAsksEveryUnit,
         Guard::EndConfirmed,
         Guard::BackpointersSayUnknown,
+        Guard::ShortChainIssuesNothing,
+        Guard::ResolvedWaitsForCopies,
         Guard::AcknowledgedByAll,
         Guard::SliceIsWhole,
         Guard::FenceBindsWriter,

@@ -29,6 +29,7 @@ pub mod layout;
 mod parallel;
 pub mod property;
 mod reading;
+mod replicas;
 mod resolvable;
 mod resolving;
 pub mod rules;

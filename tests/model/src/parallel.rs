@@ -173,7 +173,7 @@ impl State {
         for (position, record) in (token.position..).zip(records.iter()) {
             let id = append * rules.scope.slice + record;
             match self.fate(rules, token.term, position, Value::Record(id)) {
-                Fate::Appended => self.acknowledged[usize::from(id)] = Some(position),
+                Fate::Appended => self.acknowledge_found(rules, position, id)?,
                 Fate::Absent => missing = missing.with(record),
                 Fate::Open if refused => missing = missing.with(record),
                 Fate::Open => return None,

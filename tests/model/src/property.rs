@@ -12,6 +12,7 @@
 //! - M9 At least one unit listed for an acknowledged position holds it.
 //! - M10 The newest term can resolve every issued position whose units all answer. Checked for
 //!   parallel writes.
+//! - M11 When a record is acknowledged, at least `min-replicas` listed units hold it.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -48,6 +49,8 @@ pub const AGREEMENT: &str = "M8 listed units agree";
 pub const HELD: &str = "M9 acknowledged is held";
 /// M10.
 pub const RESOLVABLE: &str = "M10 positions can be resolved";
+/// M11.
+pub const ENOUGH_COPIES: &str = "M11 acknowledged with enough copies";
 
 /// All properties.
 pub fn all() -> Vec<Property<Milonga>> {
@@ -64,6 +67,7 @@ pub fn all() -> Vec<Property<Milonga>> {
         Property::always(RESOLVABLE, |model: &Milonga, state: &State| {
             state.traffic.is_empty() || state.can_resolve_all(&model.rules())
         }),
+        Property::always(ENOUGH_COPIES, |_, state: &State| !state.too_few_copies),
     ]
 }
 

@@ -112,7 +112,7 @@ impl State {
         let enough = self.is_seen(rules, term, position, Guard::AcknowledgedByAll);
         let sent = sent.filter(|_| enough && sent == found);
         if let Some(Value::Record(id)) = sent.map(|entry| entry.value) {
-            self.acknowledged[usize::from(id)] = Some(position);
+            self.acknowledge_record(rules, term, position, id);
         }
     }
 

@@ -70,7 +70,10 @@ impl State {
             }
             Progress::Resolved(entry) if own.map(Value::Record) == Some(entry.value) => {
                 rules.witness.saw(Event::StaleTokenAppended);
-                self.acknowledge(rules, index, now.position);
+                // On a short chain the writer waits, and resolves again in a later term.
+                if self.may_acknowledge(rules, now.view, now.position) {
+                    self.acknowledge(rules, index, now.position);
+                }
             }
             Progress::Resolved(_) => {
                 rules.witness.saw(Event::StaleTokenLost);

@@ -82,6 +82,8 @@ pub struct Scope {
     pub slice: u8,
     /// Number of writes refused for want of room.
     pub full: u8,
+    /// The setting `min-replicas`. Scopes with more than one have neither losses nor trims.
+    pub min_replicas: u32,
 }
 
 impl Scope {
@@ -107,6 +109,7 @@ impl Scope {
             writes: Writes::Serial,
             slice: 1,
             full: 0,
+            min_replicas: 1,
         }
     }
 
@@ -238,6 +241,16 @@ impl Scope {
             resolves: 1,
             trims: 2,
             ..Scope::smallest()
+        }
+    }
+
+    /// An append needs two copies, while its chain shrinks to one unit and is healed.
+    pub fn two_copies() -> Scope {
+        Scope {
+            positions: 1,
+            terms: 3,
+            min_replicas: 2,
+            ..Scope::healing()
         }
     }
 

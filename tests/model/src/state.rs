@@ -101,6 +101,8 @@ pub struct State {
     pub two_values: bool,
     /// A client found a unit below the head with another entry than the head.
     pub diverged: bool,
+    /// A record was acknowledged with fewer copies than `min-replicas`.
+    pub too_few_copies: bool,
 }
 
 impl State {
@@ -149,6 +151,7 @@ impl State {
             acknowledged: vec![None; scope.appends().count() * usize::from(scope.slice)],
             two_values: false,
             diverged: false,
+            too_few_copies: false,
         }
     }
 

@@ -57,6 +57,10 @@ pub enum Event {
     AcknowledgedLost,
     /// A sequencer restarted while it was serving.
     SequencerRestarted,
+    /// A client found its record on a chain with fewer units than `min-replicas`.
+    FoundOnShortChain,
+    /// A client found its record on a chain that had been too short, and was healed.
+    FoundAfterHealing,
     /// A fence kept a record out of a unit.
     WriterFenced,
     /// A resolver copied a record to a unit that lacked it.

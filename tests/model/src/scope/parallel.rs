@@ -6,6 +6,15 @@ use crate::scope::{Append, Scope, Writes};
 const TERMS_MAX: Term = 8;
 
 impl Scope {
+    /// This scope with parallel writes in all terms. Their resolvers need no budget.
+    pub fn in_parallel(self) -> Scope {
+        Scope {
+            writes: parallel_in(0..TERMS_MAX),
+            resolves: 0,
+            ..self
+        }
+    }
+
     /// Parallel writes in all terms: two units, one writer with one append, no faults.
     pub fn parallel() -> Scope {
         Scope {
