@@ -94,6 +94,12 @@ pub enum Action {
     Fill(Term, Position, UnitId),
     /// A writer learns the fate of its slice.
     Conclude(usize),
+    /// A process takes a token for the whole input, and sends it.
+    SendInput,
+    /// The next unit of the chain executes the write of a slice of the input.
+    WriteSlice(usize),
+    /// Another process finds the outcome of each record of the input, and sends the absent ones.
+    Resume,
     /// The naive proposer restores a position before its layout is decided.
     EarlyRestore {
         /// The proposer.
@@ -112,6 +118,7 @@ impl State {
     pub fn actions(&self, rules: &Rules<'_>, actions: &mut Vec<Action>) {
         self.writer_actions(rules, actions);
         self.resolver_actions(rules, actions);
+        self.input_actions(rules, actions);
         self.copy_actions(actions);
         self.layout_actions(rules, actions);
         self.fault_actions(rules, actions);
@@ -299,6 +306,9 @@ impl State {
             Action::Complete(term, position, unit) => self.complete(rules, term, position, unit),
             Action::Fill(term, position, unit) => self.fill(rules, term, position, unit),
             Action::Conclude(writer) => self.conclude(rules, writer),
+            Action::SendInput => self.send_input(rules),
+            Action::WriteSlice(slice) => self.write_slice(rules, slice),
+            Action::Resume => self.resume(rules),
             Action::EarlyRestore {
                 proposer,
                 position,

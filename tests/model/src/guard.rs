@@ -78,6 +78,11 @@ pub enum Guard {
     /// 4.4 A record that a resolution finds is acknowledged only once its chain has `min-replicas`
     /// units.
     ResolvedWaitsForCopies,
+    /// 4.6 A resume appends the records that are proved absent, not all from the first of them on.
+    ResumeJudgesEachRecord,
+    /// 4.6 Records that a resume appends carry their number in the input. A later resume reads the
+    /// numbers, and does not count the records.
+    ResumedCarryNumbers,
     /// PAR-1 An append is acknowledged only after the last unit has it.
     AcknowledgedByAll,
     /// PAR-2 A slice with a fenced position is refused as a whole.
@@ -150,6 +155,8 @@ impl Guard {
         Guard::BackpointersSayUnknown,
         Guard::ShortChainIssuesNothing,
         Guard::ResolvedWaitsForCopies,
+        Guard::ResumeJudgesEachRecord,
+        Guard::ResumedCarryNumbers,
         Guard::AcknowledgedByAll,
         Guard::SliceIsWhole,
         Guard::FenceBindsWriter,

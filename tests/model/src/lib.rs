@@ -32,6 +32,7 @@ mod reading;
 mod replicas;
 mod resolvable;
 mod resolving;
+mod resuming;
 pub mod rules;
 pub mod scope;
 pub mod sequencer;

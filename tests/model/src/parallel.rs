@@ -37,7 +37,7 @@ use crate::witness::Event;
 
 /// The fate of one record at the position of its token.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Fate {
+pub(super) enum Fate {
     Appended,
     Absent,
     Open,
@@ -214,7 +214,13 @@ impl State {
     }
 
     /// The fate of `record`, as far as its writer can know it.
-    fn fate(&self, rules: &Rules<'_>, term: Term, position: Position, record: Value) -> Fate {
+    pub(super) fn fate(
+        &self,
+        rules: &Rules<'_>,
+        term: Term,
+        position: Position,
+        record: Value,
+    ) -> Fate {
         match self.read[usize::from(position)] {
             Some(entry) if entry.value == record => return Fate::Appended,
             Some(_) => return Fate::Absent,

@@ -13,6 +13,7 @@
 //! - M10 The newest term can resolve every issued position whose units all answer. Checked for
 //!   parallel writes.
 //! - M11 When a record is acknowledged, at least `min-replicas` listed units hold it.
+//! - M12 A resume sends every record of its input that is not in the log.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -51,6 +52,8 @@ pub const HELD: &str = "M9 acknowledged is held";
 pub const RESOLVABLE: &str = "M10 positions can be resolved";
 /// M11.
 pub const ENOUGH_COPIES: &str = "M11 acknowledged with enough copies";
+/// M12.
+pub const NOTHING_SKIPPED: &str = "M12 a resume skips nothing";
 
 /// All properties.
 pub fn all() -> Vec<Property<Milonga>> {
@@ -68,6 +71,7 @@ pub fn all() -> Vec<Property<Milonga>> {
             state.traffic.is_empty() || state.can_resolve_all(&model.rules())
         }),
         Property::always(ENOUGH_COPIES, |_, state: &State| !state.too_few_copies),
+        Property::always(NOTHING_SKIPPED, nothing_skipped),
     ]
 }
 
@@ -161,5 +165,16 @@ fn held(state: &State) -> bool {
                     .cell(position)
                     .is_some_and(|entry| entry.value == value)
         })
+    })
+}
+
+fn nothing_skipped(model: &Milonga, state: &State) -> bool {
+    let Some(latest) = state.input.last() else {
+        return true;
+    };
+    let skipped = Bits::range(0, model.scope.input).minus(latest.records);
+    skipped.iter().all(|record| {
+        let mut read = state.read.iter().flatten();
+        read.any(|entry| entry.value == Value::Record(record))
     })
 }

@@ -84,6 +84,10 @@ pub struct Scope {
     pub full: u8,
     /// The setting `min-replicas`. Scopes with more than one have neither losses nor trims.
     pub min_replicas: u32,
+    /// Records of an input whose append is resumed. A scope with an input has no other writers.
+    pub input: u8,
+    /// Number of resumes of the input, one at a time.
+    pub resumes: u8,
 }
 
 impl Scope {
@@ -110,6 +114,8 @@ impl Scope {
             slice: 1,
             full: 0,
             min_replicas: 1,
+            input: 0,
+            resumes: 0,
         }
     }
 
@@ -254,6 +260,28 @@ impl Scope {
         }
     }
 
+    /// An input of two records, a term change and a resume.
+    pub fn resumed_once() -> Scope {
+        Scope {
+            positions: 4,
+            writers: Vec::new(),
+            resolves: 2,
+            input: 2,
+            resumes: 1,
+            ..Scope::smallest()
+        }
+    }
+
+    /// The same with a second term change and a second resume.
+    pub fn resumed_twice() -> Scope {
+        Scope {
+            positions: 3,
+            terms: 3,
+            resumes: 2,
+            ..Scope::resumed_once()
+        }
+    }
+
     /// Scopes for runs outside CI: minutes, millions of states.
     pub fn wider() -> Vec<Scope> {
         vec![
@@ -306,6 +334,11 @@ impl Scope {
     /// All units, spares included.
     pub fn units(&self) -> Bits {
         Bits::range(0, self.chain + self.spares)
+    }
+
+    /// The number of different records.
+    pub fn records(&self) -> usize {
+        self.appends().count() * usize::from(self.slice) + usize::from(self.input)
     }
 
     /// Every append: its writer, and its relation to the stream. The index is its id.

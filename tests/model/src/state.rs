@@ -35,6 +35,19 @@ pub struct InFlight {
     pub put: Put,
 }
 
+/// The records of the input that one process sent.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct InputSlice {
+    /// The term of its token.
+    pub term: Term,
+    /// The first position of its token.
+    pub first: Position,
+    /// The numbers of its records in the input.
+    pub records: Bits,
+    /// The unit that a write down the chain reaches next.
+    pub next_unit: Option<UnitId>,
+}
+
 /// Remaining faults and steps.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Budget {
@@ -82,6 +95,8 @@ pub struct State {
     pub proposers: Vec<Option<Proposer>>,
     /// Every writer.
     pub writers: Vec<Writer>,
+    /// The first slice of the input, and then that of each resume.
+    pub input: Vec<InputSlice>,
     /// A client that resolves positions of others, as a reader or with the control role.
     pub resolver: Option<Resolution>,
     /// The current copy.
@@ -130,6 +145,7 @@ impl State {
             sequencers: vec![sequencer],
             proposers: vec![None; usize::from(scope.proposers)],
             writers: vec![writer; scope.writers.len()],
+            input: Vec::new(),
             resolver: None,
             copy: None,
             in_flight: None,
@@ -148,7 +164,7 @@ impl State {
                 full: scope.full,
             },
             read: [None; POSITIONS_MAX],
-            acknowledged: vec![None; scope.appends().count() * usize::from(scope.slice)],
+            acknowledged: vec![None; scope.records()],
             two_values: false,
             diverged: false,
             too_few_copies: false,

@@ -61,6 +61,10 @@ pub enum Event {
     FoundOnShortChain,
     /// A client found its record on a chain that had been too short, and was healed.
     FoundAfterHealing,
+    /// A resume found a record of the first slice after one that is absent.
+    InputSurvivedWithGap,
+    /// The records that earlier resumes appended were no prefix of the absent ones.
+    ResumeSurvivedWithGap,
     /// A fence kept a record out of a unit.
     WriterFenced,
     /// A resolver copied a record to a unit that lacked it.
@@ -76,9 +80,17 @@ pub enum Event {
 const EVENTS: usize = Event::NoRoomAnywhere as usize + 1;
 
 /// Counts the events of an exploration. Clones share the counters.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Witness {
     counts: Arc<[AtomicU64; EVENTS]>,
+}
+
+impl Default for Witness {
+    fn default() -> Witness {
+        Witness {
+            counts: Arc::new([const { AtomicU64::new(0) }; EVENTS]),
+        }
+    }
 }
 
 impl Witness {

@@ -11,7 +11,7 @@ mod exploring;
 
 use exploring::{caught, clean};
 use model::guard::{Guard, Guards};
-use model::property::ENOUGH_COPIES;
+use model::property::{ENOUGH_COPIES, NOTHING_SKIPPED, ONE_ENTRY};
 use model::scope::Scope;
 use model::witness::Event;
 
@@ -37,4 +37,35 @@ fn without_4_4_refusals_a_new_append_has_one_copy() {
     let (guard, scope) = (Guard::ShortChainIssuesNothing, Scope::two_copies());
     caught(guard, &scope, ENOUGH_COPIES, 7);
     caught(guard, &scope.in_parallel(), ENOUGH_COPIES, 7);
+}
+
+/// 4.6: the second record of a slice survives without the first, of the input or of a resume.
+#[test]
+fn a_resume_appends_exactly_the_absent_records() {
+    for (scope, event) in [
+        (Scope::resumed_once(), Event::InputSurvivedWithGap),
+        (Scope::resumed_twice(), Event::ResumeSurvivedWithGap),
+    ] {
+        clean(Guards::ALL, scope.clone(), &[event]);
+        clean(Guards::ALL, scope.in_parallel(), &[event]);
+    }
+}
+
+/// 4.6: a reader completes the second record, and the only holder of the first one is removed.
+#[test]
+fn without_4_6_judging_each_record_a_resume_repeats_one() {
+    let (guard, scope) = (Guard::ResumeJudgesEachRecord, Scope::resumed_once());
+    caught(guard, &scope, ONE_ENTRY, 13);
+    caught(guard, &scope.in_parallel(), ONE_ENTRY, 10);
+}
+
+/// 4.6: the same happens to the slice of a resume, and the next one takes the rest for a prefix.
+#[test]
+fn without_4_6_numbers_a_second_resume_repeats_one_record_and_skips_another() {
+    let (guard, scope) = (Guard::ResumedCarryNumbers, Scope::resumed_twice());
+    caught(guard, &scope, ONE_ENTRY, 20);
+    caught(guard, &scope, NOTHING_SKIPPED, 19);
+    let scope = scope.in_parallel();
+    caught(guard, &scope, ONE_ENTRY, 17);
+    caught(guard, &scope, NOTHING_SKIPPED, 16);
 }
