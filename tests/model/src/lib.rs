@@ -41,6 +41,9 @@ pub mod traffic;
 pub mod unit;
 pub mod witness;
 
+use std::fmt::Debug;
+use std::hash::Hash;
+
 use stateright::{Model, Property};
 
 use action::Action;
@@ -49,6 +52,32 @@ use rules::Rules;
 use scope::Scope;
 use state::State;
 use witness::Witness;
+
+/// The bounds of one of the models.
+pub trait Explorable: Clone {
+    /// The model that they bound.
+    type Model: Model<
+            State: Clone + Debug + Hash + PartialEq + Send + Sync,
+            Action: Clone + Debug + PartialEq,
+        > + Send
+        + Sync
+        + 'static;
+
+    /// The protocol with `guards` within these bounds, which reports its events to `witness`.
+    fn model(self, guards: Guards, witness: Witness) -> Self::Model;
+}
+
+impl Explorable for Scope {
+    type Model = Milonga;
+
+    fn model(self, guards: Guards, witness: Witness) -> Milonga {
+        Milonga {
+            scope: self,
+            guards,
+            witness,
+        }
+    }
+}
 
 /// The model: a scope, the rules in force, and the events met.
 #[derive(Clone, Debug)]

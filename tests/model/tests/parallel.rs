@@ -93,7 +93,7 @@ fn old_and_new_clients_can_mix_until_a_term_switches() {
 const WIDE_STEPS_MAX: usize = 24_000_000;
 
 fn wide(scope: Scope) {
-    explore(Milonga::new(scope, Guards::ALL), &[], WIDE_STEPS_MAX);
+    explore(Guards::ALL, scope, &[], WIDE_STEPS_MAX);
 }
 
 /// Random walks prove nothing, but go deeper than any complete exploration.

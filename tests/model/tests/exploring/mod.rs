@@ -1,21 +1,22 @@
 //! Runs of the checker: complete explorations, and shortest runs without one rule.
 
-use model::Milonga;
-use model::action::Action;
+use std::fmt::Debug;
+
+use model::Explorable;
 use model::guard::{Guard, Guards};
-use model::scope::Scope;
-use model::witness::Event;
+use model::witness::{Event, Witness};
 use stateright::{Checker, HasDiscoveries, Model, Path};
 
 /// Explores `scope` completely. Expects no failure, and all of `events`.
-pub(crate) fn clean(guards: Guards, scope: Scope, events: &[Event]) {
-    explore(Milonga::new(scope, guards), events, usize::MAX);
+pub(crate) fn clean(guards: Guards, scope: impl Explorable, events: &[Event]) {
+    explore(guards, scope, events, usize::MAX);
 }
 
-/// Explores a model until `steps` steps were taken, the shortest runs first. Expects no failure.
-pub(crate) fn explore(model: Milonga, events: &[Event], steps: usize) {
-    let witness = model.witness.clone();
-    let checker = model
+/// Explores `scope` until `steps` steps were taken, the shortest runs first. Expects no failure.
+pub(crate) fn explore(guards: Guards, scope: impl Explorable, events: &[Event], steps: usize) {
+    let witness = Witness::default();
+    let checker = scope
+        .model(guards, witness.clone())
         .checker()
         .threads(2)
         .target_state_count(steps)
@@ -36,7 +37,10 @@ pub(crate) fn explore(model: Milonga, events: &[Event], steps: usize) {
     );
 }
 
-pub(crate) fn expect_no_failure(checker: &impl Checker<Milonga>) {
+pub(crate) fn expect_no_failure<M>(checker: &impl Checker<M>)
+where
+    M: Model<State: Clone + PartialEq, Action: Clone + Debug + PartialEq>,
+{
     let broken = checker.discoveries().into_iter().next();
     if let Some((property, path)) = broken {
         panic!("{property}: {:?}", path.into_actions());
@@ -44,7 +48,7 @@ pub(crate) fn expect_no_failure(checker: &impl Checker<Milonga>) {
 }
 
 /// Expects that `property` fails without `guard`, and that the shortest run takes `steps`.
-pub(crate) fn caught(guard: Guard, scope: &Scope, property: &'static str, steps: usize) {
+pub(crate) fn caught(guard: Guard, scope: &impl Explorable, property: &'static str, steps: usize) {
     let mut run = broken(guard, scope, property, None);
     while let Some(shorter) = broken(guard, scope, property, run.as_ref().map(Vec::len)) {
         run = Some(shorter);
@@ -60,13 +64,15 @@ pub(crate) fn caught(guard: Guard, scope: &Scope, property: &'static str, steps:
 }
 
 /// Finds a run of fewer than `below` steps in which `property` fails without `guard`.
-fn broken(
+fn broken<S: Explorable>(
     guard: Guard,
-    scope: &Scope,
+    scope: &S,
     property: &'static str,
     below: Option<usize>,
-) -> Option<Vec<Action>> {
-    let checker = Milonga::new(scope.clone(), Guards::without(guard))
+) -> Option<Vec<<S::Model as Model>::Action>> {
+    let checker = scope
+        .clone()
+        .model(Guards::without(guard), Witness::default())
         .checker()
         .finish_when(HasDiscoveries::AnyOf([property].into()));
     // The checker counts states instead of steps, and excludes the given depth.
