@@ -3,6 +3,8 @@
 //! Every number is a byte and every set a byte of bits, because the checker keeps millions of
 //! states. Nothing here decides anything.
 
+use std::fmt;
+
 /// An address in the log, from 0.
 pub type Position = u8;
 /// The number of a layout.
@@ -20,7 +22,7 @@ pub const POSITIONS_MAX: usize = 4;
 pub const UNITS_MAX: usize = 4;
 
 /// A set of positions or of units.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[derive(Clone, Copy, Default, Eq, Hash, PartialEq)]
 pub struct Bits(u8);
 
 impl Bits {
@@ -40,6 +42,11 @@ impl Bits {
     /// Adds `member`.
     pub fn with(self, member: u8) -> Bits {
         Bits(self.0 | (1 << member))
+    }
+
+    /// Removes `member`.
+    pub fn without(self, member: u8) -> Bits {
+        Bits(self.0 & !(1 << member))
     }
 
     /// Intersection.
@@ -97,6 +104,12 @@ impl Bits {
         (0..=self.0)
             .map(Bits)
             .filter(move |&part| self.covers(part))
+    }
+}
+
+impl fmt::Debug for Bits {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_set().entries(self.iter()).finish()
     }
 }
 

@@ -83,6 +83,17 @@ pub enum Guard {
     /// 4.6 Records that a resume appends carry their number in the input. A later resume reads the
     /// numbers, and does not count the records.
     ResumedCarryNumbers,
+    /// 6.3a No change leaves the open chain below `min-replicas`, unless other units can join next.
+    ChangeKeepsMinimum,
+    /// 6.3a Those units count only if they can be emptied: no unit that stays listed is silent.
+    JoinersCanBeEmptied,
+    /// 6.8 While the open chain is below `min-replicas`, removed units return without the timer.
+    RemovedReturnAtOnce,
+    /// 6.8 A unit of closed segments only is freed if its chains keep as many units as the open
+    /// chain has. They need not keep their full number.
+    FreedForShortChain,
+    /// 6.8 That holds until the open chain has its full length, not only `min-replicas` units.
+    FreedUntilFull,
     /// PAR-1 An append is acknowledged only after the last unit has it.
     AcknowledgedByAll,
     /// PAR-2 A slice with a fenced position is refused as a whole.
@@ -157,6 +168,11 @@ impl Guard {
         Guard::ResolvedWaitsForCopies,
         Guard::ResumeJudgesEachRecord,
         Guard::ResumedCarryNumbers,
+        Guard::ChangeKeepsMinimum,
+        Guard::JoinersCanBeEmptied,
+        Guard::RemovedReturnAtOnce,
+        Guard::FreedForShortChain,
+        Guard::FreedUntilFull,
         Guard::AcknowledgedByAll,
         Guard::SliceIsWhole,
         Guard::FenceBindsWriter,

@@ -26,6 +26,7 @@ mod fault;
 mod fencing;
 pub mod guard;
 pub mod layout;
+pub mod membership;
 mod parallel;
 pub mod property;
 mod reading;

@@ -14,6 +14,10 @@
 //!   parallel writes.
 //! - M11 When a record is acknowledged, at least `min-replicas` listed units hold it.
 //! - M12 A resume sends every record of its input that is not in the log.
+//! - M13 If all units answer, the caretaker reaches a layout that takes appends and has `min-
+//!   replicas` units in every chain, without the timer or an operator.
+//! - M14 With the timer, it reaches full replication.
+//! - M15 After a change, the units that answered during it suffice to take appends again.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -54,8 +58,14 @@ pub const RESOLVABLE: &str = "M10 positions can be resolved";
 pub const ENOUGH_COPIES: &str = "M11 acknowledged with enough copies";
 /// M12.
 pub const NOTHING_SKIPPED: &str = "M12 a resume skips nothing";
+/// M13.
+pub const APPENDS_CONTINUE: &str = "M13 appends continue";
+/// M14.
+pub const FULLY_REPLICATED: &str = "M14 full replication returns";
+/// M15.
+pub const NO_OUTAGE: &str = "M15 no change causes an outage";
 
-/// All properties.
+/// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {
     vec![
         Property::always(ACKNOWLEDGED_STAYS, acknowledged_stays),

@@ -65,6 +65,12 @@ pub enum Event {
     InputSurvivedWithGap,
     /// The records that earlier resumes appended were no prefix of the absent ones.
     ResumeSurvivedWithGap,
+    /// A change left the open chain below `min-replicas`, for other units to join.
+    ChainLeftShort,
+    /// A unit of closed segments only left them, to join the open chain.
+    UnitFreed,
+    /// A unit that was freed left an acknowledged record to a single other one.
+    FreeingLeftOneCopy,
     /// A fence kept a record out of a unit.
     WriterFenced,
     /// A resolver copied a record to a unit that lacked it.
