@@ -94,6 +94,16 @@ pub enum Guard {
     FreedForShortChain,
     /// 6.8 That holds until the open chain has its full length, not only `min-replicas` units.
     FreedUntilFull,
+    /// 6.3 By default two restarted units do not count as complete: the whole chain must answer.
+    /// (The main model has this as the setting `trust_restarted`.)
+    RestartedWaitForAll,
+    /// 6.2b A proposer checks that the change can succeed before it prepares or seals anything.
+    CheckPrecedesPrepare,
+    /// 6.2b It makes its checks even if it only finishes a layout that a server has accepted.
+    CheckPrecedesFinishing,
+    /// 6.2b If a unit is in a later term than the quorum knows, a proposer waits for all layout
+    /// servers, unless one that answers remembers a promise for the next term.
+    LaterTermNeedsPromise,
     /// PAR-1 An append is acknowledged only after the last unit has it.
     AcknowledgedByAll,
     /// PAR-2 A slice with a fenced position is refused as a whole.
@@ -173,6 +183,10 @@ impl Guard {
         Guard::RemovedReturnAtOnce,
         Guard::FreedForShortChain,
         Guard::FreedUntilFull,
+        Guard::RestartedWaitForAll,
+        Guard::CheckPrecedesPrepare,
+        Guard::CheckPrecedesFinishing,
+        Guard::LaterTermNeedsPromise,
         Guard::AcknowledgedByAll,
         Guard::SliceIsWhole,
         Guard::FenceBindsWriter,

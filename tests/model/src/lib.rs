@@ -7,11 +7,15 @@
 //! It also covers the other kind of writes: appends that reach all units of their chain at
 //! once (`parallel.rs`), and the change from one kind to the other.
 //!
+//! Two coarser models cover what takes too many terms or servers for this one: [`membership`]
+//! has liveness, and [`rollback`] has layout servers that forget.
+//!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
 //! the encoding of messages.
 //!
-//! - With every guard in force, every property of [`property`] holds in every scope.
+//! - With every guard in force, every property of [`property`] holds in every scope, except in
+//!   those of [`rollback`] that show the limits of the protocol.
 //! - Without any one of the tested guards, some property fails within a few steps.
 //!
 //! Source: CORFU (NSDI '12); van Renesse and Schneider, *Chain Replication* (OSDI '04).
@@ -34,6 +38,7 @@ mod replicas;
 mod resolvable;
 mod resolving;
 mod resuming;
+pub mod rollback;
 pub mod rules;
 pub mod scope;
 pub mod sequencer;

@@ -18,6 +18,7 @@
 //!   replicas` units in every chain, without the timer or an operator.
 //! - M14 With the timer, it reaches full replication.
 //! - M15 After a change, the units that answered during it suffice to take appends again.
+//! - M16 No two different layouts are decided for one term.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -64,6 +65,8 @@ pub const APPENDS_CONTINUE: &str = "M13 appends continue";
 pub const FULLY_REPLICATED: &str = "M14 full replication returns";
 /// M15.
 pub const NO_OUTAGE: &str = "M15 no change causes an outage";
+/// M16.
+pub const ONE_LAYOUT: &str = "M16 one layout per term";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

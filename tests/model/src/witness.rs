@@ -71,6 +71,10 @@ pub enum Event {
     UnitFreed,
     /// A unit that was freed left an acknowledged record to a single other one.
     FreeingLeftOneCopy,
+    /// After an older copy was put back, a quorum of layout servers lacked the newest layout.
+    QuorumForgotLayout,
+    /// A proposer had a quorum, and waited for a silent layout server.
+    WaitedForLayoutServer,
     /// A fence kept a record out of a unit.
     WriterFenced,
     /// A resolver copied a record to a unit that lacked it.

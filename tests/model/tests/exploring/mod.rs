@@ -49,30 +49,35 @@ where
 
 /// Expects that `property` fails without `guard`, and that the shortest run takes `steps`.
 pub(crate) fn caught(guard: Guard, scope: &impl Explorable, property: &'static str, steps: usize) {
-    let mut run = broken(guard, scope, property, None);
-    while let Some(shorter) = broken(guard, scope, property, run.as_ref().map(Vec::len)) {
+    fails(Guards::without(guard), scope, property, steps);
+}
+
+/// Expects that `property` fails with `guards`, and that the shortest run takes `steps`.
+pub(crate) fn fails(guards: Guards, scope: &impl Explorable, property: &'static str, steps: usize) {
+    let mut run = broken(guards, scope, property, None);
+    while let Some(shorter) = broken(guards, scope, property, run.as_ref().map(Vec::len)) {
         run = Some(shorter);
     }
     let Some(run) = run else {
-        panic!("without {guard:?} nothing breaks {property}");
+        panic!("with {guards:?} nothing breaks {property}");
     };
-    println!("without {guard:?}, {property}: {} steps", run.len());
+    println!("with {guards:?}, {property}: {} steps", run.len());
     for action in &run {
         println!("  {action:?}");
     }
     assert_eq!(run.len(), steps, "{run:?}");
 }
 
-/// Finds a run of fewer than `below` steps in which `property` fails without `guard`.
+/// Finds a run of fewer than `below` steps in which `property` fails with `guards`.
 fn broken<S: Explorable>(
-    guard: Guard,
+    guards: Guards,
     scope: &S,
     property: &'static str,
     below: Option<usize>,
 ) -> Option<Vec<<S::Model as Model>::Action>> {
     let checker = scope
         .clone()
-        .model(Guards::without(guard), Witness::default())
+        .model(guards, Witness::default())
         .checker()
         .finish_when(HasDiscoveries::AnyOf([property].into()));
     // The checker counts states instead of steps, and excludes the given depth.
