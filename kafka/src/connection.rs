@@ -14,6 +14,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use crate::api::{self, ClientRequest, WriteAnswer};
 use crate::codec::Malformed;
 use crate::frontend::Frontend;
+use crate::retries::ConnectionSequences;
 
 /// Bytes of the largest request.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -101,6 +102,7 @@ impl Frontend {
         let (mut writes, mut writing_bytes) = (FuturesOrdered::new(), 0);
         // Written, but not charged to the client's quota yet.
         let mut uncharged = 0;
+        let mut sequences = ConnectionSequences::default();
         loop {
             let wait = self.charge(host, &mut uncharged);
             let frame = tokio::select! {
@@ -138,7 +140,7 @@ impl Frontend {
                 // All its batches are queued behind those of earlier requests when this returns.
                 uncharged += bytes as u64;
                 let wait = self.charge(host, &mut uncharged).unwrap_or_default();
-                let answer = self.produce(&mut request, wait).await?;
+                let answer = self.produce(&mut request, &mut sequences, wait).await?;
                 writing_bytes += bytes;
                 writes.push_back(async move { (bytes, answer.await) });
                 continue;

@@ -20,7 +20,8 @@ pub(crate) enum KafkaError {
     /// The group is coordinated by another front end.
     NotCoordinator = 16,
     InvalidTopic = 17,
-    /// Nothing was written, since the log did not take it. Clients repeat the request.
+    /// Nothing was written, since the log did not take it, or the producer's batch before it.
+    /// Clients repeat the request.
     NotWritten = 6,
     /// The group has a newer generation, or another one.
     IllegalGeneration = 22,
@@ -37,7 +38,7 @@ pub(crate) enum KafkaError {
     InvalidPartitions = 37,
     InvalidConfig = 40,
     InvalidRequest = 42,
-    /// A batch of the producer is missing.
+    /// A batch of the producer is missing, and will not come (KAFKA-10).
     OutOfOrderSequence = 45,
     /// A later producer has fenced this one.
     InvalidProducerEpoch = 47,
@@ -56,9 +57,6 @@ pub(crate) enum KafkaError {
     MetadataTooLarge = 12,
     /// A transaction is about to change the offset.
     UnstableOffset = 88,
-    /// The partition does not know the producer, and the sequence number is not 0. The producer
-    /// resets it, and sends the batch again.
-    ForgottenProducer = 59,
     /// `acks` must be -1, 0 or 1.
     InvalidAcks = 21,
     /// Records of a compacted topic need keys.

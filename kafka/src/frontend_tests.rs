@@ -19,12 +19,15 @@ use crate::batch::{BatchHeader, TopicRecord, of_records};
 use crate::catalog::{CommittedOffset, SavedMember, name_of, object_of};
 use crate::codec::{Reader, Writer};
 use crate::coordinator::MemberName;
+use crate::producers::SendOrder;
 use crate::topic::Topic;
 
 #[path = "interrupted_tests.rs"]
 mod interrupted;
 #[path = "offsets_tests.rs"]
 mod offsets;
+#[path = "producer_tests.rs"]
+mod producers;
 #[path = "settings_tests.rs"]
 mod settings;
 
@@ -60,7 +63,7 @@ async fn front_end(cluster: &Cluster, port: u16) -> Frontend {
 
 async fn write(front: &Frontend, topic: &str, batch: Bytes) -> Result<u64, KafkaError> {
     let partition = front.partition(topic, 0).await?;
-    let written = front.append(&partition, batch, SECOND * 30)?;
+    let written = front.append(&partition, batch, SendOrder::Unknown, SECOND * 30)?;
     written.await.unwrap()
 }
 
@@ -291,7 +294,7 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
         let leader = if leads { &one } else { &other };
         let partition = leader.partition(topic, 0).await.unwrap();
         let batch = batch(PLAIN, 0, &["a"]);
-        let send = |_| leader.append(&partition, batch.clone(), SECOND * 30);
+        let send = |_| leader.append(&partition, batch.clone(), SendOrder::Unknown, SECOND * 30);
         for offset in (0..1_100).map(send).collect::<Vec<_>>() {
             offset.unwrap().await.unwrap().unwrap();
         }
@@ -804,6 +807,20 @@ async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
     let odd = [("t", i32::MAX), ("t", i32::MIN), ("absent", 0)];
     drop(open);
     assert_eq!(front.list_partitions_to_open(odd.into_iter()), odd.into());
+}
+
+/// The client's end of a new connection.
+fn connection_to(front: &Frontend) -> DuplexStream {
+    let (client, server) = duplex(1 << 20);
+    let front = front.clone();
+    tokio::spawn(async move { front.serve(server, "h").await });
+    client
+}
+
+/// Sends a batch to the topic `t`. Returns the error code and the offset.
+async fn send_batch(client: &mut DuplexStream, batch: &Bytes) -> (i16, i64) {
+    client.write_all(&produce_batch(0, batch)).await.unwrap();
+    produced(&answer(client).await.unwrap())
 }
 
 /// Reads an answer behind its length.

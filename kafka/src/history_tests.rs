@@ -15,6 +15,7 @@ use crate::catalog::BrokerAddress;
 use crate::error::KafkaError;
 use crate::frontend::{Frontend, FrontendOptions};
 use crate::partition::Partition;
+use crate::producers::SendOrder;
 use crate::transactions::ProducerName;
 
 /// One message in so many is lost.
@@ -81,7 +82,8 @@ impl Run {
     async fn write(&self, partition: i32, batch: &Bytes) -> Result<u64, KafkaError> {
         let front = self.any_front_end().await;
         let partition = front.partition("t", partition).await?;
-        let written = front.append(&partition, batch.clone(), TIMEOUT)?;
+        // These producers have one batch on its way at a time.
+        let written = front.append(&partition, batch.clone(), SendOrder::Oldest, TIMEOUT)?;
         written.await.unwrap_or(Err(KafkaError::TimedOut))
     }
 

@@ -28,6 +28,7 @@ mod metrics;
 mod open_partition;
 mod partition;
 mod producers;
+mod retries;
 mod settings;
 mod topic;
 mod topics;

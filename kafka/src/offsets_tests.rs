@@ -239,10 +239,7 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
     let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
     added.await.unwrap();
     let next = transactional((producer.id, producer.epoch, 7), &["a"]);
-    assert_eq!(
-        write(&front, "t", next).await,
-        Err(KafkaError::ForgottenProducer)
-    );
+    assert_eq!(write(&front, "t", next).await, Err(KafkaError::NotWritten));
 }
 
 /// The sizes of the records that a fetch from offset 0 of each of `topics` returns.

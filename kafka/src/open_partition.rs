@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::error::KafkaError;
 use crate::partition::{Partition, PartitionUpdate};
+use crate::producers::SendOrder;
 
 /// Batches that are written together.
 const BATCHES_MAX: usize = 128;
@@ -67,13 +68,17 @@ impl PartitionHandle {
     pub(crate) fn enqueue(
         &self,
         batch: Bytes,
+        order: SendOrder,
         now: Moment,
         timeout: Duration,
     ) -> Result<(oneshot::Receiver<AppendResult>, bool), KafkaError> {
         if batch.len() > BATCH_BYTES_MAX {
             return Err(KafkaError::BatchTooLarge);
         }
-        let record = self.view.record(&PartitionUpdate::Append(batch));
+        let record = self.view.record(&match order {
+            SendOrder::Oldest => PartitionUpdate::AppendOldest(batch),
+            SendOrder::Unknown => PartitionUpdate::Append(batch),
+        });
         let record = record.map_err(|_| KafkaError::BatchTooLarge)?;
         let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
         let (answer, answered) = oneshot::channel();

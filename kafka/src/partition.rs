@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::batch::{self, BatchHeader};
 use crate::error::KafkaError;
-use crate::producers::ProducerTable;
+use crate::producers::{ProducerTable, SendOrder};
 
 /// Bytes of the newest batches that stay in memory, for readers at the end.
 const RECENT_BYTES: usize = 256 << 10;
@@ -79,13 +79,17 @@ pub(crate) enum PartitionUpdate {
         upto: u64,
         unique: Option<(u64, i64)>,
     },
+    /// Like [`PartitionUpdate::Append`], for a batch with [`SendOrder::Oldest`].
+    AppendOldest(Bytes),
 }
 
 impl PartitionUpdate {
     /// The batch that it stores, if any. `time_ms` is for the marker of a transaction.
     pub(crate) fn batch(&self, time_ms: i64) -> Option<Bytes> {
         match self {
-            Self::Append(batch) | Self::Replace { batch, .. } => Some(batch.clone()),
+            Self::Append(batch) | Self::AppendOldest(batch) | Self::Replace { batch, .. } => {
+                Some(batch.clone())
+            }
             Self::Feed { batch, .. } => batch.clone(),
             Self::End {
                 producer,
@@ -208,6 +212,11 @@ impl Partition {
 
     pub(crate) fn fed(&self) -> ChangeId {
         self.fed
+    }
+
+    /// The offset of a batch that an idempotent producer has stored lately.
+    pub(crate) fn offset_of(&self, header: &BatchHeader) -> Option<u64> {
+        self.producers.offset_of(header)
     }
 
     /// Producers whose transactions include this partition, and have not ended.
@@ -422,7 +431,12 @@ impl Partition {
         self.recent.get(index.checked_sub(first)?).cloned()
     }
 
-    fn append(&mut self, (at, part): (Position, u16), batch: Bytes) -> Result<u64, KafkaError> {
+    fn append(
+        &mut self,
+        (at, part): (Position, u16),
+        batch: Bytes,
+        order: SendOrder,
+    ) -> Result<u64, KafkaError> {
         let header = BatchHeader::parse(&batch).ok_or(KafkaError::CorruptBatch)?;
         // A batch after the end of its transaction would wait forever for another marker.
         let is_open = self.open.contains_key(&header.producer);
@@ -430,7 +444,7 @@ impl Partition {
             return Err(KafkaError::InvalidTransactionState);
         }
         if header.producer >= 0
-            && let Some(offset) = self.producers.check_batch(at, &header, self.next)?
+            && let Some(offset) = self.producers.check_batch(at, &header, order, self.next)?
         {
             return Ok(offset);
         }
@@ -531,7 +545,12 @@ impl Object for Partition {
         };
         self.last = Some((at, part));
         match update {
-            PartitionUpdate::Append(batch) => return self.append((at, part), batch),
+            PartitionUpdate::Append(batch) => {
+                return self.append((at, part), batch, SendOrder::Unknown);
+            }
+            PartitionUpdate::AppendOldest(batch) => {
+                return self.append((at, part), batch, SendOrder::Oldest);
+            }
             PartitionUpdate::Trim { below } => return Ok(self.trim(below)),
             PartitionUpdate::Begin { producer, epoch } => {
                 self.producers.touch(at, producer, epoch);
@@ -546,7 +565,7 @@ impl Object for Partition {
             PartitionUpdate::Feed { after, upto, batch } if after == self.fed => {
                 self.fed = upto;
                 if let Some(batch) = batch {
-                    return self.append((at, part), batch);
+                    return self.append((at, part), batch, SendOrder::Unknown);
                 }
             }
             PartitionUpdate::Feed { .. } => {}
@@ -576,7 +595,6 @@ impl Object for Partition {
         to.write(&(
             self.start,
             self.next,
-            self.producers.has_forgotten,
             self.last,
             self.fed,
             (self.compacted, self.unique),
@@ -590,11 +608,11 @@ impl Object for Partition {
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
         let mut restored = Self::default();
-        if let Some((start, next, has_forgotten, last, fed, compacted)) = from.read()? {
+        if let Some((start, next, last, fed, compacted)) = from.read()? {
             restored.fed = fed;
             (restored.compacted, restored.unique) = compacted;
             (restored.start, restored.next) = (start, next);
-            (restored.producers.has_forgotten, restored.last) = (has_forgotten, last);
+            restored.last = last;
         }
         if let Some((producers, open, aborted)) = from.read()? {
             restored.producers.restore_states(producers);
@@ -666,13 +684,13 @@ mod tests {
         let sent = |epoch, sequence| batch((7, epoch, sequence), 0, &["a", "b"]);
         assert_eq!(
             append(&mut partition, 1, sent(0, 2)),
-            Err(KafkaError::ForgottenProducer)
+            Err(KafkaError::NotWritten)
         );
         assert_eq!(append(&mut partition, 2, sent(0, 0)), Ok(0));
         assert_eq!(append(&mut partition, 3, sent(0, 0)), Ok(0));
         assert_eq!(
             append(&mut partition, 4, sent(0, 4)),
-            Err(KafkaError::OutOfOrderSequence)
+            Err(KafkaError::NotWritten)
         );
         assert_eq!(append(&mut partition, 5, sent(0, 2)), Ok(2));
         assert_eq!(append(&mut partition, 6, sent(1, 0)), Ok(4));
@@ -695,7 +713,11 @@ mod tests {
         append(&mut partition, 1 << 21, sent(all, 0)).unwrap();
         assert!(partition.producers.states().contains_key(&0));
         assert!(!partition.producers.states().contains_key(&1));
-        assert!(append(&mut partition, 1 << 22, sent(1, 1)).is_ok());
+        // KAFKA-10: its batch before this one may have failed.
+        let early = append(&mut partition, 1 << 22, sent(1, 2));
+        assert_eq!(early, Err(KafkaError::NotWritten));
+        let retry = PartitionUpdate::AppendOldest(sent(1, 1));
+        partition.apply(Position(1 << 22), retry).unwrap();
         let begin = PartitionUpdate::Begin {
             producer: 1 << 40,
             epoch: 0,

@@ -22,6 +22,7 @@ use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::open_partition::{AppendResult, PartitionHandle};
 use crate::partition::{BatchEntry, Partition};
+use crate::producers::SendOrder;
 use crate::settings::{CHANGES, check_setting};
 
 /// Partitions that are opened, or removed, at the same time.
@@ -247,10 +248,11 @@ impl Frontend {
         &self,
         partition: &Arc<PartitionHandle>,
         batch: Bytes,
+        order: SendOrder,
         timeout: Duration,
     ) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
         let host = self.log().host();
-        let (answered, begins) = partition.enqueue(batch, host.clock.now(), timeout)?;
+        let (answered, begins) = partition.enqueue(batch, order, host.clock.now(), timeout)?;
         if begins {
             let (front, partition) = (self.clone(), partition.clone());
             host.tasks

@@ -176,6 +176,7 @@ try_client kafka_python "$python $here/kafka_python.py" python_packages kafka-py
 try_client kafka_python_2 "$python $here/kafka_python.py" python_packages kafka-python==2.0.2 "${codecs[@]}"
 try_client aiokafka "$python $here/aiokafka_client.py" python_packages aiokafka==0.14.0 cramjam==2.15.0
 try_client confluent_kafka "$python $here/confluent_kafka_client.py" python_packages confluent-kafka==2.16.2
+try_client confluent_outage "$python $here/confluent_outage.py" python_packages confluent-kafka==2.16.2
 try_client confluent_transactions "$python $here/confluent_transactions.py" \
     python_packages confluent-kafka==2.16.2
 try_client kafka_history "$python $here/kafka_history.py $history_seconds" \

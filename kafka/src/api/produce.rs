@@ -7,12 +7,15 @@ use milonga_host::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::{ClientRequest, answer_each, names_in};
-use crate::batch::BatchRules;
+use crate::batch::{BatchHeader, BatchRules};
 use crate::catalog::{PartitionName, Topic};
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::metrics::count_request;
+use crate::open_partition::PartitionHandle;
+use crate::producers::SendOrder;
+use crate::retries::ConnectionSequences;
 use crate::settings::{CHANGES, delete_retention_ms};
 
 /// The pending result of a write: an offset or an error.
@@ -26,6 +29,7 @@ impl Frontend {
     pub(crate) async fn produce(
         &self,
         request: &mut ClientRequest<'_>,
+        sequences: &mut ConnectionSequences,
         wait: Duration,
     ) -> Result<BoxFuture<'static, WriteAnswer>, Malformed> {
         let body = &mut request.body;
@@ -38,11 +42,15 @@ impl Frontend {
         let closed = self.list_partitions_to_open(names_in(allowed));
         self.open_partitions(closed.into_iter()).await;
         let is_transactional = transaction.is_some();
-        let write = |name, batch| async move {
-            if !(-1..=1).contains(&acks) {
-                return Err(KafkaError::InvalidAcks);
+        let write = |name, batch: Bytes| {
+            let order = sequences.note(&name, &batch);
+            async move {
+                if !(-1..=1).contains(&acks) {
+                    return Err(KafkaError::InvalidAcks);
+                }
+                self.write(name, batch, order, timeout, is_transactional)
+                    .await
             }
-            self.write(name, batch, timeout, is_transactional).await
         };
         let written = answer_each(topics, write).await;
         let (version, correlation) = (request.version, request.correlation);
@@ -68,6 +76,7 @@ impl Frontend {
         &self,
         (topic, partition): PartitionName,
         batch: Bytes,
+        order: SendOrder,
         timeout: Duration,
         is_transactional: bool,
     ) -> PendingOffset {
@@ -91,10 +100,27 @@ impl Frontend {
         if rules.decompresses(&batch) {
             tokio::task::yield_now().await;
         }
-        let batch = rules.prepare(&batch)?;
         let partition = self.partition(&topic, partition).await?;
-        self.append(&partition, batch, timeout)
+        match rules.prepare(&batch) {
+            Ok(batch) => self.append(&partition, batch, order, timeout),
+            Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
+        }
     }
+}
+
+/// Answers a batch that breaks the rules of its topic. If it is a retry, the original may have been
+/// stored at an earlier time, or under other settings.
+async fn refuse_unless_stored(
+    partition: &PartitionHandle,
+    batch: &[u8],
+    refusal: KafkaError,
+) -> PendingOffset {
+    let header = BatchHeader::parse(batch).filter(|_| refusal != KafkaError::CorruptBatch);
+    let header = header.filter(|it| it.producer >= 0).ok_or(refusal)?;
+    let stored = partition.view.read(|it| it.offset_of(&header)).await?;
+    let (answer, answered) = oneshot::channel();
+    let _ = answer.send(stored.ok_or(refusal));
+    Ok(answered)
 }
 
 fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Duration) -> Bytes {
@@ -105,10 +131,8 @@ fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Durat
         // Records keep the times of their producers.
         response.i64(-1);
         if version >= 5 {
-            // The log start offset. Java's producer resets its sequence only if that lies above its
-            // last record, and otherwise repeats the batch until it expires.
-            let is_forgotten = *offset == Err(KafkaError::ForgottenProducer);
-            response.i64(if is_forgotten { i64::MAX } else { -1 });
+            // The log start offset is not reported.
+            response.i64(-1);
         }
     });
     // Throttle time: clients that support it send nothing meanwhile.
