@@ -55,7 +55,7 @@ pub struct KeyChanges {
 
 impl KeyChanges {
     /// Opens the keyspace `name` for the changes that go to `object`. They begin at revision
-    /// `from`, or at the oldest one that is not compacted.
+    /// `from`. Of the revisions that are compacted, only the last put of each remaining key comes.
     ///
     /// # Errors
     /// [`KeyChangesError`].
@@ -124,18 +124,11 @@ impl KeyChanges {
                     tracing::debug!(%error, "history is kept for longer");
                 }
                 let from = self.next;
-                let (events, revision, dropped) = self.view.read_stale(|keyspace| {
-                    let dropped = keyspace.dropped;
-                    let events = keyspace.events(from.max(dropped), BYTES);
-                    (events, keyspace.revision(), dropped)
+                let (events, revision) = self.view.read_stale(|keyspace| {
+                    let mut events = keyspace.puts_before_history(&self.prefix, from);
+                    events.extend(keyspace.events(from.max(keyspace.dropped), BYTES));
+                    (events, keyspace.revision())
                 });
-                if (1..dropped).contains(&from) {
-                    tracing::warn!(
-                        from,
-                        dropped,
-                        "changes of keys were compacted before they were read"
-                    );
-                }
                 let last = events.last().and_then(|event| event.kv.as_ref());
                 let last = last.map_or(revision, |kv| kv.mod_revision);
                 self.next = self.next.max(last + 1);
@@ -223,6 +216,36 @@ mod tests {
         objects.remove("topic").await.unwrap();
         write().await;
         assert_eq!(write().await, 7);
+    }
+
+    /// Regression: keys that had not changed since the last compaction but one were missing.
+    #[tokio::test(start_paused = true)]
+    async fn changes_begin_with_the_keys_whose_history_is_compacted() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        for (revision, key) in (2..).zip(["b", "a", "c", "d"]) {
+            let put = PutRequest {
+                key: key.into(),
+                ..PutRequest::default()
+            };
+            front.clone().put(put).await.unwrap();
+            if revision >= 4 {
+                let compact = CompactionRequest {
+                    revision,
+                    ..CompactionRequest::default()
+                };
+                front.clone().compact(compact).await.unwrap();
+            }
+        }
+        let keys_from = async |from| {
+            let objects = front.shared.view.objects();
+            let changes = KeyChanges::open(objects, "etcd", "topic".to_owned(), "".into(), from);
+            let found = changes.await.unwrap().wait().await.unwrap();
+            found.into_iter().map(|it| it.key).collect::<Vec<_>>()
+        };
+
+        assert_eq!(keys_from(0).await, ["b", "a", "c", "d"]);
+        assert_eq!(keys_from(3).await, ["a", "c", "d"], "after an interruption");
     }
 
     /// Regression: it waited at the old keyspace, and then skipped as many revisions of the new

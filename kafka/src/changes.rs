@@ -145,7 +145,7 @@ async fn set_cursor(
     }
 }
 
-/// Opens the changes of a map: all of them, or from the oldest one on that the log still has. From
+/// Opens the changes of a map: all of them, or its oldest snapshot and the later ones. From
 /// then on, a cursor with the name of the object that gets them keeps the log for them.
 pub(crate) fn open_map(
     objects: Objects,
@@ -176,7 +176,7 @@ pub(crate) fn open_map(
             if !is_kept && map.applied() > Some(from) {
                 tracing::warn!(name, %from, %earliest, "changes of a map were trimmed before a topic had them");
             }
-            watch = map.watch(Keys::all(), earliest);
+            watch = watch.compacted_below(earliest);
         }
         let changes = MapChanges {
             polled: log.host().clock.now(),

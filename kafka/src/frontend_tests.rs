@@ -719,6 +719,37 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     assert_eq!(cursors.all().await.unwrap(), []);
 }
 
+/// KAFKA-7. Regression: the topic lacked the keys that had not changed since the oldest snapshot.
+#[tokio::test(start_paused = true)]
+async fn a_feed_of_a_trimmed_map_begins_with_its_values() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let objects = Objects::new(&connect(&cluster));
+    let clock = &objects.log().host().clock;
+    let stock = Map::open(&objects, "stock").await.unwrap();
+    for (key, value) in [("z", "a"), ("y", "replaced"), ("y", "b")] {
+        stock.put(key, value).await.unwrap();
+    }
+    trim(&cluster).await;
+    let first = front_end(&cluster, 1).await;
+    let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
+
+    first.create_topic("t", None, source).await.unwrap();
+    clock.sleep(SECOND * 5).await;
+    drop(first);
+    stock.put("x", "c").await.unwrap();
+    let second = front_end(&cluster, 2).await;
+    clock.sleep(SECOND * 30).await;
+
+    let partition = second.partition("t", 0).await.unwrap();
+    let found = partition
+        .view
+        .read(|it| it.stored_below(Position(u64::MAX)));
+    let stored = second.stored_batches(&partition, found.await.unwrap());
+    let stored = stored.await.unwrap();
+    let fed: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
+    assert_eq!(fed, ["a", "b", "c"]);
+}
+
 /// A front end may die when it has passed on a part of what one transaction changed.
 #[tokio::test(start_paused = true)]
 async fn partly_fed_changes_are_read_again() {

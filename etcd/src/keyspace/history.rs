@@ -62,6 +62,26 @@ impl Keyspace {
         self.events_of(from, bytes_enough, repeat(true)).0
     }
 
+    /// The puts from revision `from` on that are no longer in the history, but whose values were
+    /// current where it begins. They are ordered by revision and key.
+    pub(crate) fn puts_before_history(&self, prefix: &Bytes, from: i64) -> Vec<Event> {
+        let revisions = from..self.dropped;
+        if revisions.is_empty() {
+            return vec![];
+        }
+        let rest = KeyRange::new(prefix, &Bytes::from_static(&[0]));
+        let mut puts: Vec<_> = self
+            .at(&rest, self.dropped)
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .map(|(key, version)| (version.revision, key))
+            .filter(|(revision, _)| revisions.contains(revision))
+            .collect();
+        puts.sort_unstable();
+        puts.into_iter()
+            .filter_map(|(revision, key)| self.event(revision, key))
+            .collect()
+    }
+
     /// Like [`Keyspace::events`], for the changes that `wanted` selects, one by one. Also stops
     /// when `wanted` runs out, or at the end of a partly read revision. Returns the cursor for the
     /// next call.

@@ -210,6 +210,16 @@ impl MapState {
         changed
     }
 
+    /// The entries that were written at or above a position, in the order of their keys.
+    pub(super) fn written_from(
+        &self,
+        from: Position,
+    ) -> impl Iterator<Item = (&Bytes, &StoredEntry)> {
+        self.entries
+            .iter()
+            .filter(move |(_, held)| held.version >= from)
+    }
+
     /// Applies an update. Keys removed with a lease are added to `removed`, in order.
     pub(super) fn change(
         &mut self,

@@ -35,6 +35,8 @@ pub struct Watch {
     map: Map,
     keys: Keys,
     from: Position,
+    /// Values that the map has at the start come first, if they were written at or above this.
+    values_from: Position,
     player: Option<Player>,
     pause: Duration,
     last_returned: Option<Position>,
@@ -99,6 +101,18 @@ impl Object for RecordedMap {
 }
 
 impl RecordedMap {
+    /// Records the present values that were written at or above `from`, oldest first.
+    fn record_values(&mut self, keys: &Keys, from: Position) {
+        let mut values: Vec<_> = self
+            .state
+            .written_from(from)
+            .filter(|(key, _)| keys.contains(key))
+            .map(|(key, held)| (held.version, key.clone(), Some(held.value.clone())))
+            .collect();
+        values.sort_by_key(|(position, ..)| *position);
+        self.changes.extend(values);
+    }
+
     fn record(&mut self, position: Position, key: Bytes, value: Option<MapValue>) {
         let Some((keys, from)) = &self.wanted else {
             return;
@@ -121,6 +135,7 @@ impl Map {
             map: self.clone(),
             keys,
             from,
+            values_from: from,
             player: None,
             pause: BACKOFF.0,
             last_returned: None,
@@ -129,6 +144,14 @@ impl Map {
 }
 
 impl Watch {
+    /// Makes a new watch pass over trimmed changes, up to the result of [`Watch::earliest`]. Of the
+    /// writes that it passes, it returns those whose values the map still had there.
+    #[must_use]
+    pub fn compacted_below(mut self, earliest: Position) -> Self {
+        self.from = self.from.max(earliest);
+        self
+    }
+
     /// Position for a new watch that continues here. It misses nothing, and repeats at most the
     /// changes of one position.
     pub fn position(&self) -> Position {
@@ -137,7 +160,7 @@ impl Watch {
             let typed = state.typed::<RecordedMap>(self.map.stream())?;
             typed.state.changes.front().map(|(position, ..)| *position)
         });
-        let behind = self.last_returned.map_or(self.from, Position::next);
+        let behind = self.last_returned.map_or(self.values_from, Position::next);
         next.unwrap_or(behind)
     }
 
@@ -190,7 +213,9 @@ impl Watch {
                 let (map, keys, from) = (&self.map, &self.keys, self.from);
                 let player = match &mut self.player {
                     Some(player) => player,
-                    None => self.player.insert(start_player(map, keys, from).await?),
+                    None => self
+                        .player
+                        .insert(start_player(map, keys, from, self.values_from).await?),
                 };
                 let stream = map.stream();
                 let (next, stopped, own) = {
@@ -204,7 +229,7 @@ impl Watch {
                     let value = match value {
                         Some(MapValue::Here(value)) => Ok(Some(value)),
                         None => Ok(None),
-                        // A roll-back restored this value, and its record holds no values.
+                        // The value is from a snapshot or a roll-back, which only refer to it.
                         Some(value @ MapValue::InLog(_)) => {
                             let version = position;
                             let held = StoredEntry { value, version };
@@ -256,9 +281,14 @@ impl Watch {
 
 /// The map as of `from`: a copy of the loaded one if that is below `from`; otherwise from a
 /// snapshot or its start.
-async fn start_player(map: &Map, keys: &Keys, from: Position) -> Result<Player, PlayError> {
+async fn start_player(
+    map: &Map,
+    keys: &Keys,
+    from: Position,
+    values_from: Position,
+) -> Result<Player, PlayError> {
     let objects = map.objects();
-    let (stream, wanted) = (map.stream(), Some((keys.clone(), from)));
+    let (stream, wanted) = (map.stream(), Some((keys.clone(), values_from)));
     let recorded = |state: MapState| RecordedMap {
         state,
         ..RecordedMap::default()
@@ -269,6 +299,9 @@ async fn start_player(map: &Map, keys: &Keys, from: Position) -> Result<Player, 
     };
     if let Some(typed) = player.replay_state.lock().typed_mut::<RecordedMap>(stream) {
         typed.state.wanted = wanted;
+        if values_from < from {
+            typed.state.record_values(keys, values_from);
+        }
     }
     player.refresh_streams();
     Ok(player)
