@@ -25,6 +25,8 @@ const VERSION: i8 = 2;
 const COMPRESSED_RECORDS_MAX: u32 = 1 << 20;
 /// The latest time of a compressed batch is believed if it is at most this old.
 const BATCH_AGE_MAX_MS: i64 = 60_000;
+/// Kafka's time for a record that has none.
+const NO_TIME: i64 = -1;
 /// Bits of the attributes.
 const COMPRESSION: i16 = 0b111;
 const TRANSACTIONAL: i16 = 1 << 4;
@@ -97,9 +99,41 @@ impl BatchHeader {
 pub(crate) struct BatchRules {
     /// True if its request names a transaction. Some clients do so for every batch.
     pub(crate) allows_transaction: bool,
+    pub(crate) limits: BatchLimits,
+    pub(crate) now_ms: i64,
+}
+
+/// The demands that follow from the settings of a topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BatchLimits {
     /// True for a compacted topic, where a record without a key could never be removed.
     pub(crate) needs_keys: bool,
-    pub(crate) now_ms: i64,
+    pub(crate) bytes_max: Option<usize>,
+    /// Size of a record of a compressed batch, once it is decompressed.
+    pub(crate) record_bytes_max: Option<usize>,
+    /// Distances between the time of a record and the present.
+    pub(crate) before_max_ms: Option<i64>,
+    pub(crate) after_max_ms: Option<i64>,
+}
+
+impl BatchLimits {
+    /// True if the header of a compressed batch is not enough to check it.
+    fn needs_records(self) -> bool {
+        self.needs_keys || self.record_bytes_max.is_some() || self.before_max_ms.is_some()
+    }
+
+    fn allows_record(self, record: &KeyedRecord<'_>, is_compressed: bool) -> bool {
+        let bytes_max = self.record_bytes_max.filter(|_| is_compressed);
+        (record.key.is_some() || !self.needs_keys)
+            && bytes_max.is_none_or(|bytes_max| record.body_bytes <= bytes_max)
+    }
+
+    fn allows_time(self, time_ms: i64, now_ms: i64) -> bool {
+        let age_ms = now_ms.saturating_sub(time_ms);
+        let is_old = self.before_max_ms.is_some_and(|max_ms| age_ms > max_ms);
+        let is_ahead = self.after_max_ms.is_some_and(|max_ms| age_ms < -max_ms);
+        time_ms == NO_TIME || !(is_old || is_ahead)
+    }
 }
 
 impl BatchRules {
@@ -109,7 +143,7 @@ impl BatchRules {
         let header = BatchHeader::parse(batch).filter(|it| it.attributes & COMPRESSION != 0);
         header.is_some_and(|header| {
             let plausible_ms = header.first_ms.max(self.now_ms - BATCH_AGE_MAX_MS);
-            self.needs_keys || header.latest_ms < plausible_ms
+            self.limits.needs_records() || header.latest_ms < plausible_ms
         })
     }
 
@@ -119,7 +153,8 @@ impl BatchRules {
     ///
     /// # Errors
     /// [`KafkaError::CorruptBatch`]; [`KafkaError::InvalidRequest`] for a batch that clients do not
-    /// write, or not in a request like this one; [`KafkaError::InvalidRecord`] for a missing key.
+    /// write, or not in a request like this one; [`KafkaError::BatchTooLarge`],
+    /// [`KafkaError::InvalidRecord`] or [`KafkaError::InvalidTimestamp`] for one beyond its limits.
     pub(crate) fn prepare(self, batch: &Bytes) -> Result<Bytes, KafkaError> {
         let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;
         let stored = (&batch[UNCHECKED_BYTES - 4..UNCHECKED_BYTES]).get_u32();
@@ -137,17 +172,29 @@ impl BatchRules {
         if !is_plausible {
             return Err(KafkaError::CorruptBatch);
         }
+        let limits = self.limits;
+        if limits.bytes_max.is_some_and(|max| batch.len() > max) {
+            return Err(KafkaError::BatchTooLarge);
+        }
         let unpacked = self.decompresses(batch).then(|| unpack(batch)).flatten();
         let plain = unpacked.as_deref().or((method == 0).then_some(body));
         let records = plain.map(|plain| keyed_records(&header, plain));
         let records = records.map(|it| it.ok_or(KafkaError::CorruptBatch));
         let records = records.transpose()?.unwrap_or_default();
-        let has_keys = !records.is_empty() && records.iter().all(|record| record.key.is_some());
-        if self.needs_keys && !has_keys {
+        let is_unchecked = limits.needs_records() && records.is_empty();
+        if is_unchecked
+            || !records
+                .iter()
+                .all(|it| limits.allows_record(it, method != 0))
+        {
             return Err(KafkaError::InvalidRecord);
         }
         let latest_ms = records.iter().map(|record| record.time_ms).max();
         let latest_ms = latest_ms.unwrap_or(header.latest_ms.max(header.first_ms));
+        let mut times = records.iter().map(|it| it.time_ms).chain([latest_ms]);
+        if !times.all(|time_ms| limits.allows_time(time_ms, self.now_ms)) {
+            return Err(KafkaError::InvalidTimestamp);
+        }
         Ok(if latest_ms == header.latest_ms {
             batch.clone()
         } else {
@@ -175,6 +222,8 @@ pub(crate) fn with_latest_ms(batch: &[u8], latest_ms: i64) -> Bytes {
 pub(crate) struct KeyedRecord<'a> {
     /// With its length.
     whole: &'a [u8],
+    /// Size without its length.
+    body_bytes: usize,
     /// Offset delta within the batch.
     number: u32,
     time_ms: i64,
@@ -218,6 +267,7 @@ pub(crate) fn keyed_records<'a>(
         };
         all.push(KeyedRecord {
             whole: &from[..from.len() - rest.len()],
+            body_bytes: length,
             number,
             time_ms,
             key,
@@ -409,6 +459,13 @@ pub(crate) mod tests {
         encode(sent_by, TRANSACTIONAL, &records(0, values))
     }
 
+    pub(crate) fn gzipped(plain: &[u8]) -> Bytes {
+        let mut checked = plain[UNCHECKED_BYTES..HEADER_BYTES].to_vec();
+        checked[1] = compression::GZIP as u8;
+        checked.extend(compression::gzip(&plain[HEADER_BYTES..]));
+        with_checksum(&checked)
+    }
+
     pub(crate) fn check(batch: &[u8]) -> Result<(), KafkaError> {
         let batch = Bytes::copy_from_slice(batch);
         BatchRules::default().prepare(&batch).map(drop)
@@ -488,14 +545,11 @@ pub(crate) mod tests {
     #[test]
     fn the_latest_time_of_a_batch_is_taken_from_its_records() {
         let plain = batch((-1, -1, -1), 50, &["a", "b"]);
-        let mut checked = plain[UNCHECKED_BYTES..HEADER_BYTES].to_vec();
-        checked[1] = compression::GZIP as u8;
-        checked.extend(compression::gzip(&plain[HEADER_BYTES..]));
         let rules = BatchRules {
             now_ms: 100_000,
             ..BatchRules::default()
         };
-        for right in [with_checksum(&checked), plain] {
+        for right in [gzipped(&plain), plain] {
             for wrong_ms in [-1, 50] {
                 let sent = with_latest_ms(&right, wrong_ms);
                 assert_eq!(rules.prepare(&sent), Ok(right.clone()));
@@ -518,7 +572,10 @@ pub(crate) mod tests {
     #[test]
     fn keys_are_found_missing() {
         let rules = BatchRules {
-            needs_keys: true,
+            limits: BatchLimits {
+                needs_keys: true,
+                ..BatchLimits::default()
+            },
             ..BatchRules::default()
         };
         let has_keys = |batch: &[u8]| rules.prepare(&Bytes::copy_from_slice(batch)).is_ok();

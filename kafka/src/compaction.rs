@@ -33,17 +33,22 @@ pub(crate) struct Compaction {
     overflow: Option<u64>,
     /// Tombstones below this offset may be removed.
     tombstones_below: u64,
+    /// Offset of a batch that stays even if it is a marker, or aborted.
+    last_batch: u64,
+    first_tombstone: Option<u64>,
     is_complete: bool,
 }
 
 impl Compaction {
     /// Begins at the end.
-    pub(crate) fn new(tombstones_below: u64) -> Self {
+    pub(crate) fn new(tombstones_below: u64, last_batch: u64) -> Self {
         Self {
             seen: BTreeSet::new(),
             keys_max: KEYS_MAX,
             overflow: None,
             tombstones_below,
+            last_batch,
+            first_tombstone: None,
             is_complete: true,
         }
     }
@@ -51,6 +56,11 @@ impl Compaction {
     /// True if no key has two records in the batches read.
     pub(crate) fn is_complete(&self) -> bool {
         self.is_complete
+    }
+
+    /// Offset of the first batch in which a tombstone was kept.
+    pub(crate) fn first_tombstone(&self) -> Option<u64> {
+        self.first_tombstone
     }
 
     /// After the oldest batch: the offset below which batches have to be read again, for the keys
@@ -70,6 +80,9 @@ impl Compaction {
         let Some(header) = BatchHeader::parse(batch) else {
             return CompactedBatch::Same;
         };
+        if offset == self.last_batch && (header.is_control() || is_aborted) {
+            return CompactedBatch::Same;
+        }
         if header.is_control() {
             // Consumers need the marker of an aborted transaction as long as its records are there.
             return if is_aborted {
@@ -99,6 +112,9 @@ impl Compaction {
             })
         });
         records.reverse();
+        if records.iter().any(|it| it.key.is_some() && !it.has_value) {
+            self.first_tombstone = Some(self.first_tombstone.unwrap_or(offset).min(offset));
+        }
         if records.len() == count {
             return CompactedBatch::Same;
         }
@@ -162,7 +178,7 @@ mod tests {
     /// KAFKA-8.
     #[test]
     fn an_aborted_record_takes_nothing_from_a_committed_one() {
-        let mut compaction = Compaction::new(0);
+        let mut compaction = Compaction::new(0, 9);
         let (one, two) = (batch(&[("a", "1")]), batch(&[("a", "2"), ("b", "1")]));
         assert_eq!(compaction.compact(5, &two, true), CompactedBatch::Empty);
         assert_eq!(compaction.compact(4, &one, false), CompactedBatch::Same);
@@ -176,9 +192,18 @@ mod tests {
         assert!(compaction.is_complete());
     }
 
+    /// Without it, consumers would never get to the end of the partition.
+    #[test]
+    fn a_marker_stays_while_it_is_the_last_batch() {
+        let mut compaction = Compaction::new(0, 9);
+        let marker = batch::marker(7, 0, true, 0);
+        assert_eq!(compaction.compact(9, &marker, false), CompactedBatch::Same);
+        assert_eq!(compaction.compact(5, &marker, false), CompactedBatch::Empty);
+    }
+
     #[test]
     fn keys_that_do_not_fit_are_found_by_going_back() {
-        let mut compaction = Compaction::new(0);
+        let mut compaction = Compaction::new(0, 9);
         compaction.keys_max = 1;
         let batches = ["a", "b", "a", "b"].map(|key| batch(&[(key, "1")]));
         let mut removed = BTreeSet::new();

@@ -59,16 +59,42 @@ pub(crate) enum KafkaError {
     UnstableOffset = 88,
     /// `acks` must be -1, 0 or 1.
     InvalidAcks = 21,
-    /// Records of a compacted topic need keys.
+    /// A record of a compacted topic has no key, or a compressed one is too large for its topic.
     InvalidRecord = 87,
     /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
     PolicyViolation = 44,
     InvalidTransactionTimeout = 50,
     /// Nothing was written, since the disk of a log unit is full. Clients repeat the request.
     DiskFull = 56,
+    /// Nothing was written, since the log guarantees fewer copies than the topic demands.
+    NotEnoughReplicas = 19,
+    /// The time of a record is further from the present than its topic allows.
+    InvalidTimestamp = 32,
+}
+
+/// A refused change of a topic. Admin tools show the message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct AdminError {
+    pub(crate) error: KafkaError,
+    pub(crate) message: Option<String>,
+}
+
+impl From<KafkaError> for AdminError {
+    fn from(error: KafkaError) -> Self {
+        let message = None;
+        Self { error, message }
+    }
 }
 
 impl KafkaError {
+    /// This error with a message.
+    pub(crate) fn because(self, message: String) -> AdminError {
+        AdminError {
+            error: self,
+            message: Some(message),
+        }
+    }
+
     /// The error code in responses.
     pub(crate) fn code(self) -> i16 {
         match self {

@@ -486,12 +486,7 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     let left: Vec<_> = left
         .map(|(place, batch)| (place.offset, values(&batch)))
         .collect();
-    // The last batch waits for the next pass.
-    let expected = [
-        (12, vec!["a4"]),
-        (21, vec!["b8", "c8"]),
-        (23, vec!["b9", "c9"]),
-    ];
+    let expected = [(12, vec!["a4"]), (23, vec!["b9", "c9"])];
     assert_eq!(
         left,
         expected
@@ -619,7 +614,11 @@ async fn changes_are_kept_once_their_topic_is_created() {
         .await
         .unwrap();
 
-    assert_eq!(wrong, Err(KafkaError::InvalidConfig), "it is no map");
+    assert_eq!(
+        wrong.unwrap_err().error,
+        KafkaError::InvalidConfig,
+        "it is no map"
+    );
     assert!(
         front.shared.feeds.lock().is_empty(),
         "the feed has not begun"
@@ -1129,7 +1128,7 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     let front = Frontend::open(&connect(&cluster), options).await.unwrap();
     let settings = [(crate::settings::CHANGES.to_owned(), "map:m".to_owned())];
     let created = front.create_topic("feed", None, settings.into()).await;
-    assert_eq!(created, Err(KafkaError::InvalidPartitions));
+    assert_eq!(created.unwrap_err().error, KafkaError::InvalidPartitions);
 }
 
 /// Regression: the feed created a map under the name of the lock for snapshots, which prevented all
@@ -1140,7 +1139,7 @@ async fn a_change_feed_of_an_internal_object_is_refused() {
     let source = format!("map:{}", milonga_objects::retention::SNAPSHOT_LOCK);
     let settings = [(crate::settings::CHANGES.to_owned(), source)];
     let created = front.create_topic("feed", None, settings.into()).await;
-    assert_eq!(created, Err(KafkaError::InvalidConfig));
+    assert_eq!(created.unwrap_err().error, KafkaError::InvalidConfig);
 }
 
 /// Regression: one request could create more partitions than any front end had memory to list.
@@ -1155,6 +1154,12 @@ async fn the_partitions_of_all_topics_are_limited() {
         create(name, 10_000).await.unwrap();
     }
 
-    assert_eq!(create(20, 1).await, Err(KafkaError::PolicyViolation));
-    assert_eq!(create(0, 10_000).await, Err(KafkaError::TopicExists));
+    assert_eq!(
+        create(20, 1).await.unwrap_err().error,
+        KafkaError::PolicyViolation
+    );
+    assert_eq!(
+        create(0, 10_000).await.unwrap_err().error,
+        KafkaError::TopicExists
+    );
 }

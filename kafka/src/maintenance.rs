@@ -20,7 +20,7 @@ use crate::compaction::{CompactedBatch, Compaction};
 use crate::error::KafkaError;
 use crate::frontend::{Frontend, HEARTBEAT};
 use crate::open_partition::PartitionHandle;
-use crate::partition::{BatchEntry, Partition, PartitionUpdate};
+use crate::partition::{BatchEntry, CompactionRules, Partition, PartitionUpdate};
 use crate::settings;
 use crate::topics::CONCURRENT_PARTITIONS_MAX;
 use crate::transactions::{TransactionUpdate, Transactions};
@@ -445,14 +445,14 @@ impl Frontend {
         let Some(Topic { settings, .. }) = found.filter(|found| found.created == created) else {
             return Ok(());
         };
-        let limits = settings::limits(&settings);
+        let limits = settings::retention_limits(&settings);
         let old = |partition: &Partition| partition.old_below(limits, round.now_ms);
         if let Some(below) = partition.view.read_stale(old) {
             let trim = PartitionUpdate::Trim { below };
             partition.view.update(&trim).await?.1?;
         }
-        if let Some(kept_ms) = settings::delete_retention_ms(&settings) {
-            let compacted = self.compact(&partition, round.now_ms, kept_ms);
+        if let Some(rules) = settings::compaction_rules(&settings) {
+            let compacted = self.compact(&partition, rules, round.now_ms);
             if let Err(error) = compacted.await {
                 tracing::warn!(?error, topic, number, "compaction failed; retrying later");
             }
@@ -512,20 +512,20 @@ impl Frontend {
         Ok(())
     }
 
-    /// Removes records with newer ones of the same key, if enough has changed.
+    /// Removes records with newer ones of the same key, if that is due.
     async fn compact(
         &self,
         partition: &PartitionHandle,
+        rules: CompactionRules,
         now_ms: i64,
-        kept_ms: i64,
     ) -> Result<(), KafkaError> {
         let due = partition
             .view
-            .read_stale(|partition| partition.due_compaction(now_ms, kept_ms));
+            .read_stale(|partition| partition.due_compaction(rules, now_ms));
         let Some(due) = due else {
             return Ok(());
         };
-        let mut compaction = Compaction::new(due.tombstones_below);
+        let mut compaction = Compaction::new(due.tombstones_below, due.last_batch);
         let (mut below, mut removed) = (due.end, vec![]);
         loop {
             let (found, aborted) = partition
@@ -561,11 +561,7 @@ impl Frontend {
             }
             write_all(partition, smaller).await?;
         }
-        let is_unique = due.begins && compaction.is_complete();
-        let done = PartitionUpdate::Compacted {
-            upto: due.end,
-            unique: is_unique.then_some((due.end, now_ms)),
-        };
+        let done = due.finish(compaction.is_complete(), compaction.first_tombstone());
         write_all(partition, vec![done]).await
     }
 

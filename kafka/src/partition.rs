@@ -73,12 +73,8 @@ pub(crate) enum PartitionUpdate {
     },
     /// Removes batches, with their positions.
     Remove { batches: Vec<(u64, Position)> },
-    /// A compaction has seen everything below `upto`. `unique` has an offset below which every key
-    /// has one record, and the time, in milliseconds since 1970, at which that was so.
-    Compacted {
-        upto: u64,
-        unique: Option<(u64, i64)>,
-    },
+    /// A compaction has ended.
+    Compacted(CompactionProgress),
     /// Like [`PartitionUpdate::Append`], for a batch with [`SendOrder::Oldest`].
     AppendOldest(Bytes),
 }
@@ -96,10 +92,9 @@ impl PartitionUpdate {
                 epoch,
                 committed,
             } => Some(batch::marker(*producer, *epoch, *committed, time_ms)),
-            Self::Trim { .. }
-            | Self::Begin { .. }
-            | Self::Remove { .. }
-            | Self::Compacted { .. } => None,
+            Self::Trim { .. } | Self::Begin { .. } | Self::Remove { .. } | Self::Compacted(_) => {
+                None
+            }
         }
     }
 }
@@ -157,15 +152,64 @@ impl AbortedTransaction {
     }
 }
 
+/// The settings of a compacted topic. Ages are counted from the times of records.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CompactionRules {
+    /// Younger records are not compacted.
+    pub(crate) lag_min_ms: i64,
+    /// A dirty batch, one that no compaction has seen, makes a compaction due at this age.
+    pub(crate) lag_max_ms: i64,
+    /// So does this share of dirty bytes.
+    pub(crate) dirty_ratio_min: f64,
+    /// Time for which a tombstone stays after all older records of its key were removed.
+    pub(crate) tombstones_kept_ms: i64,
+}
+
+/// The state in which the last compaction left a partition.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CompactionProgress {
+    /// It has seen everything below this offset.
+    upto: u64,
+    /// An offset below which no key has two records, and since when, in milliseconds since 1970.
+    /// The retention time of the tombstones below it runs from then.
+    unique: Option<(u64, i64)>,
+    /// Offset of the first batch with a tombstone that waits for its removal.
+    first_tombstone: Option<u64>,
+}
+
 /// Range of a compaction, and the tombstones that it removes.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct DueCompaction {
     /// The compaction reads batches below this offset.
     pub(crate) end: u64,
+    /// Offset of the last stable batch. Its last record stays, so that consumers get to the end.
+    pub(crate) last_batch: u64,
     /// Tombstones below this offset are removed.
     pub(crate) tombstones_below: u64,
-    /// True if this compaction starts the retention time of tombstones below `end`.
-    pub(crate) begins: bool,
+    /// [`CompactionProgress::unique`] before this compaction, and after it if it is complete.
+    unique_before: Option<(u64, i64)>,
+    unique_after: (u64, i64),
+}
+
+impl DueCompaction {
+    /// The update that ends this compaction. It is complete if it left no key with two records.
+    pub(crate) fn finish(
+        &self,
+        is_complete: bool,
+        first_tombstone: Option<u64>,
+    ) -> PartitionUpdate {
+        let unique = if is_complete {
+            first_tombstone.and(Some(self.unique_after))
+        } else {
+            self.unique_before
+        };
+        PartitionUpdate::Compacted(CompactionProgress {
+            upto: self.end,
+            unique,
+            // Another attempt without new records would be incomplete, too.
+            first_tombstone: first_tombstone.filter(|_| is_complete),
+        })
+    }
 }
 
 /// Batches, with their bytes if they are in memory, and aborted transactions.
@@ -185,10 +229,7 @@ pub(crate) struct Partition {
     aborted: VecDeque<AbortedTransaction>,
     /// The last change of its source, if it has one.
     fed: ChangeId,
-    /// The offset below which a compaction has seen everything.
-    compacted: u64,
-    /// An offset below which no key has two records, and since when.
-    unique: Option<(u64, i64)>,
+    compacted: CompactionProgress,
     /// The last update: its position, and its number there.
     last: Option<(Position, u16)>,
     /// Bytes of the last batches. Not in snapshots.
@@ -340,27 +381,52 @@ impl Partition {
         })
     }
 
-    /// The next compaction, once half of the bytes are dirty, as in Kafka. Tombstones stay for
-    /// `kept_ms` after all older records of their keys were removed.
-    pub(crate) fn due_compaction(&self, now_ms: i64, kept_ms: i64) -> Option<DueCompaction> {
-        // Consumers have to get to the end, so the last batch of each isolation level stays.
-        let committed = self.last_stable_offset();
-        let below = self
-            .batches
-            .partition_point(|batch| batch.offset < committed);
-        let end = self.batches.get(below.checked_sub(1)?)?.offset;
-        let (mut old, mut new) = (0, 0);
-        for batch in self.batches.range(..below - 1) {
-            let seen = batch.offset < self.compacted;
-            *if seen { &mut old } else { &mut new } += u64::from(batch.bytes);
-        }
-        let served = self
-            .unique
-            .filter(|(_, since_ms)| since_ms.saturating_add(kept_ms) <= now_ms);
-        (new > 0 && new >= old).then_some(DueCompaction {
+    /// The next compaction, if enough bytes are dirty, a dirty batch is overdue, or the time of
+    /// tombstones is over.
+    pub(crate) fn due_compaction(
+        &self,
+        rules: CompactionRules,
+        now_ms: i64,
+    ) -> Option<DueCompaction> {
+        let stable_end = self.last_stable_offset();
+        let stable = self.batches.partition_point(|it| it.end() <= stable_end);
+        let last_batch = self.batches.range(..stable).next_back()?.offset;
+        let has_age = |batch: &BatchEntry, age_ms| now_ms.saturating_sub(batch.latest_ms) >= age_ms;
+        let end = if rules.lag_min_ms == 0 {
+            stable_end
+        } else {
+            // A batch without a time goes with the next one that is old enough.
+            let timed = self.batches.range(..stable).filter(|it| it.latest_ms >= 0);
+            timed
+                .take_while(|it| has_age(it, rules.lag_min_ms))
+                .last()?
+                .end()
+        };
+
+        let cleanable = || self.batches.iter().take_while(|it| it.offset < end);
+        let dirty = || cleanable().filter(|it| it.offset >= self.compacted.upto);
+        let all_bytes: f64 = cleanable().map(|it| f64::from(it.bytes)).sum();
+        let dirty_bytes: f64 = dirty().map(|it| f64::from(it.bytes)).sum();
+        let is_dirty = dirty_bytes > 0.0 && dirty_bytes >= all_bytes * rules.dirty_ratio_min;
+        let is_overdue = dirty().any(|it| has_age(it, rules.lag_max_ms));
+
+        let CompactionProgress {
+            unique,
+            first_tombstone,
+            ..
+        } = self.compacted;
+        let expired = unique
+            .filter(|(_, since_ms)| now_ms.saturating_sub(*since_ms) >= rules.tombstones_kept_ms);
+        let has_tombstones = first_tombstone.is_some_and(|first| first < end.min(last_batch));
+        let is_due = is_dirty || is_overdue || expired.is_some() && has_tombstones;
+        is_due.then_some(DueCompaction {
             end,
-            tombstones_below: served.map_or(0, |(offset, _)| offset),
-            begins: served.is_some() || self.unique.is_none(),
+            last_batch,
+            tombstones_below: expired.map_or(0, |(offset, _)| offset.min(last_batch)),
+            unique_before: unique,
+            unique_after: unique
+                .filter(|_| expired.is_none())
+                .unwrap_or((end, now_ms)),
         })
     }
 
@@ -575,9 +641,8 @@ impl Object for Partition {
                 batch,
             } => self.replace((at, part), (offset, from), batch)?,
             PartitionUpdate::Remove { batches } => self.remove(&batches.into_iter().collect())?,
-            PartitionUpdate::Compacted { upto, unique } => {
-                self.compacted = upto;
-                self.unique = unique.or(self.unique);
+            PartitionUpdate::Compacted(progress) => {
+                self.compacted = progress;
                 let batches = &self.batches;
                 self.aborted.retain(|aborted| {
                     let next = batches.partition_point(|batch| batch.offset < aborted.first);
@@ -592,13 +657,7 @@ impl Object for Partition {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&(
-            self.start,
-            self.next,
-            self.last,
-            self.fed,
-            (self.compacted, self.unique),
-        ));
+        to.write(&(self.start, self.next, self.last, self.fed, self.compacted));
         to.write(&(self.producers.states(), &self.open, &self.aborted));
         let batches: Vec<BatchEntry> = self.batches.iter().copied().collect();
         batches
@@ -610,7 +669,7 @@ impl Object for Partition {
         let mut restored = Self::default();
         if let Some((start, next, last, fed, compacted)) = from.read()? {
             restored.fed = fed;
-            (restored.compacted, restored.unique) = compacted;
+            restored.compacted = compacted;
             (restored.start, restored.next) = (start, next);
             restored.last = last;
         }
@@ -843,8 +902,14 @@ mod tests {
 
     /// Compacts at a time. Returns the offsets, and their numbers, of the batches that are left.
     fn compact(partition: &mut Partition, now_ms: i64) -> Option<Vec<(u64, u32)>> {
-        let due = partition.due_compaction(now_ms, 1_000)?;
-        let mut compaction = Compaction::new(due.tombstones_below);
+        let rules = CompactionRules {
+            lag_min_ms: 0,
+            lag_max_ms: i64::MAX,
+            dirty_ratio_min: 0.5,
+            tombstones_kept_ms: 1_000,
+        };
+        let due = partition.due_compaction(rules, now_ms)?;
+        let mut compaction = Compaction::new(due.tombstones_below, due.last_batch);
         for (place, batch) in partition.batches_below(due.end).0.into_iter().rev() {
             let update = match compaction.compact(place.offset, &batch?, false) {
                 CompactedBatch::Same => continue,
@@ -856,10 +921,7 @@ mod tests {
             partition.apply(Position(9), update).unwrap();
         }
         assert!(compaction.is_complete());
-        let done = PartitionUpdate::Compacted {
-            upto: due.end,
-            unique: due.begins.then_some((due.end, now_ms)),
-        };
+        let done = due.finish(compaction.is_complete(), compaction.first_tombstone());
         partition.apply(Position(9), done).unwrap();
         let kept = partition.batches.iter();
         Some(kept.map(|batch| (batch.offset, batch.records)).collect())
@@ -877,18 +939,26 @@ mod tests {
         // Deletions stay for a while, so that consumers learn of them.
         let kept = Some(vec![(3, 2), (5, 1), (6, 1)]);
         assert_eq!(compact(&mut partition, 5_000), kept);
-        assert_eq!(compact(&mut partition, 9_000), None);
+        assert_eq!(compact(&mut partition, 5_999), None);
         assert_eq!(offsets(&partition, 0, 1_000), [3, 5, 6]);
 
-        put(&mut partition, 10, &[("a", two), ("e", one)]);
-        put(&mut partition, 11, &[("f", one)]);
-        let kept = Some(vec![(3, 2), (5, 1), (6, 1), (7, 2), (9, 1)]);
+        put(
+            &mut partition,
+            10,
+            &[("a", two), ("e", Some(&"x".repeat(500)))],
+        );
+        let kept = Some(vec![(3, 2), (5, 1), (6, 1), (7, 2)]);
         assert_eq!(compact(&mut partition, 5_999), kept);
-        put(&mut partition, 12, &[("g", Some(&"x".repeat(500)))]);
-        put(&mut partition, 13, &[("f", two)]);
-        let kept = Some(vec![(5, 1), (6, 1), (7, 2), (9, 1), (10, 1), (11, 1)]);
+        put(&mut partition, 11, &[("e", None)]);
+        let kept = Some(vec![(5, 1), (7, 1), (9, 1)]);
         assert_eq!(compact(&mut partition, 6_000), kept);
-        assert_eq!(partition.bounds(), (0, 12));
+        // The last record stays, even if it is a tombstone.
+        assert_eq!(compact(&mut partition, 9_000), None);
+        put(&mut partition, 12, &[("f", one)]);
+        let kept = Some(vec![(5, 1), (7, 1), (10, 1)]);
+        assert_eq!(compact(&mut partition, 9_000), kept);
+        assert_eq!(compact(&mut partition, 90_000), None);
+        assert_eq!(partition.bounds(), (0, 11));
     }
 
     /// KAFKA-7.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_objects::map::MapState;
-use milonga_objects::{Object, OpenError};
+use milonga_objects::{Object, OpenError, PlayError};
 use milonga_wire::Position;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use tokio::sync::oneshot;
@@ -18,12 +18,12 @@ use crate::catalog::{
     object_of,
 };
 use crate::changes;
-use crate::error::KafkaError;
+use crate::error::{AdminError, KafkaError};
 use crate::frontend::Frontend;
 use crate::open_partition::{AppendResult, PartitionHandle};
 use crate::partition::{BatchEntry, Partition};
 use crate::producers::SendOrder;
-use crate::settings::{CHANGES, check_setting};
+use crate::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
 
 /// Partitions that are opened, or removed, at the same time.
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
@@ -36,9 +36,9 @@ impl Frontend {
         &self,
         name: &str,
         partitions: Option<i32>,
-        settings: BTreeMap<String, String>,
-    ) -> Result<(), KafkaError> {
-        let partitions = self.check_topic(name, partitions, &settings).await?;
+        settings: TopicSettings,
+    ) -> Result<(), AdminError> {
+        let (partitions, settings) = self.check_topic(name, partitions, settings).await?;
         let source = settings.get(CHANGES).cloned();
         let create = CatalogUpdate::CreateTopic {
             name: name.to_owned(),
@@ -52,37 +52,49 @@ impl Frontend {
         Ok(())
     }
 
-    /// Checks the name and settings of a new topic. Returns its number of partitions.
+    /// Checks the name and settings of a new topic. Returns its number of partitions, and its
+    /// settings as they are stored.
     pub(crate) async fn check_topic(
         &self,
         name: &str,
         partitions: Option<i32>,
-        settings: &BTreeMap<String, String>,
-    ) -> Result<i32, KafkaError> {
+        settings: TopicSettings,
+    ) -> Result<(i32, TopicSettings), AdminError> {
         check_topic_name(name)?;
         let partitions = partitions.unwrap_or(self.shared.options.partitions.into());
         if !(1..=PARTITIONS_MAX).contains(&partitions)
             || settings.contains_key(CHANGES) && partitions > changes::PARTITIONS_MAX
         {
-            return Err(KafkaError::InvalidPartitions);
+            return Err(KafkaError::InvalidPartitions.into());
         }
         self.check_total(name, partitions)?;
-        for (name, value) in settings {
-            check_setting(name, Some(value))?;
-        }
+        let changes = settings
+            .into_iter()
+            .map(|(name, value)| (name, SettingChange::Set(value)));
+        let settings = apply_changes(TopicSettings::new(), changes, self.log_replicas().await?)?;
         if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
-            && let Some(listed) = self.shared.catalog.objects().look_up(map).await?
+            && let Some(listed) = self
+                .objects()
+                .look_up(map)
+                .await
+                .map_err(KafkaError::from)?
             && listed.kind != MapState::KIND
         {
-            return Err(KafkaError::InvalidConfig);
+            return Err(refuse(CHANGES, "names an object that is not a map"));
         }
-        Ok(partitions)
+        Ok((partitions, settings))
+    }
+
+    /// The number of copies that the log guarantees for each acknowledged record.
+    pub(crate) async fn log_replicas(&self) -> Result<u16, KafkaError> {
+        let decided = self.log().layout().await.map_err(PlayError::from)?;
+        Ok(decided.layout.settings.needed())
     }
 
     /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
     /// exceed the limit together: in the catalogue, it would drop topics that were created without
     /// it.
-    pub(crate) fn check_total(&self, name: &str, partitions: i32) -> Result<(), KafkaError> {
+    pub(crate) fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
         let is_over = |catalog: &Catalog| {
             let total: i64 = catalog
                 .topics
@@ -93,7 +105,10 @@ impl Frontend {
             added > 0 && total + i64::from(added) > TOTAL_PARTITIONS_MAX
         };
         if self.read_stale(is_over) {
-            return Err(KafkaError::PolicyViolation);
+            return Err(KafkaError::PolicyViolation.because(format!(
+                "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; \
+                 delete some, or use a front end with another --name"
+            )));
         }
         Ok(())
     }

@@ -204,7 +204,7 @@ fn has_age_limit(dev: &Dev) -> bool {
     let request = [&TOPIC[..4], &[2], &TOPIC[4..], &[0xff; 4], &[0]].concat();
     let settings = Frontend::start(dev).ask((32, 1), &request);
     assert!(contains(&settings, b"retention.ms"));
-    contains(&settings, b"604800000")
+    contains(&settings, b"\x0cretention.ms\0\x09604800000")
 }
 
 /// Clients print the message, and know nothing else about the refusal.
@@ -221,6 +221,8 @@ fn a_refused_topic_setting_is_named() {
         (19, 1),
         &[TOPIC, shape, setting, &TIMEOUT_MS, &[0]].concat(),
     );
+    let without_settings = [TOPIC, shape, &[0; 4], &TIMEOUT_MS, &[0]].concat();
+    front.ask((19, 1), &without_settings);
     let altered = front.ask(
         (33, 0),
         &[&b"\0\0\0\x01\x02\0\x01t"[..], setting, &[0]].concat(),
@@ -228,7 +230,7 @@ fn a_refused_topic_setting_is_named() {
 
     for answer in [created, altered] {
         assert!(
-            contains(&answer, b"`colour` is not supported"),
+            contains(&answer, b"`colour` is not a setting"),
             "{answer:?}"
         );
     }

@@ -16,13 +16,24 @@ use crate::metrics::count_request;
 use crate::open_partition::PartitionHandle;
 use crate::producers::SendOrder;
 use crate::retries::ConnectionSequences;
-use crate::settings::{CHANGES, delete_retention_ms};
+use crate::settings::{CHANGES, batch_limits, replicas_min};
 
 /// The pending result of a write: an offset or an error.
 type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaError>;
 /// The response to a write. With `acks=0` there is none, and an error must end the connection: that
 /// is all that the client can notice.
 pub(crate) type WriteAnswer = Result<Option<(i32, Bytes)>, KafkaError>;
+
+/// The value of `acks` that asks for all replicas.
+const ACKS_ALL: i16 = -1;
+
+/// The fields of a request that apply to all its batches.
+#[derive(Clone, Copy)]
+struct WriteOptions {
+    acks: i16,
+    timeout: Duration,
+    is_transactional: bool,
+}
 
 impl Frontend {
     /// Queues the batches of a request. The answer comes once they are written.
@@ -41,16 +52,14 @@ impl Frontend {
         let allowed = topics.iter().filter(|(topic, _)| self.may_write(topic));
         let closed = self.list_partitions_to_open(names_in(allowed));
         self.open_partitions(closed.into_iter()).await;
-        let is_transactional = transaction.is_some();
+        let options = WriteOptions {
+            acks,
+            timeout,
+            is_transactional: transaction.is_some(),
+        };
         let write = |name, batch: Bytes| {
             let order = sequences.note(&name, &batch);
-            async move {
-                if !(-1..=1).contains(&acks) {
-                    return Err(KafkaError::InvalidAcks);
-                }
-                self.write(name, batch, order, timeout, is_transactional)
-                    .await
-            }
+            self.write(name, batch, order, options)
         };
         let written = answer_each(topics, write).await;
         let (version, correlation) = (request.version, request.correlation);
@@ -77,32 +86,40 @@ impl Frontend {
         (topic, partition): PartitionName,
         batch: Bytes,
         order: SendOrder,
-        timeout: Duration,
-        is_transactional: bool,
+        options: WriteOptions,
     ) -> PendingOffset {
-        // A change feed accepts no other records.
-        let kinds = self.topic(&topic, |Topic { settings, .. }| {
-            let is_compacted = delete_retention_ms(settings).is_some();
-            (settings.contains_key(CHANGES), is_compacted)
-        });
-        let (is_fed, is_compacted) = kinds.unwrap_or_default();
-        if is_fed || !self.may_write(&topic) {
+        if !(ACKS_ALL..=1).contains(&options.acks) {
+            return Err(KafkaError::InvalidAcks);
+        }
+        if !self.may_write(&topic) {
             return Err(KafkaError::TopicForbidden);
         }
         if self.is_offline() {
             return Err(KafkaError::NotWritten);
         }
+        // First, since this may bring the topic into this copy of the catalogue.
+        let partition = self.partition(&topic, partition).await?;
+        let log_replicas = self.log_replicas().await?;
+        let limits = self.topic(&topic, |Topic { settings, .. }| {
+            // A change feed accepts no other records.
+            if settings.contains_key(CHANGES) {
+                return Err(KafkaError::TopicForbidden);
+            }
+            if options.acks == ACKS_ALL && replicas_min(settings) > log_replicas.into() {
+                return Err(KafkaError::NotEnoughReplicas);
+            }
+            Ok(batch_limits(settings))
+        });
         let rules = BatchRules {
-            allows_transaction: is_transactional,
-            needs_keys: is_compacted,
+            allows_transaction: options.is_transactional,
+            limits: limits.ok_or(KafkaError::UnknownTopic)??,
             now_ms: self.log().host().clock.wall_ms().cast_signed(),
         };
         if rules.decompresses(&batch) {
             tokio::task::yield_now().await;
         }
-        let partition = self.partition(&topic, partition).await?;
         match rules.prepare(&batch) {
-            Ok(batch) => self.append(&partition, batch, order, timeout),
+            Ok(batch) => self.append(&partition, batch, order, options.timeout),
             Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
         }
     }

@@ -3,21 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, ApiKey, ClientRequest};
-use crate::catalog::{
-    BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, Topic, name_of,
-};
+use crate::catalog::{BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, name_of};
 use crate::codec::{Reader, Writer};
-use crate::error::KafkaError;
+use crate::error::{AdminError, KafkaError};
 use crate::frontend::Frontend;
-use crate::settings::{CHANGES, SETTINGS, check_setting, explain_invalid};
+use crate::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, defaults, refuse};
 
 /// Kafka's resource type of topics.
 const TOPIC: i8 = 2;
 /// Kafka's value for authorized operations that are not reported.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
-/// A change of settings: for each its new value, or `None` for the default.
-type ChangedSettings = BTreeMap<String, Option<String>>;
+/// A change of a setting in a request: its name, Kafka's number of the operation, and a value.
+type RawChange = (String, i8, Option<String>);
 
 impl Frontend {
     /// Lists front ends and topics. Creates topics that are asked for by name and do not exist.
@@ -139,7 +137,11 @@ impl Frontend {
     }
 
     async fn create_on_use(&self, name: &str) -> Result<i32, KafkaError> {
-        match self.create_topic(name, None, BTreeMap::new()).await {
+        match self
+            .create_topic(name, None, BTreeMap::new())
+            .await
+            .map_err(|it| it.error)
+        {
             Ok(()) | Err(KafkaError::TopicExists) => {}
             Err(error) => return Err(error),
         }
@@ -157,38 +159,48 @@ impl Frontend {
                 count => Some(i32::try_from(count).unwrap_or(i32::MAX)),
             };
             let settings = body.array(|body| Ok((body.string()?, body.nullable_string()?)))?;
-            let given = settings.into_iter();
-            let given = given.filter_map(|(name, value)| Some((name, value?)));
-            Ok((name, partitions, given.collect::<BTreeMap<_, _>>()))
+            Ok((name, partitions, settings))
         })?;
         let _timeout_ms = body.i32()?;
         let validate_only = version >= 1 && body.bool()?;
         let mut response = request.throttled(2);
         response.count(topics.len());
         for (name, partitions, settings) in topics {
-            let why =
-                (settings.iter()).find_map(|(name, value)| explain_invalid(name, Some(value)));
-            let why =
-                why.unwrap_or_else(|| format!("`{CHANGES}` names an object that is not a map"));
-            let created = if !self.may_manage() {
-                Err(KafkaError::TopicForbidden)
-            } else if validate_only {
-                let checked = self.check_topic(&name, partitions, &settings).await;
-                checked.and(match self.current_topic(&name).await {
-                    Ok(_) => Err(KafkaError::TopicExists),
-                    Err(KafkaError::UnknownTopic) => Ok(()),
-                    Err(error) => Err(error),
-                })
-            } else {
-                self.create_topic(&name, partitions, settings).await
-            };
+            let created = self
+                .create_requested(&name, partitions, settings, validate_only)
+                .await;
             response.string(&name);
-            response.i16(KafkaError::code_of(&created));
-            if version >= 1 {
-                response.nullable_string(message_of(created, &why).as_deref());
-            }
+            put_outcome(&mut response, created, version >= 1);
         }
         Ok(response)
+    }
+
+    async fn create_requested(
+        &self,
+        name: &str,
+        partitions: Option<i32>,
+        given: Vec<(String, Option<String>)>,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        if !self.may_manage() {
+            return Err(KafkaError::TopicForbidden.into());
+        }
+        let mut settings = TopicSettings::new();
+        for (setting, value) in given {
+            let value = value.ok_or_else(|| refuse(&setting, "must have a value"))?;
+            settings.insert(setting, value);
+        }
+        if !validate_only {
+            return self.create_topic(name, partitions, settings).await;
+        }
+        self.check_topic(name, partitions, settings).await?;
+        if self
+            .read(|catalog| catalog.topics.contains_key(name))
+            .await?
+        {
+            return Err(KafkaError::TopicExists.into());
+        }
+        Ok(())
     }
 
     pub(super) async fn delete_topics(&self, request: &mut ClientRequest<'_>) -> Answer {
@@ -216,23 +228,32 @@ impl Frontend {
         response.count(topics.len());
         for (name, partitions) in topics {
             response.string(&name);
-            let added = if !self.may_manage() {
-                Err(KafkaError::TopicForbidden)
-            } else if !(1..=PARTITIONS_MAX).contains(&partitions) {
-                Err(KafkaError::InvalidPartitions)
-            } else if let Err(error) = self.check_total(&name, partitions) {
-                Err(error)
-            } else if validate_only {
-                let topic = self.current_topic(&name).await;
-                topic.and_then(|topic| topic.check_growth(partitions))
-            } else {
-                let add = CatalogUpdate::AddPartitions { name, partitions };
-                self.change(&add).await.map(drop)
-            };
-            response.i16(KafkaError::code_of(&added));
-            response.nullable_string(message_of(added, "").as_deref());
+            let added = self.grow_topic(name, partitions, validate_only).await;
+            put_outcome(&mut response, added, true);
         }
         Ok(response)
+    }
+
+    async fn grow_topic(
+        &self,
+        name: String,
+        partitions: i32,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        if !self.may_manage() {
+            return Err(KafkaError::TopicForbidden.into());
+        }
+        if !(1..=PARTITIONS_MAX).contains(&partitions) {
+            return Err(KafkaError::InvalidPartitions.into());
+        }
+        self.check_total(&name, partitions)?;
+        if validate_only {
+            self.current_topic(&name).await?.check_growth(partitions)?;
+        } else {
+            self.change(&CatalogUpdate::AddPartitions { name, partitions })
+                .await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn describe_configs(&self, request: &mut ClientRequest<'_>) -> Answer {
@@ -288,39 +309,22 @@ impl Frontend {
             let resource = (body.i8()?, body.string()?);
             let changes = body.array(|body| {
                 let name = body.string()?;
-                // 0 sets a value, 1 removes it; lists cannot be extended.
                 let operation = if is_incremental { body.i8()? } else { 0 };
                 Ok((name, operation, body.nullable_string()?))
             })?;
             Ok((resource, changes))
         })?;
         let validate_only = body.bool()?;
-        // Anything else would reset the setting, and with it perhaps the time for which records
-        // stay.
-        let is_valid = |(_, operation, value): &(String, i8, Option<String>)| {
-            *operation == 1 || *operation == 0 && (value.is_some() || !is_incremental)
-        };
         let mut response = request.throttled(0);
         response.count(resources.len());
         for ((kind, name), changes) in resources {
-            let why = (changes.iter())
-                .find_map(|(name, _, value)| explain_invalid(name, value.as_deref()));
-            let why =
-                why.unwrap_or_else(|| format!("`{CHANGES}` cannot be changed; create a new topic"));
-            let changed = if kind != TOPIC || !changes.iter().all(is_valid) {
-                Err(KafkaError::InvalidRequest)
-            } else if !self.may_manage() {
-                Err(KafkaError::TopicForbidden)
-            } else {
-                let changes = changes.into_iter();
-                let changes = changes
-                    .map(|(name, operation, value)| (name, value.filter(|_| operation == 0)))
-                    .collect();
+            let changed = if kind == TOPIC {
                 self.configure(&name, changes, is_incremental, validate_only)
                     .await
+            } else {
+                Err(KafkaError::InvalidRequest.into())
             };
-            response.i16(KafkaError::code_of(&changed));
-            response.nullable_string(message_of(changed, &why).as_deref());
+            put_outcome(&mut response, changed, true);
             response.i8(kind);
             response.string(&name);
         }
@@ -331,47 +335,70 @@ impl Frontend {
     async fn configure(
         &self,
         topic: &str,
-        mut settings: ChangedSettings,
+        changes: Vec<RawChange>,
         is_incremental: bool,
         validate_only: bool,
-    ) -> Result<(), KafkaError> {
-        for (name, value) in &settings {
-            check_setting(name, value.as_deref())?;
+    ) -> Result<(), AdminError> {
+        if !self.may_manage() {
+            return Err(KafkaError::TopicForbidden.into());
         }
-        if settings.contains_key(CHANGES) {
-            return Err(KafkaError::InvalidConfig);
-        }
-        let own = self.current_topic(topic).await?.settings.into_keys();
-        if validate_only {
-            return Ok(());
-        }
+        let mut changes = parse_changes(changes)?;
+        let before = self.current_topic(topic).await?.settings;
         if !is_incremental {
-            for name in own.filter(|name| name != CHANGES) {
-                settings.entry(name).or_default();
+            for name in before.keys().filter(|name| *name != CHANGES) {
+                changes.entry(name.clone()).or_insert(SettingChange::Reset);
             }
         }
-        let name = topic.to_owned();
-        self.change(&CatalogUpdate::Configure { name, settings })
-            .await
-            .map(drop)
+        let after = apply_changes(before.clone(), changes, self.log_replicas().await?)?;
+        if after.get(CHANGES) != before.get(CHANGES) {
+            return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
+        }
+        // Only the differences, so that concurrent changes of other settings stay.
+        let settings: BTreeMap<_, _> = before
+            .keys()
+            .chain(after.keys())
+            .filter(|name| before.get(*name) != after.get(*name))
+            .map(|name| (name.clone(), after.get(name).cloned()))
+            .collect();
+        if !validate_only && !settings.is_empty() {
+            let name = topic.to_owned();
+            self.change(&CatalogUpdate::Configure { name, settings })
+                .await?;
+        }
+        Ok(())
     }
 }
 
-/// The message for an outcome: `why` if a setting was refused.
-fn message_of(outcome: Result<(), KafkaError>, why: &str) -> Option<String> {
-    match outcome {
-        Err(KafkaError::InvalidConfig) => Some(why.to_owned()),
-        Err(KafkaError::PolicyViolation) => Some(format!(
-            "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; delete some, or use a front end with another --name"
-        )),
-        Ok(()) | Err(_) => None,
+fn parse_changes(raw: Vec<RawChange>) -> Result<BTreeMap<String, SettingChange>, AdminError> {
+    let mut changes = BTreeMap::new();
+    for (name, operation, value) in raw {
+        let invalid = |why| KafkaError::InvalidRequest.because(format!("`{name:.100}` {why}"));
+        let change = match (operation, value) {
+            (0, Some(value)) => SettingChange::Set(value),
+            (1, _) => SettingChange::Reset,
+            (2, Some(items)) => SettingChange::Append(items),
+            (3, Some(items)) => SettingChange::Subtract(items),
+            _ => return Err(invalid("needs a value and a known operation")),
+        };
+        if changes.insert(name.clone(), change).is_some() {
+            return Err(invalid("is changed twice"));
+        }
+    }
+    Ok(changes)
+}
+
+/// Writes the error code of an outcome, and its message if the response has that field.
+fn put_outcome(response: &mut Writer, outcome: Result<(), AdminError>, has_message: bool) {
+    let refusal = outcome.err();
+    response.i16(refusal.as_ref().map_or(0, |it| it.error.code()));
+    if has_message {
+        response.nullable_string(refusal.and_then(|it| it.message).as_deref());
     }
 }
 
 /// Settings of a topic with their values, and true for defaults.
 fn settings_of(topic: &Topic, wanted: Option<&[String]>) -> BTreeMap<String, (String, bool)> {
-    let defaults = SETTINGS.iter();
-    let defaults = defaults.map(|(name, value)| ((*name).to_owned(), ((*value).to_owned(), true)));
+    let defaults = defaults().map(|(name, value)| (name.to_owned(), (value.to_owned(), true)));
     let mut all: BTreeMap<_, _> = defaults.collect();
     let own = topic.settings.iter();
     all.extend(own.map(|(name, value)| (name.clone(), (value.clone(), false))));
