@@ -4,6 +4,8 @@
 //! - KAFKA-4 The generations of a group only rise. Its members and offsets are those that the
 //!   coordinator of the newest generation has written. A commit does not count if its front end
 //!   timed out after receiving it: the client may have committed later offsets elsewhere.
+//! - KAFKA-12 After a request to create a topic was refused, only another such request creates it.
+//!   On first use it would get the defaults, which may delete what its owner meant to keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,6 +25,9 @@ pub(crate) const PARTITIONS_MAX: i32 = 10_000;
 pub(crate) const TOTAL_PARTITIONS_MAX: i64 = 200_000;
 /// Bytes of the longest name of a topic. Kafka allows 249; names of objects are limited, too.
 const TOPIC_BYTES_MAX: usize = 200;
+
+/// Refused topics that are remembered.
+const REFUSED_MAX: usize = 100_000;
 
 /// Stopped front ends that are listed for clients that still wait for them. Such a client has a
 /// thread for each.
@@ -223,6 +228,10 @@ pub(crate) enum CatalogUpdate {
         generation: Option<i32>,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     },
+    /// Notes that the creation of a topic was refused, unless the topic exists.
+    RefuseTopic { name: String },
+    /// Creates a topic with the default settings, unless it exists or its creation was refused.
+    CreateOnUse { name: String, partitions: i32 },
 }
 
 /// Outcome of an update: the broker id for [`CatalogUpdate::Join`], else 0.
@@ -231,6 +240,8 @@ type CatalogOutcome = Result<i32, KafkaError>;
 #[derive(Debug, Default, Eq, PartialEq)]
 pub(crate) struct Catalog {
     pub(crate) topics: BTreeMap<String, Topic>,
+    /// Topics whose creation was refused, with the position of the last refusal.
+    refused: BTreeMap<String, Position>,
     /// All front ends ever registered: an address keeps its broker id.
     brokers: Vec<Broker>,
     pub(crate) groups: BTreeMap<String, SavedGroup>,
@@ -290,6 +301,14 @@ impl Catalog {
         unused.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Checks that a topic may be created on first use (KAFKA-12). Clients wait for an unknown one.
+    pub(crate) fn check_not_refused(&self, name: &str) -> Result<(), KafkaError> {
+        if self.refused.contains_key(name) {
+            return Err(KafkaError::UnknownTopic);
+        }
+        Ok(())
+    }
+
     fn create(
         &mut self,
         created: Position,
@@ -305,8 +324,19 @@ impl Catalog {
             partitions,
             settings,
         };
+        self.refused.remove(&name);
         self.topics.insert(name, topic);
         Ok(())
+    }
+
+    fn refuse(&mut self, at: Position, name: String) {
+        if !self.topics.contains_key(&name) {
+            self.refused.insert(name, at);
+        }
+        if self.refused.len() > REFUSED_MAX {
+            let oldest = self.refused.values().min().copied();
+            self.refused.retain(|_, refused| Some(*refused) != oldest);
+        }
     }
 
     fn topic(&mut self, name: &str) -> Result<&mut Topic, KafkaError> {
@@ -432,6 +462,11 @@ impl Object for Catalog {
                 partitions,
                 settings,
             } => self.create(at, name, partitions, settings)?,
+            CatalogUpdate::RefuseTopic { name } => self.refuse(at, name),
+            CatalogUpdate::CreateOnUse { name, partitions } => {
+                self.check_not_refused(&name)?;
+                self.create(at, name, partitions, BTreeMap::new())?;
+            }
             CatalogUpdate::DeleteTopic { name } => {
                 self.topics.remove(&name).ok_or(KafkaError::UnknownTopic)?;
                 for group in self.groups.values_mut() {
@@ -504,6 +539,8 @@ impl Object for Catalog {
         to.write(&self.brokers);
         to.write(&(self.topics.len() as u64));
         self.topics.iter().for_each(|topic| to.write(&topic));
+        to.write(&(self.refused.len() as u64));
+        self.refused.iter().for_each(|topic| to.write(&topic));
         for (name, group) in &self.groups {
             to.write(&(
                 name,
@@ -522,6 +559,9 @@ impl Object for Catalog {
         };
         for _ in 0..from.read::<u64>()?.unwrap_or_default() {
             restored.topics.extend(from.read::<(String, Topic)>()?);
+        }
+        for _ in 0..from.read::<u64>()?.unwrap_or_default() {
+            restored.refused.extend(from.read::<(String, Position)>()?);
         }
         while let Some((name, changed, generation, offsets)) = from.read::<(String, _, _, u64)>()? {
             let mut group = SavedGroup {

@@ -362,3 +362,29 @@ async fn incremental_changes_build_on_the_present_settings() {
         assert_eq!(settings.get(name).map(String::as_str), expected);
     }
 }
+
+/// KAFKA-12. Regression: a mirror wrote to it anyway, and the default retention emptied it.
+#[tokio::test(start_paused = true)]
+async fn a_refused_topic_is_not_created_on_first_use_at_any_front_end() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
+    let exists_after_use = async |front: &Frontend| {
+        let mut request = Writer::default();
+        request.array(["t"], Writer::string);
+        call(front, ApiKey::Metadata, 3, request).await;
+        front.current_topic("t").await.is_ok()
+    };
+
+    let unsupported = [("message.timestamp.type", "LogAppendTime")];
+    request_topic(&front, &unsupported).await.unwrap_err();
+
+    assert!(!exists_after_use(&other).await);
+    assert!(!exists_after_use(&front).await);
+    front.shared.catalog.snapshot().await.unwrap();
+    assert!(!exists_after_use(&front_end(&cluster, 3).await).await);
+    request_topic(&other, &[]).await.unwrap();
+    request_topic(&front, &unsupported).await.unwrap_err();
+    other.delete_topic("t".to_owned()).await.unwrap();
+    assert!(exists_after_use(&front).await, "its creation ended the ban");
+}

@@ -5,8 +5,9 @@
 #   tests/clients/run.sh [MILONGA_BINARY [CLIENT...]]
 #
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
-# CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip. The clients'
-# packages come from their registries and go to a temporary folder. A client whose programs are missing is skipped.
+# CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
+# MirrorMaker Java 17 and Maven. The clients' packages come from their registries and go to a temporary folder.
+# A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
 # the history of Kafka's clients.
 set -euo pipefail
@@ -105,6 +106,26 @@ java_packages() {
     done
 }
 
+# An artifact of Apache Kafka, with its dependencies and a logger.
+maven_package() { # artifact, version
+    mkdir -p "$WORK/maven" || return
+    cat >"$WORK/maven/pom.xml" <<POM
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>milonga</groupId><artifactId>clients</artifactId><version>1</version>
+  <dependencies>
+    <dependency><groupId>org.apache.kafka</groupId><artifactId>$1</artifactId><version>$2</version></dependency>
+    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
+  </dependencies>
+</project>
+POM
+    mvn -q -B -f "$WORK/maven/pom.xml" dependency:copy-dependencies -DoutputDirectory="$WORK/maven/$1"
+}
+
+mirror_maker_packages() {
+    maven_package kafka_2.13 4.4.0 && maven_package connect-mirror 4.3.2 && python_packages confluent-kafka==2.16.2
+}
+
 rust_program() {
     python_packages grpcio-tools==1.62.3 || return
     printf '#!/bin/sh\nexec %s -m grpc_tools.protoc "$@"\n' "$python" >"$WORK/protoc"
@@ -184,6 +205,8 @@ try_client kafka_history "$python $here/kafka_history.py $history_seconds" \
 try_client kafka_changes "$python $here/kafka_changes.py" outbox_example
 try_client kafkajs "node $here/kafkajs.js" node_packages kafkajs@2.2.4
 try_client kafka_java "java $here/KafkaJava.java" java_packages
+try_client mirror_maker "$python $here/mirror_maker.py $WORK/maven/kafka_2.13 $WORK/maven/connect-mirror" \
+    mirror_maker_packages
 try_client sarama "$WORK/sarama" go_program
 try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 # These fail if a front end ended by itself.

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, ApiKey, ClientRequest};
-use crate::catalog::{BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, name_of};
+use crate::catalog::{
+    BrokerAddress, Catalog, CatalogUpdate, PARTITIONS_MAX, Topic, check_topic_name, name_of,
+};
 use crate::codec::{Reader, Writer};
 use crate::error::{AdminError, KafkaError};
 use crate::frontend::Frontend;
@@ -137,12 +139,16 @@ impl Frontend {
     }
 
     async fn create_on_use(&self, name: &str) -> Result<i32, KafkaError> {
-        match self
-            .create_topic(name, None, BTreeMap::new())
-            .await
-            .map_err(|it| it.error)
-        {
-            Ok(()) | Err(KafkaError::TopicExists) => {}
+        // The catalogue decides. This spares the log a record for each request of a waiting client.
+        self.read_stale(|catalog| catalog.check_not_refused(name))?;
+        let checked = self.check_topic(name, None, TopicSettings::new()).await;
+        let (partitions, _) = checked.map_err(|refusal| refusal.error)?;
+        let create = CatalogUpdate::CreateOnUse {
+            name: name.to_owned(),
+            partitions,
+        };
+        match self.change(&create).await {
+            Ok(_) | Err(KafkaError::TopicExists) => {}
             Err(error) => return Err(error),
         }
         let partitions = self.topic(name, |topic| topic.partitions);
@@ -169,10 +175,35 @@ impl Frontend {
             let created = self
                 .create_requested(&name, partitions, settings, validate_only)
                 .await;
+            let created = match created {
+                Err(refusal) if !validate_only => Err(self.note_refusal(&name, refusal).await),
+                other => other,
+            };
             response.string(&name);
             put_outcome(&mut response, created, version >= 1);
         }
         Ok(response)
+    }
+
+    /// Tells all front ends that a topic was not created (KAFKA-12). Returns the client's answer:
+    /// the refusal once they know of it.
+    async fn note_refusal(&self, name: &str, refusal: AdminError) -> AdminError {
+        // A client that cannot create it on first use must not prevent that for others.
+        let could_create = self.may_write(name) && check_topic_name(name).is_ok();
+        if refusal.error == KafkaError::TopicExists || !could_create {
+            return refusal;
+        }
+        tracing::warn!(
+            topic = name,
+            error = ?refusal.error,
+            why = refusal.message,
+            "a topic was refused, and will not be created on first use"
+        );
+        let name = name.to_owned();
+        match self.change(&CatalogUpdate::RefuseTopic { name }).await {
+            Ok(_) => refusal,
+            Err(error) => error.into(),
+        }
     }
 
     async fn create_requested(
