@@ -170,6 +170,9 @@ def read_all(level):
 
 
 def check():
+    # Aborts what the last producers left open: it would hide later records from a reader of committed ones.
+    for name in "c", "d", "killed":
+        Producer(SERVERS | {"transactional.id": f"{TOPIC}-{name}"}).init_transactions(100)
     everything, ends = read_all("read_uncommitted")
     places = collections.defaultdict(list)
     for partition, records in enumerate(everything):
