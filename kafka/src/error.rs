@@ -20,7 +20,8 @@ pub(crate) enum KafkaError {
     /// The group is coordinated by another front end.
     NotCoordinator = 16,
     InvalidTopic = 17,
-    /// Nothing was written, since the log did not take it. Clients repeat the request.
+    /// Nothing was written, since the log did not take it, or the producer's batch before it.
+    /// Clients repeat the request.
     NotWritten = 6,
     /// The group has a newer generation, or another one.
     IllegalGeneration = 22,
@@ -37,7 +38,7 @@ pub(crate) enum KafkaError {
     InvalidPartitions = 37,
     InvalidConfig = 40,
     InvalidRequest = 42,
-    /// A batch of the producer is missing.
+    /// A batch of the producer is missing, and will not come (KAFKA-10).
     OutOfOrderSequence = 45,
     /// A later producer has fenced this one.
     InvalidProducerEpoch = 47,
@@ -56,21 +57,44 @@ pub(crate) enum KafkaError {
     MetadataTooLarge = 12,
     /// A transaction is about to change the offset.
     UnstableOffset = 88,
-    /// The partition does not know the producer, and the sequence number is not 0. The producer
-    /// resets it, and sends the batch again.
-    ForgottenProducer = 59,
     /// `acks` must be -1, 0 or 1.
     InvalidAcks = 21,
-    /// Records of a compacted topic need keys.
+    /// A record of a compacted topic has no key, or a compressed one is too large for its topic.
     InvalidRecord = 87,
     /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
     PolicyViolation = 44,
     InvalidTransactionTimeout = 50,
     /// Nothing was written, since the disk of a log unit is full. Clients repeat the request.
     DiskFull = 56,
+    /// Nothing was written, since the log guarantees fewer copies than the topic demands.
+    NotEnoughReplicas = 19,
+    /// The time of a record is further from the present than its topic allows.
+    InvalidTimestamp = 32,
+}
+
+/// A refused change of a topic. Admin tools show the message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct AdminError {
+    pub(crate) error: KafkaError,
+    pub(crate) message: Option<String>,
+}
+
+impl From<KafkaError> for AdminError {
+    fn from(error: KafkaError) -> Self {
+        let message = None;
+        Self { error, message }
+    }
 }
 
 impl KafkaError {
+    /// This error with a message.
+    pub(crate) fn because(self, message: String) -> AdminError {
+        AdminError {
+            error: self,
+            message: Some(message),
+        }
+    }
+
     /// The error code in responses.
     pub(crate) fn code(self) -> i16 {
         match self {

@@ -19,12 +19,15 @@ use crate::batch::{BatchHeader, TopicRecord, of_records};
 use crate::catalog::{CommittedOffset, SavedMember, name_of, object_of};
 use crate::codec::{Reader, Writer};
 use crate::coordinator::MemberName;
+use crate::producers::SendOrder;
 use crate::topic::Topic;
 
 #[path = "interrupted_tests.rs"]
 mod interrupted;
 #[path = "offsets_tests.rs"]
 mod offsets;
+#[path = "producer_tests.rs"]
+mod producers;
 #[path = "settings_tests.rs"]
 mod settings;
 
@@ -60,7 +63,7 @@ async fn front_end(cluster: &Cluster, port: u16) -> Frontend {
 
 async fn write(front: &Frontend, topic: &str, batch: Bytes) -> Result<u64, KafkaError> {
     let partition = front.partition(topic, 0).await?;
-    let written = front.append(&partition, batch, SECOND * 30)?;
+    let written = front.append(&partition, batch, SendOrder::Unknown, SECOND * 30)?;
     written.await.unwrap()
 }
 
@@ -291,7 +294,7 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
         let leader = if leads { &one } else { &other };
         let partition = leader.partition(topic, 0).await.unwrap();
         let batch = batch(PLAIN, 0, &["a"]);
-        let send = |_| leader.append(&partition, batch.clone(), SECOND * 30);
+        let send = |_| leader.append(&partition, batch.clone(), SendOrder::Unknown, SECOND * 30);
         for offset in (0..1_100).map(send).collect::<Vec<_>>() {
             offset.unwrap().await.unwrap().unwrap();
         }
@@ -483,12 +486,7 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     let left: Vec<_> = left
         .map(|(place, batch)| (place.offset, values(&batch)))
         .collect();
-    // The last batch waits for the next pass.
-    let expected = [
-        (12, vec!["a4"]),
-        (21, vec!["b8", "c8"]),
-        (23, vec!["b9", "c9"]),
-    ];
+    let expected = [(12, vec!["a4"]), (23, vec!["b9", "c9"])];
     assert_eq!(
         left,
         expected
@@ -616,7 +614,11 @@ async fn changes_are_kept_once_their_topic_is_created() {
         .await
         .unwrap();
 
-    assert_eq!(wrong, Err(KafkaError::InvalidConfig), "it is no map");
+    assert_eq!(
+        wrong.unwrap_err().error,
+        KafkaError::InvalidConfig,
+        "it is no map"
+    );
     assert!(
         front.shared.feeds.lock().is_empty(),
         "the feed has not begun"
@@ -716,6 +718,37 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     assert_eq!(cursors.all().await.unwrap(), []);
 }
 
+/// KAFKA-7. Regression: the topic lacked the keys that had not changed since the oldest snapshot.
+#[tokio::test(start_paused = true)]
+async fn a_feed_of_a_trimmed_map_begins_with_its_values() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let objects = Objects::new(&connect(&cluster));
+    let clock = &objects.log().host().clock;
+    let stock = Map::open(&objects, "stock").await.unwrap();
+    for (key, value) in [("z", "a"), ("y", "replaced"), ("y", "b")] {
+        stock.put(key, value).await.unwrap();
+    }
+    trim(&cluster).await;
+    let first = front_end(&cluster, 1).await;
+    let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
+
+    first.create_topic("t", None, source).await.unwrap();
+    clock.sleep(SECOND * 5).await;
+    drop(first);
+    stock.put("x", "c").await.unwrap();
+    let second = front_end(&cluster, 2).await;
+    clock.sleep(SECOND * 30).await;
+
+    let partition = second.partition("t", 0).await.unwrap();
+    let found = partition
+        .view
+        .read(|it| it.stored_below(Position(u64::MAX)));
+    let stored = second.stored_batches(&partition, found.await.unwrap());
+    let stored = stored.await.unwrap();
+    let fed: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
+    assert_eq!(fed, ["a", "b", "c"]);
+}
+
 /// A front end may die when it has passed on a part of what one transaction changed.
 #[tokio::test(start_paused = true)]
 async fn partly_fed_changes_are_read_again() {
@@ -804,6 +837,20 @@ async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
     let odd = [("t", i32::MAX), ("t", i32::MIN), ("absent", 0)];
     drop(open);
     assert_eq!(front.list_partitions_to_open(odd.into_iter()), odd.into());
+}
+
+/// The client's end of a new connection.
+fn connection_to(front: &Frontend) -> DuplexStream {
+    let (client, server) = duplex(1 << 20);
+    let front = front.clone();
+    tokio::spawn(async move { front.serve(server, "h").await });
+    client
+}
+
+/// Sends a batch to the topic `t`. Returns the error code and the offset.
+async fn send_batch(client: &mut DuplexStream, batch: &Bytes) -> (i16, i64) {
+    client.write_all(&produce_batch(0, batch)).await.unwrap();
+    produced(&answer(client).await.unwrap())
 }
 
 /// Reads an answer behind its length.
@@ -1081,7 +1128,7 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
     let front = Frontend::open(&connect(&cluster), options).await.unwrap();
     let settings = [(crate::settings::CHANGES.to_owned(), "map:m".to_owned())];
     let created = front.create_topic("feed", None, settings.into()).await;
-    assert_eq!(created, Err(KafkaError::InvalidPartitions));
+    assert_eq!(created.unwrap_err().error, KafkaError::InvalidPartitions);
 }
 
 /// Regression: the feed created a map under the name of the lock for snapshots, which prevented all
@@ -1092,7 +1139,7 @@ async fn a_change_feed_of_an_internal_object_is_refused() {
     let source = format!("map:{}", milonga_objects::retention::SNAPSHOT_LOCK);
     let settings = [(crate::settings::CHANGES.to_owned(), source)];
     let created = front.create_topic("feed", None, settings.into()).await;
-    assert_eq!(created, Err(KafkaError::InvalidConfig));
+    assert_eq!(created.unwrap_err().error, KafkaError::InvalidConfig);
 }
 
 /// Regression: one request could create more partitions than any front end had memory to list.
@@ -1107,6 +1154,12 @@ async fn the_partitions_of_all_topics_are_limited() {
         create(name, 10_000).await.unwrap();
     }
 
-    assert_eq!(create(20, 1).await, Err(KafkaError::PolicyViolation));
-    assert_eq!(create(0, 10_000).await, Err(KafkaError::TopicExists));
+    assert_eq!(
+        create(20, 1).await.unwrap_err().error,
+        KafkaError::PolicyViolation
+    );
+    assert_eq!(
+        create(0, 10_000).await.unwrap_err().error,
+        KafkaError::TopicExists
+    );
 }

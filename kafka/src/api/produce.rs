@@ -7,13 +7,16 @@ use milonga_host::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::{ClientRequest, answer_each, names_in};
-use crate::batch::BatchRules;
+use crate::batch::{BatchHeader, BatchRules};
 use crate::catalog::{PartitionName, Topic};
 use crate::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::metrics::count_request;
-use crate::settings::{CHANGES, delete_retention_ms};
+use crate::open_partition::PartitionHandle;
+use crate::producers::SendOrder;
+use crate::retries::ConnectionSequences;
+use crate::settings::{CHANGES, batch_limits, replicas_min};
 
 /// The pending result of a write: an offset or an error.
 type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaError>;
@@ -21,11 +24,23 @@ type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaErr
 /// is all that the client can notice.
 pub(crate) type WriteAnswer = Result<Option<(i32, Bytes)>, KafkaError>;
 
+/// The value of `acks` that asks for all replicas.
+const ACKS_ALL: i16 = -1;
+
+/// The fields of a request that apply to all its batches.
+#[derive(Clone, Copy)]
+struct WriteOptions {
+    acks: i16,
+    timeout: Duration,
+    is_transactional: bool,
+}
+
 impl Frontend {
     /// Queues the batches of a request. The answer comes once they are written.
     pub(crate) async fn produce(
         &self,
         request: &mut ClientRequest<'_>,
+        sequences: &mut ConnectionSequences,
         wait: Duration,
     ) -> Result<BoxFuture<'static, WriteAnswer>, Malformed> {
         let body = &mut request.body;
@@ -37,12 +52,14 @@ impl Frontend {
         let allowed = topics.iter().filter(|(topic, _)| self.may_write(topic));
         let closed = self.list_partitions_to_open(names_in(allowed));
         self.open_partitions(closed.into_iter()).await;
-        let is_transactional = transaction.is_some();
-        let write = |name, batch| async move {
-            if !(-1..=1).contains(&acks) {
-                return Err(KafkaError::InvalidAcks);
-            }
-            self.write(name, batch, timeout, is_transactional).await
+        let options = WriteOptions {
+            acks,
+            timeout,
+            is_transactional: transaction.is_some(),
+        };
+        let write = |name, batch: Bytes| {
+            let order = sequences.note(&name, &batch);
+            self.write(name, batch, order, options)
         };
         let written = answer_each(topics, write).await;
         let (version, correlation) = (request.version, request.correlation);
@@ -68,33 +85,59 @@ impl Frontend {
         &self,
         (topic, partition): PartitionName,
         batch: Bytes,
-        timeout: Duration,
-        is_transactional: bool,
+        order: SendOrder,
+        options: WriteOptions,
     ) -> PendingOffset {
-        // A change feed accepts no other records.
-        let kinds = self.topic(&topic, |Topic { settings, .. }| {
-            let is_compacted = delete_retention_ms(settings).is_some();
-            (settings.contains_key(CHANGES), is_compacted)
-        });
-        let (is_fed, is_compacted) = kinds.unwrap_or_default();
-        if is_fed || !self.may_write(&topic) {
+        if !(ACKS_ALL..=1).contains(&options.acks) {
+            return Err(KafkaError::InvalidAcks);
+        }
+        if !self.may_write(&topic) {
             return Err(KafkaError::TopicForbidden);
         }
         if self.is_offline() {
             return Err(KafkaError::NotWritten);
         }
+        // First, since this may bring the topic into this copy of the catalogue.
+        let partition = self.partition(&topic, partition).await?;
+        let log_replicas = self.log_replicas().await?;
+        let limits = self.topic(&topic, |Topic { settings, .. }| {
+            // A change feed accepts no other records.
+            if settings.contains_key(CHANGES) {
+                return Err(KafkaError::TopicForbidden);
+            }
+            if options.acks == ACKS_ALL && replicas_min(settings) > log_replicas.into() {
+                return Err(KafkaError::NotEnoughReplicas);
+            }
+            Ok(batch_limits(settings))
+        });
         let rules = BatchRules {
-            allows_transaction: is_transactional,
-            needs_keys: is_compacted,
+            allows_transaction: options.is_transactional,
+            limits: limits.ok_or(KafkaError::UnknownTopic)??,
             now_ms: self.log().host().clock.wall_ms().cast_signed(),
         };
         if rules.decompresses(&batch) {
             tokio::task::yield_now().await;
         }
-        let batch = rules.prepare(&batch)?;
-        let partition = self.partition(&topic, partition).await?;
-        self.append(&partition, batch, timeout)
+        match rules.prepare(&batch) {
+            Ok(batch) => self.append(&partition, batch, order, options.timeout),
+            Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
+        }
     }
+}
+
+/// Answers a batch that breaks the rules of its topic. If it is a retry, the original may have been
+/// stored at an earlier time, or under other settings.
+async fn refuse_unless_stored(
+    partition: &PartitionHandle,
+    batch: &[u8],
+    refusal: KafkaError,
+) -> PendingOffset {
+    let header = BatchHeader::parse(batch).filter(|_| refusal != KafkaError::CorruptBatch);
+    let header = header.filter(|it| it.producer >= 0).ok_or(refusal)?;
+    let stored = partition.view.read(|it| it.offset_of(&header)).await?;
+    let (answer, answered) = oneshot::channel();
+    let _ = answer.send(stored.ok_or(refusal));
+    Ok(answered)
 }
 
 fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Duration) -> Bytes {
@@ -105,10 +148,8 @@ fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Durat
         // Records keep the times of their producers.
         response.i64(-1);
         if version >= 5 {
-            // The log start offset. Java's producer resets its sequence only if that lies above its
-            // last record, and otherwise repeats the batch until it expires.
-            let is_forgotten = *offset == Err(KafkaError::ForgottenProducer);
-            response.i64(if is_forgotten { i64::MAX } else { -1 });
+            // The log start offset is not reported.
+            response.i64(-1);
         }
     });
     // Throttle time: clients that support it send nothing meanwhile.
