@@ -28,7 +28,7 @@ use crate::placement::SequencerPlacement;
 use crate::probe::{
     CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, ClusterFingerprint, ClusterProbe, MetricValues,
 };
-use crate::status::ClusterStatus;
+use crate::status::{ClusterHealth, ClusterStatus};
 
 /// Interval between two checks, before jitter.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -306,7 +306,7 @@ async fn export_status(log: &Log) {
         for (code, count) in &counts {
             gauge!(ISSUES, "code" => *code).set(*count);
         }
-        gauge!(AVAILABLE).set(u8::from(status.health != "unavailable"));
+        gauge!(AVAILABLE).set(u8::from(status.health != ClusterHealth::Unavailable));
         log.host().clock.sleep(STATUS_INTERVAL).await;
     }
 }

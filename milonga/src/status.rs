@@ -23,9 +23,28 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Codes of the issues that stop the log until a server is back, or is given up.
 const OUTAGES: [&str; 3] = ["no-end", "chain-down", "waits"];
 
+/// The summary of all issues.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ClusterHealth {
+    /// There is no issue.
+    Ok,
+    /// There are issues, but the log is in service.
+    Degraded,
+    /// Appends or current reads fail.
+    #[default]
+    Unavailable,
+}
+
+impl fmt::Display for ClusterHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ClusterStatus {
-    pub(crate) health: &'static str,
+    pub(crate) health: ClusterHealth,
     pub(crate) term: Option<u64>,
     pub(crate) end: Option<u64>,
     pub(crate) watermark: Option<u64>,
@@ -208,7 +227,7 @@ impl ClusterStatus {
             ),
         };
         Self {
-            health: "unavailable",
+            health: ClusterHealth::Unavailable,
             issues: vec![issue("no-majority", "the layout servers", text, fix)],
             ..Self::default()
         }
@@ -290,19 +309,19 @@ impl RemovedUnit {
     }
 }
 
-fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> &'static str {
+fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> ClusterHealth {
     let open = &layout.open_segment().chains;
     let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
     let is_full = |unit| probe.unit(unit).is_some_and(|it| state(it) == "full");
     if issues.is_empty() {
-        "ok"
+        ClusterHealth::Ok
     } else if issues.iter().any(|issue| OUTAGES.contains(&issue.code))
         || open.iter().any(is_too_short)
         || open.iter().all(|chain| layout.units_of(chain).any(is_full))
     {
-        "unavailable"
+        ClusterHealth::Unavailable
     } else {
-        "degraded"
+        ClusterHealth::Degraded
     }
 }
 

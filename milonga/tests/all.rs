@@ -31,6 +31,7 @@ mod quotas;
 mod readiness;
 mod regions;
 mod retention;
+mod signals;
 mod support;
 mod upgrade;
 mod verify;

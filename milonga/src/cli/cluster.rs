@@ -30,7 +30,9 @@ pub(super) enum ClusterCommand {
     /// Shows the newest layout, the state of all servers, and a fix for each problem.
     #[command(after_help = "Example:
   milonga cluster status
-  milonga cluster status -o json --wait --deadline 30s")]
+  milonga cluster status -o json --wait --deadline 30s
+
+The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`.")]
     Status {
         /// Waits until health is `ok`.
         #[arg(long)]

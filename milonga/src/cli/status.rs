@@ -12,7 +12,7 @@ use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::front_ends::{FrontEndList, total_lag};
 use crate::output::{json, line, or_dash, table, with_former_keys};
-use crate::status::{ClusterIssue, ClusterStatus, ServerRow};
+use crate::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
 
 /// Default deadline for a majority of the layout servers.
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
     loop {
         let mut status = ClusterStatus::of(&log).await?;
         let waited = log.host().clock.now().since(began);
-        if !wait || status.health == "ok" || waited > log.options().deadline {
+        if !wait || status.health == ClusterHealth::Ok || waited > log.options().deadline {
             if status.end.is_some() {
                 let quick = log.with_deadline(FRONT_ENDS_DEADLINE);
                 let (objects, clock) = (Objects::new(&quick), &log.host().clock);
@@ -70,10 +70,13 @@ fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
             let why = why.unwrap_or_default();
             Err(Failure::unavailable(format!("no layout was read: {why}")))
         }
-        (Some(_), health) if waited && health != "ok" => Err(Failure::unavailable(format!(
-            "cluster health is {health}, expected ok; try a longer --deadline"
-        ))),
-        (Some(_), _) => Ok(()),
+        (Some(_), health) if waited && health != ClusterHealth::Ok => Err(Failure::unavailable(
+            format!("cluster health is {health}, expected ok; try a longer --deadline"),
+        )),
+        (Some(_), ClusterHealth::Unavailable) => Err(Failure::unavailable(
+            "cluster health is unavailable; each issue in the output names its fix",
+        )),
+        (Some(_), ClusterHealth::Ok | ClusterHealth::Degraded) => Ok(()),
     }
 }
 

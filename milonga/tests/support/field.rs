@@ -79,10 +79,7 @@ impl Field {
     }
 
     pub(crate) fn status(&self) -> Value {
-        self.dev
-            .run(&["cluster", "status", "-o", "json"])
-            .done()
-            .json()
+        self.dev.run(&["cluster", "status", "-o", "json"]).json()
     }
 
     /// Waits until nothing remains to be repaired, and checks that all replicas are equal.

@@ -129,7 +129,7 @@ impl Cluster {
         let until = clock.now().plus(WHOLE_WITHIN);
         loop {
             let said = self.ask(&["cluster", "status", "-o", "json"]).await;
-            // Without a layout, the command prints the issue and fails.
+            // During an outage, the command prints the issue and fails.
             let status = said.and_then(|said| Ok(serde_json::from_slice::<Status>(&said)?));
             let wrong = match status {
                 Ok(mut status) => {
