@@ -36,6 +36,7 @@ use crate::client_thread::ClientThread;
 use crate::dashboard::is_this_machine;
 use crate::failure::{Failure, Outcome};
 use crate::front_ends::{FrontEndRow, keep_listed};
+use crate::local_path::local_path;
 use crate::log_api::LogApi;
 use crate::serve::admin::MetricsRegistry;
 use crate::size::parse_size;
@@ -85,7 +86,7 @@ pub(crate) struct EtcdOptions {
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     max_txn_ops: u16,
     /// First imports an `etcdctl` snapshot into a new keyspace.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
     pub(crate) import: Option<PathBuf>,
     /// First raises a lower revision to this one, and compacts all below it, like etcd's
     /// `--bump-revision --mark-compacted`. After a restore or another loss, choose one above all

@@ -28,6 +28,7 @@ mod failure;
 mod front_ends;
 mod history;
 mod kafka;
+mod local_path;
 mod log_api;
 mod mirror;
 mod node;

@@ -6,6 +6,7 @@ use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use crate::backup::{self, BackupOptions};
 use crate::failure::{Failure, Outcome};
+use crate::local_path::local_path;
 use crate::output::{progress, show_on};
 use crate::restore::PendingRestore;
 use crate::stopped_cluster::StoppedCluster;
@@ -13,13 +14,14 @@ use crate::stopped_cluster::StoppedCluster;
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArguments {
     /// Backup directory: empty, or with an earlier backup to continue.
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     #[command(flatten)]
     options: BackupOptions,
     /// Reads the directories of stopped servers, for a cluster that has lost its layout quorum.
     /// Name at least one log unit of each chain, and all surviving layout servers. Older
     /// directories cannot be detected: check the times that are printed.
-    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions")]
+    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions", value_parser = local_path())]
     dirs: Vec<PathBuf>,
     /// Treats positions that are missing from all `--dirs` as lost. Appends
     /// in flight during a failover can leave a few.
@@ -30,6 +32,7 @@ pub(super) struct BackupArguments {
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreArguments {
     /// Directory of the backup.
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION")]

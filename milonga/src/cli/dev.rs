@@ -8,6 +8,7 @@ use super::context::{CommandContext, block_on};
 use crate::connect::DEV_DIR;
 use crate::dev::{self, ControlRequest, ControlVerb, DevOptions};
 use crate::failure::{Failure, Outcome};
+use crate::local_path::local_path;
 use crate::output::printed;
 
 #[derive(Debug, clap::Args)]
@@ -20,7 +21,7 @@ pub(super) struct DevArguments {
     verb: Option<DevCommand>,
     /// Directory of the cluster; an existing cluster is started again [default: milonga-dev; for
     /// `restart` and `stop` the folder of the cluster file, if there is one].
-    #[arg(long, global = true)]
+    #[arg(long, global = true, value_parser = local_path())]
     dir: Option<PathBuf>,
     #[command(flatten)]
     options: DevOptions,

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
+use crate::local_path::local_path;
 use crate::output::{json, line, or_dash, table, with_former_keys};
 use crate::serve::ServerRole;
 
@@ -23,6 +24,7 @@ use crate::serve::ServerRole;
   milonga inspect --records -o json /var/lib/milonga/unit-1")]
 pub(super) struct InspectArguments {
     /// Directory of the server.
+    #[arg(value_parser = local_path())]
     dir: PathBuf,
     /// Also prints position, kind, stamp and length of each record of a log unit.
     #[arg(long)]

@@ -9,6 +9,7 @@ use sd_notify::NotifyState;
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};
+use crate::local_path::local_path;
 use crate::output::notice;
 use crate::serve::{self, ServerRole, runtime};
 
@@ -88,7 +89,7 @@ pub(super) struct LayoutArguments {
     #[serde(flatten)]
     pub(super) shared: SharedSettings,
     /// Data directory.
-    #[arg(long)]
+    #[arg(long, value_parser = local_path())]
     dir: Option<PathBuf>,
     /// Runs a caretaker beside the layout server, if it has a certificate.
     #[arg(long)]
@@ -155,7 +156,7 @@ pub(super) struct LogunitArguments {
     #[serde(flatten)]
     pub(super) shared: SharedSettings,
     /// Data directory.
-    #[arg(long)]
+    #[arg(long, value_parser = local_path())]
     dir: Option<PathBuf>,
     /// Maximum bytes of new records.
     #[arg(long, value_name = "BYTES")]

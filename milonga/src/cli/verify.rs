@@ -16,6 +16,7 @@ use milonga_wire::{Chain, Identity, Layout, Position, ServerName, Span, StreamId
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
+use crate::local_path::local_path;
 use crate::output::{notice, printed, progress, show_on};
 use crate::stopped_cluster::StoppedCluster;
 
@@ -27,7 +28,7 @@ const SHOWN_MAX: usize = 20;
 #[derive(Debug, clap::Args)]
 pub(super) struct VerifyArguments {
     /// Directories of log units and layout servers of a stopped cluster, instead of a running one.
-    #[arg(long, num_args = 1.., value_name = "DIR")]
+    #[arg(long, num_args = 1.., value_name = "DIR", value_parser = local_path())]
     dirs: Vec<PathBuf>,
     /// Maximum bytes read per second, of all units together.
     #[arg(long, value_name = "BYTES/S", conflicts_with = "dirs", value_parser = clap::value_parser!(u64).range(1..))]

@@ -27,6 +27,7 @@ use self::supervisor::DevSupervisor;
 use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
 use crate::kafka::{KafkaOptions, KafkaServer};
+use crate::local_path::local_path;
 use crate::output::{line, notice};
 use crate::serve::admin::MetricsRegistry;
 
@@ -45,7 +46,7 @@ pub(crate) struct DevOptions {
     #[command(flatten)]
     care: CaretakerOptions,
     /// Starts a new cluster with the log of this backup.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", value_parser = local_path())]
     restore: Option<PathBuf>,
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION", requires = "restore")]
