@@ -331,7 +331,7 @@ pub fn create_authority(
     let _lock = lock_directory(dir);
     if force {
         back_up_authority(dir).map_err(failed)?;
-    } else if let Ok(pem) = fs::read_to_string(dir.join("ca.pem"))
+    } else if let Ok(pem) = milonga_host::fs::read_regular(&dir.join("ca.pem"))
         && let Ok(cluster) = cluster_of(&pem)
     {
         let path = dir.to_path_buf();
@@ -417,10 +417,9 @@ fn with_earlier_limits(dir: &Path, member: &ClusterMember) -> ClusterMember {
 /// # Errors
 /// Those of [`details`], and I/O errors.
 pub fn show(file: &Path) -> Result<CertificateDetails, CertificateError> {
-    details(&read(
-        file,
-        "give a .pem file that `milonga certs` has written",
-    )?)
+    let hint = "give a .pem file that `milonga certs` has written";
+    // Unlike the credentials of a process, it is read once, and may come through a pipe.
+    details(&fs::read_to_string(file).map_err(|why| file_error(file, why, hint))?)
 }
 
 /// Signs any identity, including one of another cluster, which tests need.

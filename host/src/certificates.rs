@@ -472,7 +472,7 @@ pub fn digest(bytes: &[u8]) -> [u8; 32] {
 /// # Errors
 /// [`CertificateError::Missing`] or [`CertificateError::File`].
 pub fn read(path: &Path, hint: &'static str) -> Result<String, CertificateError> {
-    fs::read_to_string(path).map_err(|why| file_error(path, why, hint))
+    crate::fs::read_regular(path).map_err(|why| file_error(path, why, hint))
 }
 
 /// Reads a private key. Only its owner may have access; if that is root, its group may

@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, FallocateFlags, FlockOperation, Mode, OFlags};
+use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::{Disk, File};
@@ -65,7 +65,7 @@ impl FsDisk {
 
     fn open_at(&self, name: &str, flags: OFlags) -> io::Result<OwnedFd> {
         let mode = Mode::RUSR | Mode::WUSR;
-        let flags = flags | self.access | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let flags = flags | self.access | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
         match rustix::fs::openat(&self.directory, name, flags, mode) {
             // The process has too many files and connections open. That is temporary, like a full
             // disk, and no disk failure.
@@ -78,7 +78,7 @@ impl FsDisk {
                 );
                 Err(io::Error::new(io::ErrorKind::QuotaExceeded, why))
             }
-            opened => Ok(opened?),
+            opened => regular_file(opened?, Path::new(name)),
         }
     }
 }
@@ -141,6 +141,36 @@ impl Disk for FsDisk {
         let stat = rustix::fs::fstatvfs(&self.directory)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
+}
+
+/// Opens a regular file for reading. [`fs::File::open`] would wait forever at a FIFO.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidInput`] for any other kind of file, and errors of the operating system.
+pub fn open_regular(path: &Path) -> io::Result<fs::File> {
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    let opened = rustix::fs::open(path, flags, Mode::empty())?;
+    regular_file(opened, path).map(fs::File::from)
+}
+
+/// Reads a regular file as text.
+///
+/// # Errors
+/// As [`open_regular`].
+pub fn read_regular(path: &Path) -> io::Result<String> {
+    io::read_to_string(open_regular(path)?)
+}
+
+/// Checks the kind of a file that was opened without blocking, and lets it block from now on.
+fn regular_file(opened: OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    if !FileType::from_raw_mode(rustix::fs::fstat(&opened)?.st_mode).is_file() {
+        let name = path.file_name().map_or(path, Path::new).display();
+        let why = format!("{name} is not a regular file; put the real file in its place");
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+    }
+    let flags = rustix::fs::fcntl_getfl(&opened)?;
+    rustix::fs::fcntl_setfl(&opened, flags - OFlags::NONBLOCK)?;
+    Ok(opened)
 }
 
 /// Open file on the file system.

@@ -71,7 +71,7 @@ pub(crate) struct BackupSummary {
 impl BackupSummary {
     fn read(dir: &Path) -> Outcome<Option<Self>> {
         let path = dir.join(SUMMARY);
-        match fs::read_to_string(&path) {
+        match milonga_host::fs::read_regular(&path) {
             Ok(text) => {
                 let read = serde_json::from_str(&text);
                 read.map(Some).map_err(|why| {
@@ -86,6 +86,10 @@ impl BackupSummary {
     /// Replaces the file, atomically and durably.
     fn write(&self, dir: &Path) -> Outcome {
         let (next, path) = (dir.join(NEXT_SUMMARY), dir.join(SUMMARY));
+        // A FIFO would block the write.
+        if fs::metadata(&next).is_ok_and(|found| !found.is_file()) {
+            return Err(Failure::failed("not a regular file; remove it").about(next.display()));
+        }
         let written = fs::write(&next, json(self) + "\n");
         let written = written.and_then(|()| fs::File::open(&next)?.sync_all());
         written.map_err(|why| Failure::file(&next, why))?;

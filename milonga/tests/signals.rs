@@ -1,5 +1,10 @@
 //! Exit codes, health checks and messages of success say what is true.
 
+use std::process::Stdio;
+
+use rustix::fs::{CWD, Mode, mkfifoat};
+
+use crate::support::load::Wait;
 use crate::support::{Dev, Ran, SMALL, milonga};
 
 /// Regression: a monitor that relied on the exit code missed the outage.
@@ -37,4 +42,37 @@ fn a_url_is_not_taken_for_a_folder() {
 
     assert!(!dev.dir().join("s3:").exists());
     run_there("cluster backup at-12:00/log").done();
+}
+
+/// Regression: each of these commands waited forever for a writer.
+#[tokio::test]
+async fn a_fifo_in_place_of_a_file_is_an_error() {
+    let mut dev = Dev::start(&SMALL);
+    dev.run(&["log", "append", "x"]).done();
+    dev.run(&["cluster", "backup", &dev.file("saved")]).done();
+    dev.interrupt();
+
+    for (file, line) in [
+        ("unit-1/identity", "inspect unit-1"),
+        ("unit-2/00000000000000000001.data", "inspect unit-2"),
+        ("layout-1/identity", "inspect layout-1"),
+        ("unit-1/identity", "cluster verify --dirs unit-1"),
+        ("unit-1/identity", "cluster backup new --dirs unit-1"),
+        ("saved/log/identity", "dev --restore saved"),
+        ("saved/backup.json", "dev --restore saved"),
+        ("saved/backup.json", "etcd --import saved/backup.json"),
+        ("certs/ca.pem", "log end"),
+    ] {
+        std::fs::remove_file(dev.file(file)).unwrap();
+        mkfifoat(CWD, dev.file(file), Mode::RWXU).unwrap();
+        let mut command = milonga();
+        command.current_dir(dev.dir()).args(line.split(' '));
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+
+        Wait::until(line, || child.try_wait().unwrap().is_some()).await;
+
+        let ran = Ran::from(child.wait_with_output().unwrap());
+        assert_ne!(ran.code, 0, "{line}");
+        assert!(ran.err.contains("not a regular file"), "{line}: {ran:?}");
+    }
 }

@@ -1,6 +1,5 @@
 //! `milonga etcd`: serves etcd's clients.
 
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -86,7 +85,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
 
 fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
     let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
-    let file = File::open(path).map_err(|why| named(why.to_string()))?;
+    let file = milonga_host::fs::open_regular(path).map_err(|why| named(why.to_string()))?;
     let snapshot = EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))?;
     for warning in snapshot.warnings() {
         notice(format_args!("warning: {warning}"));

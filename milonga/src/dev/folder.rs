@@ -22,7 +22,7 @@ pub(super) fn log_file(dir: &Path, server: &str) -> PathBuf {
 
 /// The last line of a log: the reason why a process ended.
 pub(super) fn last_line(log: &Path) -> String {
-    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let text = milonga_host::fs::read_regular(log).unwrap_or_default();
     let last = text.lines().next_back().unwrap_or("no output");
     last.strip_prefix("error: ").unwrap_or(last).to_owned()
 }
@@ -35,7 +35,7 @@ pub(super) fn socket_file(dir: &Path) -> PathBuf {
 /// Writes a file under a second name and renames it: readers never see half of it.
 pub(super) fn write_file(path: &Path, text: &str) -> Outcome {
     // A full disk must not keep the cluster from starting.
-    if std::fs::read_to_string(path).is_ok_and(|before| before == text) {
+    if milonga_host::fs::read_regular(path).is_ok_and(|before| before == text) {
         return Ok(());
     }
     let partial = path.with_extension("new");

@@ -115,7 +115,7 @@ impl DevPlan {
         free: u64,
         random: &Random,
     ) -> Outcome<Self> {
-        match std::fs::read_to_string(plan_file(dir)) {
+        match milonga_host::fs::read_regular(&plan_file(dir)) {
             Ok(text) => {
                 let plan: Self = serde_json::from_str(&text).map_err(|why| {
                     Failure::file(

@@ -47,7 +47,8 @@ impl ListedServer {
     /// Reads `processes.json` in `dir`.
     pub(super) fn read(dir: &Path) -> Outcome<Vec<Self>> {
         let file = processes_file(dir);
-        let text = std::fs::read_to_string(&file).map_err(|why| Failure::file(&file, why))?;
+        let text =
+            milonga_host::fs::read_regular(&file).map_err(|why| Failure::file(&file, why))?;
         serde_json::from_str(&text).map_err(|why| Failure::file(&file, why))
     }
 }
