@@ -909,4 +909,32 @@ mod tests {
             assert_eq!(created.iter().filter(|it| **it).count(), 1);
         }
     }
+
+    /// Regression: a server started with such credentials, and failed every handshake.
+    #[test]
+    fn credentials_that_peers_would_refuse_are_not_loaded() {
+        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let authority = authority(1);
+        let certificate = Certificate::from_pem(&authority.certificate).unwrap();
+        let issuer = issuer(certificate, &authority.key).unwrap();
+        let is_loaded = |algorithm, usages: &[ExtendedKeyUsagePurpose]| {
+            let key = new_key(algorithm);
+            let member = format!("{SCHEME}{}/server/unit-1", ClusterId([1; 16]));
+            let mut params = CertificateParams::default();
+            params.subject_alt_names = vec![uri(&member)];
+            params.extended_key_usages = usages.to_vec();
+            let texts = CredentialTexts {
+                certificate: &params.signed_by(&key, &issuer).unwrap().pem(),
+                key: &key.serialize_pem(),
+                authorities: &authority.certificate,
+            };
+            Credentials::from_pem(texts, &Clock::simulated(0, VALID.from_ms)).is_ok()
+        };
+
+        let usual = is_loaded(&PKCS_ECDSA_P256_SHA256, &[ClientAuth, ServerAuth]);
+        let other_curve = is_loaded(&rcgen::PKCS_ECDSA_P384_SHA384, &[ClientAuth, ServerAuth]);
+        let for_clients = is_loaded(&PKCS_ECDSA_P256_SHA256, &[ClientAuth]);
+
+        assert_eq!([usual, other_curve, for_clients], [true, false, false]);
+    }
 }

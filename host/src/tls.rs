@@ -112,6 +112,16 @@ pub enum CredentialsError {
         /// The fault.
         why: String,
     },
+    /// The certificate names a server, but clients would not accept it from one.
+    #[error(
+        "clients would refuse the certificate of {name} ({why}); issue one with `milonga certs issue --role server`"
+    )]
+    NotForServers {
+        /// Name in the certificate.
+        name: String,
+        /// The fault.
+        why: String,
+    },
     /// The new credentials belong to another member. The old ones stay in use.
     #[error(
         "the new certificate names {new}, but this process is {current}; restart it to change that"
@@ -563,6 +573,13 @@ impl CheckedCredentials {
                     why: error.to_string(),
                 },
             })?;
+        // The library loads more kinds of keys than peers accept signatures from.
+        if certified.key.choose_scheme(&SIGNATURES).is_none() {
+            return Err(CredentialsError::NotPem {
+                expected: PRIVATE_KEY,
+                why: "only Ed25519 and P-256 keys are supported".to_owned(),
+            });
+        }
 
         let name = identity.name.to_string();
         let now = i64::try_from(clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
@@ -583,9 +600,17 @@ impl CheckedCredentials {
         callers
             .verify_client_cert(&leaf, &certified.cert[1..], unix_time(clock))
             .map_err(|error| CredentialsError::UnknownAuthority {
-                name,
+                name: name.clone(),
                 why: error.to_string(),
             })?;
+        if identity.role.is_server() {
+            verify_as_server(&leaf, &certified.cert[1..], &roots, unix_time(clock)).map_err(
+                |error| CredentialsError::NotForServers {
+                    name,
+                    why: error.to_string(),
+                },
+            )?;
+        }
         Ok(Self {
             certified: Arc::new(certified),
             roots,
@@ -756,20 +781,30 @@ impl ServerCertVerifier for ServerCheck {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let current = self.credentials.0.current.load();
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        rustls::client::verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &current.roots,
-            intermediates,
-            now,
-            algorithms().all,
-        )?;
+        verify_as_server(end_entity, intermediates, &current.roots, now)?;
         let caller = member_of(current.identity.cluster, end_entity)?;
         check_peer(&self.peer, &caller)?;
         Ok(ServerCertVerified::assertion())
     }
 
     signatures!();
+}
+
+/// Checks that one of `roots` has certified `leaf` for a server.
+fn verify_as_server(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
+    let parsed = ParsedCertificate::try_from(leaf)?;
+    rustls::client::verify_server_cert_signed_by_trust_anchor(
+        &parsed,
+        roots,
+        intermediates,
+        now,
+        algorithms().all,
+    )
 }
 
 fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
