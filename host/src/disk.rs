@@ -56,7 +56,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Errors of the operating system; D3 applies.
     fn sync_names(&self) -> io::Result<()>;
 
-    /// Free space in bytes.
+    /// Space for new files in bytes: none if the file system has no inode left.
     ///
     /// # Errors
     /// Errors of the operating system.

@@ -139,6 +139,10 @@ impl Disk for FsDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::fstatvfs(&self.directory)?;
+        // File systems that allocate inodes on demand report a total of 0.
+        if stat.f_files > 0 && stat.f_favail == 0 {
+            return Ok(0);
+        }
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }

@@ -1640,3 +1640,26 @@ fn a_log_in_order_is_not_relocated() {
     }
     assert_eq!(store.durable().batch, 400);
 }
+
+/// Regression: without inodes, appends failed while the unit reported plenty of room.
+#[test]
+fn a_disk_that_refuses_new_files_is_full_whatever_space_it_reports() {
+    let disk = disk(100);
+    let mut store = open(&disk);
+    disk.set_faults(Some(Box::new(|operation| match operation {
+        DiskOperation::Create { .. } => OperationOutcome::Fail(std::io::ErrorKind::StorageFull),
+        _ => OperationOutcome::Done,
+    })));
+
+    let mut position = 0;
+    while store.room() == FreeSpace::Plenty {
+        store.commit(&[entry(position, 1, 1_000)]).unwrap();
+        tidy(&mut store);
+        position += 1;
+    }
+    assert_eq!(store.room(), FreeSpace::Reserve);
+
+    disk.set_faults(None);
+    tidy(&mut store);
+    assert_eq!(store.room(), FreeSpace::Plenty);
+}

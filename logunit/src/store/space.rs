@@ -101,7 +101,11 @@ impl Space {
                 self.spares.push(SpareFile { name, file, filled });
                 Ok(true)
             }
-            Err(error) if is_full(&error) => Ok(false),
+            Err(error) if is_full(&error) => {
+                // The disk may report free space that a quota or another limit withholds.
+                self.free_bytes = self.free_bytes.min(size - 1);
+                Ok(false)
+            }
             Err(error) => Err(error),
         }
     }

@@ -658,7 +658,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             ))
         }
         "full" => {
-            let fix = "run `milonga log trim POSITION --snapshots`, add space, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
+            let fix = "run `milonga log trim POSITION --snapshots`, add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
             Some(issue(
                 "disk-full",
                 name,
