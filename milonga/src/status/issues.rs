@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
@@ -197,6 +198,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(unreachable_chains(layout, probe, &closed));
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
+    found.extend(shared_hosts(layout));
     found
 }
 
@@ -487,6 +489,36 @@ pub(crate) fn crowded_chains(layout: &Layout) -> Vec<ClusterIssue> {
     issues.collect()
 }
 
+/// Units of one chain that would fail with one machine. A cluster on loopback addresses is on one
+/// machine by intent.
+fn shared_hosts(layout: &Layout) -> Vec<ClusterIssue> {
+    let mut by_host: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (chain, _) in layout.chains() {
+        let units = layout
+            .units_of(chain)
+            .filter(|unit| !control::is_placeholder(unit));
+        for unit in units.clone() {
+            let host = unit.address.host();
+            let there = units.clone().filter(|other| other.address.host() == host);
+            if there.count() > 1 && !is_loopback(host) {
+                by_host.entry(host).or_default().insert(unit.name.as_str());
+            }
+        }
+    }
+    let issues = by_host.into_iter().map(|(host, names)| {
+        let names = Vec::from_iter(names).join(", ");
+        let text = format!("runs several units of one chain, which would fail together: {names}");
+        let fix = "start a log unit on another machine, then run `milonga cluster replace UNIT ADDRESS --wait`";
+        issue("shared-host", host, text, fix)
+    });
+    issues.collect()
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
 /// A unit of `chain`, and a spare that would cover a missing place instead.
 fn better_spare<'a>(
     layout: &'a Layout,
@@ -717,5 +749,27 @@ mod tests {
             panic!("one region has most layout servers, and none has all sequencers");
         };
         assert!(servers.text.contains("the loss of eu"), "{servers}");
+    }
+
+    /// Regression: three copies on one machine were reported as healthy.
+    #[test]
+    fn units_of_a_chain_on_one_host_are_an_issue_unless_it_is_loopback() {
+        for (hosts, shared) in [
+            (["10.0.0.1"; 3], Some("10.0.0.1")),
+            (["db-1", "db-2", "db-1"], Some("db-1")),
+            (["db-1", "db-2", "db-3"], None),
+            (["127.0.0.2"; 3], None),
+            (["[::1]"; 3], None),
+            (["localhost"; 3], None),
+        ] {
+            let mut layout = crate::placement::tests::layout(&[], &["s"], &["a", "b", "c"], &[]);
+            for (port, (unit, host)) in layout.units.iter_mut().zip(hosts).enumerate() {
+                unit.address = format!("{host}:{port}").parse().unwrap();
+            }
+
+            let subject = shared_hosts(&layout).pop().map(|issue| issue.subject);
+
+            assert_eq!(subject.as_deref(), shared, "{hosts:?}");
+        }
     }
 }
