@@ -50,6 +50,8 @@ pub struct Log {
     pub(crate) shared: Arc<LogState>,
     pub(crate) options: Arc<Options>,
     pub(crate) calls: Arc<Calls>,
+    /// Set by [`Log::with_outdated_reads`].
+    pub(crate) reads_outdated: bool,
     /// `None` in background tasks, which must not keep the client alive.
     _user: Option<Arc<DropGuard>>,
 }
@@ -141,6 +143,7 @@ impl Log {
             shared: Arc::new(shared),
             options: Arc::new(options),
             calls: Arc::new(calls),
+            reads_outdated: false,
             _user: Some(user),
         }
     }
@@ -218,7 +221,7 @@ impl Log {
     #[doc(hidden)] // For the crates beside this one.
     pub fn is_mirror(&self) -> bool {
         let known = self.shared.layouts.known();
-        known.is_some_and(|known| known.layout.settings.mirror)
+        known.is_some_and(|known| known.layout.settings.is_mirror())
     }
 
     /// The session in the stamps of this client's appends.

@@ -6,6 +6,7 @@
 pub(crate) mod end;
 pub(crate) mod entry;
 pub(crate) mod follow;
+mod hand_over;
 pub(crate) mod lost;
 pub(crate) mod streams;
 pub(crate) mod time;
@@ -259,7 +260,8 @@ impl Log {
         let end = match self.confirmed(layout.term) {
             Some(known) if span.start < known.end => known,
             Some(_) | None => {
-                let end = self.end().await?;
+                // Holes are resolved after a hand-over, too.
+                let end = self.with_outdated_reads().end().await?;
                 ConfirmedEnd {
                     end: end.counter,
                     term: end.term,
@@ -270,6 +272,7 @@ impl Log {
             return Ok(None);
         }
         if span.start >= end.end {
+            self.check_current_in(layout)?;
             return Ok(Some(ReadRound::Ended(end)));
         }
         let holes = found.iter().filter_map(|found| match found {

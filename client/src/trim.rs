@@ -61,7 +61,7 @@ impl Log {
                 });
             }
             let trimmed = self.retry(move |newest| async move {
-                if newest.layout.settings.mirror != is_mirror {
+                if newest.layout.settings.is_mirror() != is_mirror {
                     return Ok(None);
                 }
                 self.try_trim(&newest.layout, to).await.map(Some)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{BoxStream, StreamExt, poll_fn, unfold};
 use milonga_client::{Log, Unavailable};
 use milonga_host::sync::Mutex;
@@ -52,20 +53,18 @@ pub(crate) type Answer<M> = Result<M, EtcdError>;
 /// Messages to or from a client.
 pub(crate) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-/// Ends `answers` with `error` once `event` has happened.
+/// Ends `answers` with the error of `event`, once that has happened.
 fn fail_after<P: Send + 'static>(
     answers: Messages<P>,
-    event: impl Future<Output = ()> + Send + 'static,
-    error: EtcdError,
+    event: impl Future<Output = EtcdError> + Send + 'static,
 ) -> Messages<P> {
     let answers = answers.take_until(Box::pin(event));
-    let guarded = unfold(Some((answers, error)), |state| async move {
-        let (mut answers, error) = state?;
+    let guarded = unfold(Some(answers), |answers| async move {
+        let mut answers = answers?;
         if let Some(answer) = answers.next().await {
-            return Some((answer, Some((answers, error))));
+            return Some((answer, Some(answers)));
         }
-        answers.take_result()?;
-        Some((Err(error.into()), None))
+        Some((Err(answers.take_result()?.into()), None))
     });
     guarded.boxed()
 }
@@ -313,11 +312,13 @@ impl Frontend {
     }
 
     /// True if this front end has not followed the log for five seconds, like a member of etcd
-    /// without a leader.
+    /// without a leader, or if its cluster has handed over.
     pub fn is_cut_off(&self) -> bool {
         let view = &self.shared.view;
         let age = view.objects().age();
-        age.is_none_or(|age| age >= LOST_AFTER) || view.read_local(|_| ()).is_err()
+        age.is_none_or(|age| age >= LOST_AFTER)
+            || view.read_local(|_| ()).is_err()
+            || view.log().check_current().is_err()
     }
 
     /// Ends `answers` with an error once this front end has lost the log, so that the client goes
@@ -328,8 +329,20 @@ impl Frontend {
             while !self.is_cut_off() {
                 clock.sleep(PAUSE).await;
             }
+            EtcdError::LogLost
         };
-        fail_after(answers, lost, EtcdError::LogLost)
+        fail_after(answers, lost)
+    }
+
+    /// Ends `answers` with an error once the cluster has handed over. Unlike an outage, this ends
+    /// the streams of all clients: a silent watch would claim that nothing changes.
+    pub(crate) fn until_handed_over<P: Send + 'static>(self, answers: Messages<P>) -> Messages<P> {
+        fail_after(answers, async move { self.handed_over().await })
+    }
+
+    /// Waits until the cluster has handed over to its mirror, and returns the error for clients.
+    pub(crate) async fn handed_over(&self) -> EtcdError {
+        unavailable(&self.shared.view.log().handed_over().await.into())
     }
 
     /// Ends gRPC streams and waits for locks with `UNAVAILABLE`, also later ones, so that their
@@ -342,7 +355,7 @@ impl Frontend {
     pub(crate) fn until_stopping<P: Send + 'static>(&self, answers: Messages<P>) -> Messages<P> {
         // Streams that shared a token would share its lock.
         let stopping = self.shared.stopping.child_token().cancelled_owned();
-        fail_after(answers, stopping, EtcdError::Stopping)
+        fail_after(answers, stopping.map(|()| EtcdError::Stopping))
     }
 
     pub(crate) fn subscribe(&self) -> KeySubscription {

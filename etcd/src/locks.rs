@@ -293,7 +293,11 @@ impl Frontend {
                     both.iter().any(|it| keys.overlaps(it))
                 });
                 let changed = self.shared.stopping.run_until_cancelled(waiter.changed());
-                changed.await.ok_or(EtcdError::Stopping)?;
+                tokio::select! {
+                    biased;
+                    error = self.handed_over() => return Err(error),
+                    changed = changed => changed.ok_or(EtcdError::Stopping)?,
+                }
             }
         }
     }

@@ -152,6 +152,8 @@ impl Methods {
         paths: &[&str],
         call: fn(Frontend, Messages<Q>) -> Messages<P>,
     ) {
+        let call =
+            move |front: Frontend, requests| front.clone().until_handed_over(call(front, requests));
         let front = self.front.clone();
         self.add_grpc(name, move |request| {
             let front = front.called_by(request.extensions().get());
@@ -302,7 +304,10 @@ impl Frontend {
     pub(crate) async fn health(self, query: &str) -> Response {
         let has = |parameter| query.split('&').any(|it| it == parameter);
         let checked = if has("serializable=true") {
-            let read = self.shared.view.read_local(|_| ());
+            let view = &self.shared.view;
+            let read = view
+                .read_local(|_| ())
+                .and_then(|()| Ok(view.log().check_current()?));
             read.map_err(|why| EtcdError::Unavailable(why.to_string()))
         } else {
             self.clone().check_health(Empty {}).await.map(drop)

@@ -151,6 +151,10 @@ impl Frontend {
                 clock.within(SEND_MAX, send(&mut writer, answer)).await??;
             }
             let answer = api::answer(self, &mut request).await?;
+            // Some requests fall back on this front end's copy if the log cannot be read.
+            self.log()
+                .check_current()
+                .map_err(|_| ConnectionError::Outage)?;
             clock
                 .within(SEND_MAX, send(&mut writer, Ok(Some(answer))))
                 .await??;

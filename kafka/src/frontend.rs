@@ -170,8 +170,8 @@ pub(crate) struct FrontendState {
     is_replaced: AtomicBool,
     /// Cancelled when it begins to shut down.
     pub(crate) shutdown: CancellationToken,
-    /// Time of the last sync with the log.
-    synced: Mutex<Moment>,
+    /// Time of the last sync with the log; `None` if the cluster has handed over since.
+    synced: Mutex<Option<Moment>>,
     /// Number of times that it has synced again after [`OFFLINE_AFTER`] without the log.
     pub(crate) outages: watch::Sender<u64>,
     /// Front ends that stopped from this position on are listed for clients that may wait for them.
@@ -228,7 +228,7 @@ impl Frontend {
             is_replaced: AtomicBool::new(false),
             adopted: Mutex::new(Some(adopted)),
             shutdown: CancellationToken::new(),
-            synced: Mutex::new(log.host().clock.now()),
+            synced: Mutex::new(Some(log.host().clock.now())),
             outages: watch::Sender::new(0),
             waiting_fetches: TaskTracker::new(),
             awaited: Notify::new(),
@@ -294,7 +294,9 @@ impl Frontend {
     /// gone on.
     pub(crate) fn online_period(&self) -> Option<u64> {
         let now = self.log().host().clock.now();
-        let is_online = now.since(*self.shared.synced.lock()) < OFFLINE_AFTER;
+        self.log().check_current().ok()?;
+        let synced = (*self.shared.synced.lock())?;
+        let is_online = now.since(synced) < OFFLINE_AFTER;
         is_online.then(|| *self.shared.outages.borrow())
     }
 
@@ -394,6 +396,9 @@ impl Frontend {
     async fn follow(&self, pause: Duration) -> Duration {
         let before = self.shared.catalog.played();
         if let Err(error) = self.shared.catalog.sync().await {
+            if self.log().check_current().is_err() {
+                *self.shared.synced.lock() = None;
+            }
             if pause < PAUSE {
                 tracing::warn!(%error, "the log cannot be followed; clients are sent away");
             }
@@ -409,7 +414,7 @@ impl Frontend {
         if self.online_period().is_none() {
             self.shared.outages.send_modify(|count| *count += 1);
         }
-        *self.shared.synced.lock() = self.log().host().clock.now();
+        *self.shared.synced.lock() = Some(self.log().host().clock.now());
         if self.shared.catalog.played() > before {
             AWAITED_PAUSES.0
         } else {

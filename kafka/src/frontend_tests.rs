@@ -1070,6 +1070,25 @@ async fn after_a_switch_over_the_old_front_end_is_offline_until_it_knows_the_new
     assert_eq!(old.owner_of("t").1.port, 2);
 }
 
+/// MIRROR-5. Regression: for eight seconds, consumers were told that there was nothing new.
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_ends_open_connections_without_an_answer() {
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let old = front_end(&original, 1).await;
+    create(&old, "t").await;
+    let source = connect_as(&original, Role::Control);
+    let mirror = connect_as(&Cluster::another(1), Role::Control);
+    MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+    let mut client = consumer(&old, 0).await;
+    answer(&mut client).await.unwrap();
+
+    promote(&mirror, Some(&source)).await.unwrap();
+
+    client.write_all(&fetch(1)).await.unwrap();
+    assert!(client.read_u8().await.is_err());
+    assert!(old.is_offline());
+}
+
 /// One record names the streams of all its partitions.
 #[tokio::test(start_paused = true)]
 async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {

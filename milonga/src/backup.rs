@@ -268,7 +268,7 @@ async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Posit
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records
 /// (MIRROR-3).
 async fn check_mirror(log: &Log, replaces: bool) -> Outcome {
-    let is_mirror = log.newest_layout().await?.layout.settings.mirror;
+    let is_mirror = log.newest_layout().await?.layout.settings.is_mirror();
     let has_lost = async || {
         RetentionPolicy::of(&Objects::new(log))
             .has_lost_objects()

@@ -412,6 +412,8 @@ async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
             entries
         }
     };
+    // A short page could be taken for the end of the log.
+    api.log.check_current()?;
     if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
         return Err(unreadable(first.position));
     }
@@ -521,6 +523,7 @@ async fn follow(
 async fn streams(State(api): State<LogApi>) -> Answer {
     // Without the layout servers, the list would be empty.
     api.log.newest_layout().await?;
+    api.log.check_current()?;
     let names = control::stream_names(&api.log).await;
     let streams = names
         .iter()

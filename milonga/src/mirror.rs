@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use milonga_client::control::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer};
-use milonga_client::{Log, Position};
+use milonga_client::{Log, Position, Unavailable};
 use milonga_host::sync::Mutex;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
 use milonga_objects::cursors::CursorCondition;
@@ -79,7 +79,7 @@ impl MirrorProcess {
     pub(crate) fn new(source: Log, mirror: Log, bytes_per_second: Option<u64>) -> Self {
         Self {
             source,
-            mirror,
+            mirror: mirror.with_outdated_reads(),
             bytes_per_second,
             copied: AtomicU64::new(0),
             needed: AtomicU64::new(0),
@@ -110,6 +110,7 @@ impl MirrorProcess {
         loop {
             let ends = tokio::join!(self.source.end(), self.mirror.end());
             *self.readiness.lock() = match ends {
+                (Err(why @ Unavailable::HandedOver(_)), _) => Err(format!("the source: {why}")),
                 (Err(why), _) => Err(format!("the source is unreachable: {why}")),
                 (_, Err(why)) => Err(format!("the mirror is unreachable: {why}")),
                 (Ok(_), Ok(_)) => Ok(()),

@@ -21,7 +21,7 @@ use crate::probe::{self, ClusterProbe, ProbedServer, ServerMetrics, probe_all};
 /// Timeout of a server's description, and of the confirmation of the end.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Codes of the issues that stop the log until a server is back, or is given up.
-const OUTAGES: [&str; 3] = ["no-end", "chain-down", "waits"];
+const OUTAGES: [&str; 4] = ["handed-over", "no-end", "chain-down", "waits"];
 
 /// The summary of all issues.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
@@ -131,7 +131,7 @@ impl ClusterStatus {
             Err(error) => return Err(error.into()),
         };
         let layout = &decided.layout;
-        let quick = log.with_deadline(ANSWER_TIMEOUT);
+        let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
         let (probe, removed, metrics, end, watermark, alone) = tokio::join!(
             biased;
             ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
@@ -183,7 +183,7 @@ impl ClusterStatus {
             spread: Some(layout.settings.spread)
                 .filter(|rule| *rule != Spread::default())
                 .map(|rule| rule.to_string()),
-            mirror: layout.settings.mirror,
+            mirror: layout.settings.is_mirror(),
             layout_servers: rows(&probe.layout_servers),
             sequencer: Some(ServerRow::of(&probe.sequencer)),
             standbys: rows(&probe.standbys),

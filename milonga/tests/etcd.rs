@@ -65,6 +65,11 @@ impl Frontend {
         stream
     }
 
+    /// The whole answer to a request such as `GET /health`, with its head.
+    pub(crate) fn answer(&self, request: &str, body: &str) -> String {
+        std::io::read_to_string(self.send(&format!("{request} HTTP/1.0"), body)).unwrap()
+    }
+
     fn ask(&self, path: &str, request: &Value) -> Value {
         let mut answer = String::new();
         self.begin(path, request)

@@ -1,10 +1,12 @@
 //! Mirrors on real processes: two clusters, and a process that copies.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
 
+use crate::etcd::Frontend;
+use crate::support::load::Wait;
 use crate::support::{Dev, milonga};
 
 const SHAPE: [&str; 8] = [
@@ -55,7 +57,7 @@ fn lines(range: std::ops::Range<u32>) -> String {
 /// Waits until the log is as long as that of `source`.
 fn catches_up(mirror: &Dev, source: &Dev) {
     let end = || source.run(&["log", "end"]).done().out;
-    while mirror.run(&["log", "end"]).done().out != end() {}
+    while mirror.run(&["log", "end"]).out != end() {}
 }
 
 /// A mirror survives what it is for: its copier, its servers and its source are killed. Nothing is
@@ -199,4 +201,85 @@ fn a_restored_log_has_no_cursors_of_mirrors() {
 
     assert!(left.contains("mirror-images"), "{left}");
     assert_eq!(left.matches("mirror-").count(), 1, "{left}");
+}
+
+/// MIRROR-5. Regression: the former source answered with old values, and passed all health checks.
+#[tokio::test]
+async fn a_former_source_serves_nothing_as_current_until_it_follows() {
+    const KEY: &str = r#"{"key": "YQ=="}"#;
+    let source = Dev::start(&SMALL);
+    let mirror = Dev::start(&SMALL);
+    source.run(&["kv", "put", "colour", "old"]).done();
+    let front = Frontend::start(&source);
+    front.answer("POST /v3/lease/grant", r#"{"ID": 7, "TTL": 600}"#);
+    front.answer("POST /v3/lock/lock", r#"{"name": "bA==", "lease": 7}"#);
+    let lock = front.send("POST /v3/lock/lock HTTP/1.0", r#"{"name": "bA=="}"#);
+    let create = format!(r#"{{"create_request": {KEY}}}"#);
+    let mut watch = front.send("POST /v3/watch HTTP/1.0", &create);
+    watch.read_exact(&mut [0]).unwrap();
+    let mut follower = front.send("GET /v1/log/follow HTTP/1.0", "");
+    follower.read_exact(&mut [0]).unwrap();
+    drop(Copier::start(&source, &mirror));
+
+    let from = source.file("milonga.toml");
+    mirror
+        .run(&["cluster", "promote", "--source", &from])
+        .done();
+    mirror.run(&["kv", "put", "colour", "new"]).done();
+
+    for (request, body) in [
+        ("POST /v3/kv/range", KEY),
+        (
+            "POST /v3/kv/range",
+            r#"{"key": "YQ==", "serializable": true}"#,
+        ),
+        ("POST /v3/kv/txn", "{}"),
+        ("POST /v3/watch", &create),
+        ("POST /v3/lease/keepalive", r#"{"ID": 7}"#),
+        ("POST /v3/lease/timetolive", r#"{"ID": 7}"#),
+        ("POST /v3/cluster/member/list", "{}"),
+        ("POST /v3/maintenance/snapshot", "{}"),
+        ("GET /health", ""),
+        ("GET /readyz", ""),
+        ("GET /readyz/serializable_read", ""),
+        ("GET /v1/log?from=0", ""),
+        ("GET /v1/log/end", ""),
+        ("GET /v1/log/streams", ""),
+        ("GET /v1/log/cursors/c", ""),
+    ] {
+        let answer = front.answer(request, body);
+        assert!(answer.contains(" 503 "), "{request}: {answer}");
+        assert!(answer.contains("handed over"), "{request}: {answer}");
+    }
+    let status = front.answer("POST /v3/maintenance/status", "{}");
+    assert!(status.contains("no leader"), "{status}");
+    std::io::read_to_string(follower).expect("the stream of events ends");
+    for open in [watch, lock] {
+        let rest = std::io::read_to_string(open).unwrap();
+        assert!(rest.contains("milonga cluster"), "{rest}");
+    }
+    for line in [
+        "kv get colour",
+        "kv get colour --stale",
+        "object list",
+        "log end",
+        "log read 0..",
+        "log follow --from 0",
+        "log streams",
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        source.run(&words).refused(3, &["handed over"]);
+    }
+    let backup = source.run(&["cluster", "backup", &source.file("backup")]);
+    backup.refused(3, &["handed over"]);
+    let status = source.run(&["cluster", "status", "-o", "json"]);
+    assert_eq!(status.json()["health"], "unavailable");
+    source.run(&["cluster", "verify"]).done();
+
+    let _copier = Copier::start(&mirror, &source);
+    Wait::until("it is read again", || {
+        front.answer("GET /health", "").contains(" 200 ")
+    })
+    .await;
+    assert_eq!(source.run(&["kv", "get", "colour"]).done().out, "new\n");
 }

@@ -148,8 +148,8 @@ impl<O: Object> View<O> {
     ) -> Result<T, PlayError> {
         self.objects().catch_up(Some(self.named())).await?;
         let is_fresh = self.objects().age().is_some_and(|now| now <= age);
-        // A sync may reload an object that has stopped.
-        if !is_fresh || self.read_local(|_| ()).is_err() {
+        // A sync may reload an object that has stopped, or find that a hand-over has ended.
+        if !is_fresh || self.read_local(|_| ()).is_err() || self.log().check_current().is_err() {
             self.sync().await?;
         }
         self.read_local(read)

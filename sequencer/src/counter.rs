@@ -173,7 +173,7 @@ impl PositionCounter {
         Refusal::check_count("positions in a token", count as usize, 0..=count_max)?;
         check_streams(streams)?;
         let serving = self.serving_mut(term)?;
-        if serving.decided.layout.settings.mirror {
+        if serving.decided.layout.settings.is_mirror() {
             return Err(Refusal::Mirror);
         }
         serving.check_replicas()?;
@@ -215,7 +215,7 @@ impl PositionCounter {
         tails: &[StreamTail],
     ) -> Result<Position, Refusal> {
         let serving = self.serving_mut(term)?;
-        if !serving.decided.layout.settings.mirror {
+        if !serving.decided.layout.settings.is_mirror() {
             return Err(Refusal::malformed("this cluster is not a mirror"));
         }
         serving.check_replicas()?;

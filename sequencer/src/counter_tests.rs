@@ -1,8 +1,8 @@
 //! The counter's rules, a sentence each.
 
 use milonga_wire::{
-    Acceptance, Chain, ClusterSettings, Layout, LayoutOrigin, Rank, Segment, ServerEntry,
-    StreamTail,
+    Acceptance, Chain, ClusterMode, ClusterSettings, Layout, LayoutOrigin, Rank, Segment,
+    ServerEntry, StreamTail,
 };
 
 use super::*;
@@ -645,7 +645,7 @@ fn the_end_matches_the_next_token() {
 #[test]
 fn the_end_of_a_mirror_moves_on_without_a_gap_and_nothing_is_issued() {
     let mut mirror = decided(0, 0);
-    mirror.layout.settings.mirror = true;
+    mirror.layout.settings.mode = ClusterMode::Mirror;
     let mut counter = counter();
     let advance = |counter: &mut PositionCounter, from, to, last: &[u64]| {
         let tails = [tail(1, known(last))];

@@ -159,7 +159,6 @@ impl From<Segment> for PackedSegment {
 
 /// Settings of the whole cluster, made by operators.
 #[derive(Clone, Debug, Eq, PartialEq, Deserialize)]
-#[serde(from = "PackedSettings")]
 pub struct ClusterSettings {
     /// Wanted units per chain, at most 255. Shorter chains are healed with spares.
     pub replicas: u16,
@@ -171,8 +170,27 @@ pub struct ClusterSettings {
     pub trust_restarted: bool,
     /// Places that the units of each chain must cover.
     pub spread: Spread,
-    /// True for a mirror: its records come from another cluster, and no positions are issued.
-    pub mirror: bool,
+    /// The cluster's part in mirroring.
+    pub mode: ClusterMode,
+}
+
+/// The part of a cluster in mirroring.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClusterMode {
+    /// The cluster takes appends.
+    Primary,
+    /// The cluster takes the records of another one, and serves them a little later.
+    Mirror,
+    /// The log goes on in another cluster. This one takes copied records like a mirror, but its end
+    /// is not the end of the log.
+    HandedOver {
+        /// The cluster that has taken over.
+        to: ClusterId,
+        /// A term of that cluster, which tells this hand-over from others: the first of its time as
+        /// a mirror, or one after its promotion if that was forced.
+        term: Term,
+    },
 }
 
 impl ClusterSettings {
@@ -183,8 +201,13 @@ impl ClusterSettings {
             min_replicas: None,
             trust_restarted: true,
             spread: Spread::default(),
-            mirror: false,
+            mode: ClusterMode::Primary,
         }
+    }
+
+    /// True if records come from another cluster only, and no positions are issued.
+    pub fn is_mirror(&self) -> bool {
+        self.mode != ClusterMode::Primary
     }
 
     /// Units every chain must have for positions to be issued: an entry on a single unit is lost
@@ -196,65 +219,25 @@ impl ClusterSettings {
 }
 
 impl Serialize for ClusterSettings {
-    /// Human-readable formats have a field per setting; the wire format packs them.
+    /// Human-readable formats show the values in effect, as an operator would write them.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if !serializer.is_human_readable() {
-            return PackedSettings::from(self.clone()).serialize(serializer);
+            let Self {
+                replicas,
+                min_replicas,
+                trust_restarted,
+                spread,
+                mode,
+            } = self;
+            return (replicas, min_replicas, trust_restarted, spread, mode).serialize(serializer);
         }
         let mut settings = serializer.serialize_struct("ClusterSettings", 5)?;
         settings.serialize_field("replicas", &self.replicas)?;
         settings.serialize_field("min_replicas", &self.needed())?;
         settings.serialize_field("trust_restarted", &self.trust_restarted)?;
         settings.serialize_field("spread", &self.spread.to_string())?;
-        settings.serialize_field("mirror", &self.mirror)?;
+        settings.serialize_field("mode", &self.mode)?;
         settings.end()
-    }
-}
-
-/// Wire format of the settings. Later settings use the free high bytes of `replicas`: the minimum
-/// of replicas, then the regions and zones to cover, with the mirror flag in the highest bit. Older
-/// versions read two bytes, and reject a layout with more as invalid.
-#[derive(Serialize, Deserialize)]
-struct PackedSettings {
-    replicas: u32,
-    trust_restarted: bool,
-}
-
-/// Set in the number of zones if the cluster is a mirror.
-const MIRROR: u8 = 1 << 7;
-
-impl From<PackedSettings> for ClusterSettings {
-    fn from(packed: PackedSettings) -> Self {
-        let [replicas, least, regions, zones] = packed.replicas.to_le_bytes();
-        Self {
-            replicas: replicas.into(),
-            min_replicas: (least > 0).then_some(least.into()),
-            trust_restarted: packed.trust_restarted,
-            spread: Spread {
-                regions: regions.max(1),
-                zones: (zones & !MIRROR).max(1),
-            },
-            mirror: zones & MIRROR > 0,
-        }
-    }
-}
-
-impl From<ClusterSettings> for PackedSettings {
-    fn from(settings: ClusterSettings) -> Self {
-        let byte = |number: u16| number.min(0xff) as u8;
-        let least = byte(settings.min_replicas.unwrap_or(0));
-        let [regions, zones] = match settings.spread {
-            Spread {
-                regions: 1,
-                zones: 1,
-            } => [0, 0],
-            Spread { regions, zones } => [regions, zones],
-        };
-        let mirror = if settings.mirror { MIRROR } else { 0 };
-        Self {
-            replicas: u32::from_le_bytes([byte(settings.replicas), least, regions, zones | mirror]),
-            trust_restarted: settings.trust_restarted,
-        }
     }
 }
 
@@ -435,6 +418,9 @@ impl Layout {
             }
         }
         self.validate_segments().map_err(wrong)?;
+        if self.settings.spread.regions == 0 || self.settings.spread.zones == 0 {
+            return Err(wrong("its spread covers no place".to_owned()));
+        }
         let origin = [&self.origin.by, &self.origin.why, &self.origin.change];
         if origin.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
             return Err(wrong("its origin is too long".to_owned()));
@@ -647,18 +633,21 @@ pub(crate) mod tests {
         }
     }
 
-    /// The version before this one read two numbers, the first of 16 bits.
     #[test]
-    fn former_versions_read_settings_unless_they_have_a_spread() {
-        let mut settings = ClusterSettings::new(3);
-        settings.min_replicas = Some(2);
-        for (spread, former) in [("region=1", true), ("region=2,zone=2", false)] {
-            settings.spread = spread.parse().unwrap();
-            let bytes = postcard::to_stdvec(&settings).unwrap();
-            assert_eq!(postcard::from_bytes(&bytes), Ok(settings.clone()));
-            let read = postcard::from_bytes::<(u16, bool)>(&bytes);
-            assert_eq!(read == Ok((3 | 2 << 8, true)), former);
-        }
+    fn settings_are_read_as_they_were_written() {
+        let settings = ClusterSettings {
+            min_replicas: Some(2),
+            spread: "region=2,zone=3".parse().unwrap(),
+            mode: ClusterMode::HandedOver {
+                to: ClusterId([7; 16]),
+                term: Term(4),
+            },
+            ..ClusterSettings::new(3)
+        };
+
+        let bytes = postcard::to_stdvec(&settings).unwrap();
+
+        assert_eq!(postcard::from_bytes(&bytes), Ok(settings));
     }
 
     /// W2.

@@ -29,8 +29,8 @@ pub use description::{ServerDescription, ServerKind};
 pub use entry::{BatchSlice, EntryHead, PositionHolder, Session, Stamp};
 pub use identity::{Address, ClusterId, Identity, Incarnation, InvalidName, ServerName, TraceId};
 pub use layout::{
-    Acceptance, Chain, ChainSpans, ClusterSettings, DecidedLayout, InvalidLayout, Layout,
-    LayoutOrigin, Rank, Segment, ServerEntry,
+    Acceptance, Chain, ChainSpans, ClusterMode, ClusterSettings, DecidedLayout, InvalidLayout,
+    Layout, LayoutOrigin, Rank, Segment, ServerEntry,
 };
 pub use message::layout::{
     HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{Chain, InvalidName, Layout, ServerEntry, ServerName};
 
 /// Region of a server, and its zone there if the name has one.
@@ -32,7 +34,7 @@ impl ServerName {
 
 /// The places that the units of each chain must cover: a number of regions, and of zones in each of
 /// them. One region with one zone is no constraint.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
     /// Least number of regions.
     pub regions: u8,

@@ -15,6 +15,7 @@ use milonga_host::{BoxFuture, CallError, join_all};
 use milonga_wire::{
     Address, DecidedLayout, Layout, LayoutReply, LayoutRequest, ServerKind, Term, TermProgress,
 };
+use tokio::sync::Notify;
 
 use crate::cluster::calls::{Calls, ServerFailure};
 
@@ -72,6 +73,8 @@ pub(crate) struct Layouts {
     /// The addresses to ask before a layout is known.
     configured: Vec<Address>,
     newest: Mutex<Option<Arc<DecidedLayout>>>,
+    /// Notified when a newer layout is known.
+    pub(crate) adopted: Notify,
     /// Number of shared reads begun so far.
     begun: AtomicU64,
     /// The last shared read that ended: its number, and its error.
@@ -84,6 +87,7 @@ impl Layouts {
             calls,
             configured,
             newest: Mutex::new(None),
+            adopted: Notify::new(),
             begun: AtomicU64::new(0),
             ended: tokio::sync::Mutex::default(),
         }
@@ -227,6 +231,7 @@ impl Layouts {
             .is_none_or(|known| known.layout.term < decided.layout.term)
         {
             *newest = Some(Arc::new(decided));
+            self.adopted.notify_waiters();
         }
     }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use milonga_host::{CallError, Clock, Moment, Random};
-use milonga_wire::Refusal;
+use milonga_wire::{ClusterId, Refusal};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::LayoutsError;
@@ -28,6 +28,11 @@ pub enum Unavailable {
     /// Units of one chain hold different entries at one position: which units, and where.
     #[error("{0}")]
     Diverged(String),
+    /// The log goes on in the named cluster, so this one cannot tell what is current.
+    #[error(
+        "this cluster has handed over to cluster {0}, and its data is outdated; use that cluster, or let this one follow it with `milonga cluster mirror`"
+    )]
+    HandedOver(ClusterId),
 }
 
 impl Unavailable {

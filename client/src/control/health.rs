@@ -103,7 +103,7 @@ pub(super) fn is_too_old(log: &Log, server: &ServerDescription) -> bool {
     let known = log.shared.layouts.known();
     let needs_newest = |layout: &Layout| {
         let settings = &layout.settings;
-        layout.is_parallel() || settings.spread != Spread::default() || settings.mirror
+        layout.is_parallel() || settings.spread != Spread::default() || settings.is_mirror()
     };
     known.is_some_and(|known| needs_newest(&known.layout)) && !reads_newest_layouts(&server.version)
 }

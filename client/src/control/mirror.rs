@@ -17,6 +17,9 @@
 //! - MIRROR-4 A source hands over to one mirror, once. The term that ends its appends names that
 //!   cluster, and the term since which that has been a mirror. A promotion fails if its cluster was
 //!   promoted meanwhile and is a mirror again. It fails, or is undone, if its source was promoted.
+//! - MIRROR-5 A cluster that has handed over gives readers no end, and so nothing as current. It
+//!   becomes an ordinary mirror once it follows a cluster that takes appends, and has all that this
+//!   had when the copier began.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +27,8 @@ use std::sync::Arc;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{
-    Backpointers, ConfirmedEnd, DecidedLayout, Layout, Position, Refusal, SequencerReply,
-    SequencerRequest, Span, StreamId, StreamTail, Term, WriteKind,
+    Backpointers, ClusterMode, ConfirmedEnd, DecidedLayout, Layout, Position, Refusal,
+    SequencerReply, SequencerRequest, Span, StreamId, StreamTail, Term, WriteKind,
 };
 
 use crate::chain::{UnitContent, spans};
@@ -143,6 +146,16 @@ pub struct MirrorCopier {
     follower: Follower,
     /// The last record known to be in both, or the start without one.
     shared: Position,
+    /// Set while the mirror is a former source that has not caught up (MIRROR-5).
+    backlog: Option<HandOverBacklog>,
+}
+
+/// The records that a former source must copy before it is read again.
+#[derive(Clone, Copy)]
+struct HandOverBacklog {
+    /// The hand-over that ends then. A later one needs other records.
+    mode: ClusterMode,
+    end: Position,
 }
 
 impl MirrorCopier {
@@ -162,39 +175,61 @@ impl MirrorCopier {
             if source.caller().cluster == mirror.caller().cluster {
                 return Err(MirrorError::SameCluster);
             }
+            let source = &source.with_outdated_reads();
+            let mirror = &mirror.with_outdated_reads();
             // In this order: another copier may begin the mirror in between.
             let mut end = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
             let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
             if !decided.layout.is_parallel() {
                 return Err(MirrorError::SerialWrites);
             }
-            let was_mirror = decided.layout.settings.mirror;
+            let was_mirror = decided.layout.settings.is_mirror();
+            let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
+            let follows_primary = !theirs.layout.settings.is_mirror();
+            let mut mode = decided.layout.settings.mode;
             if !was_mirror && end > Position::FIRST {
-                let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
-                if !demote || theirs.layout.settings.mirror {
+                if !demote || !follows_primary {
                     return Err(MirrorError::TakesAppends);
                 }
+                mode = handed_over_to(&theirs.layout);
+            } else if !was_mirror {
+                mode = ClusterMode::Mirror;
             }
             let mut shared = find_shared(source, mirror, end).await?;
             if !was_mirror {
-                set_mirror(mirror, true, "it follows another cluster").await?;
+                let why = "it follows another cluster";
+                let decided = change_mode(mirror, ClusterMode::Primary, mode, why).await?;
+                mode = decided.layout.settings.mode;
                 end = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
                 // A writer may have appended in between.
                 shared = match find_shared(source, mirror, end).await {
                     Err(error @ MirrorError::Diverged(_)) => {
-                        set_mirror(mirror, false, "it has records of its own").await?;
+                        change_mode(
+                            mirror,
+                            mode,
+                            ClusterMode::Primary,
+                            "it has records of its own",
+                        )
+                        .await?;
                         return Err(error);
                     }
                     shared => shared?,
                 };
+            }
+            let mut backlog = None;
+            if follows_primary && matches!(mode, ClusterMode::HandedOver { .. }) {
+                let end = source.end().await.map_err(MirrorError::Source)?.counter;
+                backlog = Some(HandOverBacklog { mode, end });
             }
             let mut copier = Self {
                 source: source.clone(),
                 mirror: mirror.clone(),
                 follower: source.follow(end),
                 shared: shared.unwrap_or(end),
+                backlog,
             };
             copier.continue_at(end).await?;
+            copier.end_hand_over().await?;
             Ok(copier)
         })
     }
@@ -217,6 +252,8 @@ impl MirrorCopier {
     /// has to be replaced by a new one.
     pub fn copy(&mut self) -> BoxFuture<'_, Result<Vec<Entry>, MirrorError>> {
         Box::pin(async move {
+            // The last call may have failed at this step, and no further record may come.
+            self.end_hand_over().await?;
             let next = self.follower.next_some().await;
             let mut entries = next.map_err(MirrorError::Source)?;
             let is_there = |entry: &Entry| {
@@ -252,8 +289,21 @@ impl MirrorCopier {
             if end != self.follower.position() {
                 self.continue_at(end).await?;
             }
+            self.end_hand_over().await?;
             Ok(entries)
         })
+    }
+
+    /// Makes a former source an ordinary mirror, if it has caught up (MIRROR-5).
+    async fn end_hand_over(&mut self) -> Result<(), MirrorError> {
+        if let Some(backlog) = self.backlog
+            && self.position() >= backlog.end
+        {
+            let why = "it has caught up with the cluster that takes appends";
+            change_mode(&self.mirror, backlog.mode, ClusterMode::Mirror, why).await?;
+            self.backlog = None;
+        }
+        Ok(())
     }
 
     /// Copies up to the present end of the source. Returns the number of positions between.
@@ -273,7 +323,7 @@ impl MirrorCopier {
         let mut rest = entries;
         loop {
             let decided = self.mirror.layout().await.map_err(MirrorError::Mirror)?;
-            if !decided.layout.settings.mirror {
+            if !decided.layout.settings.is_mirror() {
                 return Err(MirrorError::Promoted);
             }
             match self.write_stripe(&decided.layout, rest).await {
@@ -394,7 +444,7 @@ impl MirrorCopier {
             let decided = log.layout().await.map_err(MirrorError::Mirror)?;
             let layout = &decided.layout;
             // A promotion begins another term, which refuses the requests below.
-            if !layout.settings.mirror {
+            if !layout.settings.is_mirror() {
                 return Err(MirrorError::Promoted);
             }
             if layout.open_segment().start < to {
@@ -447,9 +497,11 @@ impl MirrorTrimmer {
     ) -> BoxFuture<'a, Result<(), MirrorError>> {
         Box::pin(async move {
             let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
-            if !decided.layout.settings.mirror {
+            if !decided.layout.settings.is_mirror() {
                 return Err(MirrorError::Promoted);
             }
+            let source = &source.with_outdated_reads();
+            let mirror = &mirror.with_outdated_reads();
             let names: Vec<String> = stream_names(source).await.into_values().collect();
             name_streams(mirror, &names).await;
             // Keep this order: the records below the end replace what was trimmed before.
@@ -494,19 +546,29 @@ fn last_positions(entries: &[Entry]) -> Vec<StreamTail> {
     tails.collect()
 }
 
-/// Begins a term in which the cluster is a mirror, or is not. Does nothing if that is so already.
-pub(super) async fn set_mirror(
+/// The mode of a cluster that hands over to the one with the layout `successor`.
+fn handed_over_to(successor: &Layout) -> ClusterMode {
+    ClusterMode::HandedOver {
+        to: successor.cluster,
+        term: successor.term,
+    }
+}
+
+/// Begins a term in the mode `to`, if the cluster is in the mode `from`. Returns the newest layout,
+/// whose mode another client may have chosen.
+pub(super) async fn change_mode(
     log: &Log,
-    is_mirror: bool,
+    from: ClusterMode,
+    to: ClusterMode,
     why: &str,
 ) -> Result<Arc<DecidedLayout>, ChangeError> {
     for _ in 0..TERMS {
         let newest = log.shared.layouts.read().await?.decided;
-        if newest.layout.settings.mirror == is_mirror {
+        if newest.layout.settings.mode != from {
             return Ok(Arc::new(newest));
         }
         let change = LayoutEdit {
-            mirror: Some(is_mirror),
+            mode: Some(to),
             ..LayoutEdit::default()
         };
         make_layout(log, newest.layout.term, &change, why).await?;
@@ -535,9 +597,10 @@ pub fn promote<'a>(
                 // step.
                 Err(MirrorError::Promoted | MirrorError::TakesAppends) => {
                     let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
-                    if !theirs.layout.settings.mirror {
+                    if !theirs.layout.settings.is_mirror() {
                         return Err(MirrorError::Promoted);
                     }
+                    let source = &source.with_outdated_reads();
                     let end = source.end().await.map_err(MirrorError::Source)?.counter;
                     find_shared(mirror, source, end).await?;
                 }
@@ -549,7 +612,8 @@ pub fn promote<'a>(
         if let Some(source) = source
             && let Err(error @ MirrorError::Superseded) = check_handed_over(source).await
         {
-            set_mirror(mirror, true, "its source was promoted, too").await?;
+            let why = "its source was promoted, too";
+            change_mode(mirror, ClusterMode::Primary, ClusterMode::Mirror, why).await?;
             return Err(error);
         }
         Ok(promoted)
@@ -559,20 +623,20 @@ pub fn promote<'a>(
 /// Fails if a source that has handed over takes appends again.
 async fn check_handed_over(source: &Log) -> Result<(), MirrorError> {
     let newest = source.newest_layout().await.map_err(MirrorError::Source)?;
-    let is_mirror = newest.layout.settings.mirror;
+    let is_mirror = newest.layout.settings.is_mirror();
     is_mirror.then_some(()).ok_or(MirrorError::Superseded)
 }
 
 /// Begins a term in which `log` is no mirror, if it has been one in all terms from `since` on.
 async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, MirrorError> {
     let change = LayoutEdit {
-        mirror: Some(false),
+        mode: Some(ClusterMode::Primary),
         ..LayoutEdit::default()
     };
     for _ in 0..TERMS {
         let newest = log.shared.layouts.read().await;
         let newest = newest.map_err(ChangeError::from)?.decided;
-        if !newest.layout.settings.mirror {
+        if !newest.layout.settings.is_mirror() {
             return Ok(Arc::new(newest));
         }
         let first = first_as_mirror(log, &newest, since).await;
@@ -587,21 +651,19 @@ async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, Mirror
 /// Copies as much as it can while `source` takes appends, then ends those, and copies the rest.
 pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorError> {
     let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;
-    if !decided.layout.settings.mirror {
+    if !decided.layout.settings.is_mirror() {
         return Err(MirrorError::Promoted);
     }
     let began = first_as_mirror(mirror, &decided, Term::GENESIS).await;
-    let Layout { cluster, term, .. } = began.map_err(MirrorError::Mirror)?;
-    // A repeated call compares this text, also after an upgrade.
-    let why = format!("cluster {cluster}, its mirror since term {term}, takes over");
-    let check_reason = async |theirs: &DecidedLayout| {
-        let ended = first_as_mirror(source, theirs, Term::GENESIS).await;
-        let is_ours = ended.map_err(MirrorError::Source)?.origin.why == why;
+    let began = began.map_err(MirrorError::Mirror)?;
+    let handed_over = handed_over_to(&began);
+    let check_successor = |theirs: &DecidedLayout| {
+        let is_ours = theirs.layout.settings.mode == handed_over;
         is_ours.then_some(()).ok_or(MirrorError::SourceIsMirror)
     };
     let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
-    if theirs.layout.settings.mirror && source.caller().cluster != cluster {
-        check_reason(&theirs).await?;
+    if theirs.layout.settings.is_mirror() && source.caller().cluster != began.cluster {
+        check_successor(&theirs)?;
     }
     let mut copier = MirrorCopier::begin(source, mirror, false).await?;
     let mut behind = u64::MAX;
@@ -612,7 +674,9 @@ pub(super) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
         }
         behind = copied;
     }
-    check_reason(&*set_mirror(source, true, &why).await?).await?;
+    let why = "its mirror takes over";
+    let theirs = change_mode(source, ClusterMode::Primary, handed_over, why).await?;
+    check_successor(&theirs)?;
     copier.catch_up().await?;
     MirrorTrimmer::default().trim(source, mirror).await?;
     check_handed_over(source).await
@@ -632,7 +696,7 @@ async fn first_as_mirror(
             let why = format!("the layout of term {term} cannot be read");
             return Err(Unavailable::Deadline(clock.now().since(began), why));
         };
-        if !layout.settings.mirror {
+        if !layout.settings.is_mirror() {
             break;
         }
         first = layout;
@@ -742,8 +806,8 @@ impl MirrorComparison {
     pub fn new(source: &Log, mirror: &Log, from: Position) -> Self {
         Self {
             log: source.clone(),
-            source: source.follow(from),
-            mirror: mirror.follow(from),
+            source: source.with_outdated_reads().follow(from),
+            mirror: mirror.with_outdated_reads().follow(from),
         }
     }
 

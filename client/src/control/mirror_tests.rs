@@ -5,12 +5,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use milonga_wire::{Position, Refusal, Role, ServerKind, Span, StreamId};
+use milonga_wire::{ClusterMode, Position, Refusal, Role, ServerKind, Span, StreamId};
 
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
 use crate::control::mirror::{
-    MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote, set_mirror, take_over,
+    MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, change_mode, promote, take_over,
 };
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once};
@@ -55,14 +55,15 @@ impl Pair {
     }
 
     async fn is_equal(&self) {
-        let end = self.source.end().await.unwrap().counter;
+        let source = self.source.with_outdated_reads();
+        let end = source.end().await.unwrap().counter;
         assert_eq!(self.mirror.end().await.unwrap().counter, end);
         let mut compared = MirrorComparison::new(&self.source, &self.mirror, Position::FIRST);
         while compared.position() < end {
             compared.next().await.unwrap();
         }
         for number in 0..2 {
-            let theirs = read_stream(&self.source, number).await;
+            let theirs = read_stream(&source, number).await;
             assert_eq!(read_stream(&self.mirror, number).await, theirs);
             assert!(theirs.len() >= 3);
         }
@@ -159,7 +160,7 @@ async fn the_source_follows_a_promoted_mirror() {
     pair.source.append_to("last", &[stream(0)]).await.unwrap();
 
     let promoted = promote(&pair.mirror, Some(&pair.source)).await.unwrap();
-    assert!(!promoted.layout.settings.mirror);
+    assert!(!promoted.layout.settings.is_mirror());
     pair.is_equal().await;
     assert!(pair.source.append("x").await.is_err());
 
@@ -172,6 +173,39 @@ async fn the_source_follows_a_promoted_mirror() {
     };
     back.copy_all().await.unwrap();
     back.is_equal().await;
+}
+
+/// MIRROR-5, after a planned promotion and after a forced one.
+#[tokio::test(start_paused = true)]
+async fn a_former_source_has_no_end_until_it_has_caught_up() {
+    for is_planned in [true, false] {
+        let pair = Pair::new().await;
+        pair.copy_all().await.unwrap();
+        let reader = pair.original.client(Role::Reader);
+        reader.end().await.unwrap();
+        promote(&pair.mirror, is_planned.then_some(&pair.source))
+            .await
+            .unwrap();
+        let new = pair.mirror.append("new").await.unwrap();
+
+        let mut back = MirrorCopier::begin(&pair.mirror, &pair.source, !is_planned)
+            .await
+            .unwrap();
+
+        assert!(matches!(
+            reader.end().await,
+            Err(Unavailable::HandedOver(_))
+        ));
+        assert!(matches!(
+            reader.read(new).await,
+            Err(Unavailable::HandedOver(_))
+        ));
+        let old = reader.read(Position::FIRST).await.unwrap();
+        assert_eq!(old.payload().unwrap(), "0");
+
+        back.catch_up().await.unwrap();
+        assert_eq!(reader.end().await.unwrap().counter, new.next());
+    }
 }
 
 /// MIRROR-4. Regression: both took appends, and each was told that nothing was missing.
@@ -247,7 +281,14 @@ async fn a_promotion_stalls_until_after_a_switch_back() {
 #[tokio::test(start_paused = true)]
 async fn a_promotion_stalls_until_its_source_is_promoted_by_force() {
     stall_promotion(async |first, second| {
-        if second.newest_layout().await.unwrap().layout.settings.mirror {
+        if second
+            .newest_layout()
+            .await
+            .unwrap()
+            .layout
+            .settings
+            .is_mirror()
+        {
             promote(first, None).await.unwrap();
         }
     })
@@ -261,7 +302,14 @@ async fn an_interrupted_promotion_is_not_reversed() {
     let pair = Pair::new().await;
     pair.copy_all().await.unwrap();
     pair.source.append("not copied").await.unwrap();
-    set_mirror(&pair.source, true, "a test").await.unwrap();
+    change_mode(
+        &pair.source,
+        ClusterMode::Primary,
+        ClusterMode::Mirror,
+        "a test",
+    )
+    .await
+    .unwrap();
 
     let reversed = promote(&pair.source, Some(&pair.mirror)).await;
 

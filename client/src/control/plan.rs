@@ -32,8 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::limits::REMOVED_MAX;
 use milonga_wire::{
-    Address, Chain, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin, Position,
-    SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes,
+    Address, Chain, ClusterMode, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin,
+    Position, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes,
 };
 
 use crate::chain::spans;
@@ -90,8 +90,8 @@ pub struct LayoutEdit {
     pub trust_restarted: Option<bool>,
     /// Places that the units of each chain must cover.
     pub spread: Option<Spread>,
-    /// True to take records from another cluster only, false to end that.
-    pub mirror: Option<bool>,
+    /// The cluster's part in mirroring.
+    pub mode: Option<ClusterMode>,
     /// Least start of the open segment of a mirror, whose source has trimmed what lies below.
     pub open_at: Option<Position>,
     /// Units among those that leave to which P3 does not apply. Data that only they hold is lost
@@ -271,7 +271,7 @@ pub fn next(
                 .trust_restarted
                 .unwrap_or(old.settings.trust_restarted),
             spread: change.spread.unwrap_or(old.settings.spread),
-            mirror: change.mirror.unwrap_or(old.settings.mirror),
+            mode: change.mode.unwrap_or(old.settings.mode),
         },
         origin,
         ..old.clone()
@@ -340,7 +340,7 @@ fn open_start(
     change: &LayoutEdit,
     seals: &SealAnswers,
 ) -> Result<Position, PlanError> {
-    let stays_mirror = old.settings.mirror && change.mirror != Some(false);
+    let stays_mirror = old.settings.is_mirror() && change.mode != Some(ClusterMode::Primary);
     let ends: Vec<Position> = if stays_mirror {
         mirrored_ends(old, seals).collect()
     } else {

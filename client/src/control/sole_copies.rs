@@ -197,7 +197,7 @@ impl SoleCopies {
         if is_empty(description) {
             return Ok(());
         }
-        self.end = log.end().await?.counter;
+        self.end = log.with_outdated_reads().end().await?.counter;
         let stored = Span::new(description.trimmed, description.end);
         let limit = if all { usize::MAX } else { MISSING_MAX };
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {

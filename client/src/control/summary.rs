@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use milonga_wire::{Identity, Layout, ServerEntry, truncate};
+use milonga_wire::{ClusterMode, Identity, Layout, ServerEntry, truncate};
 
 use crate::control::lookup::names;
 
@@ -156,13 +156,12 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
     if before.spread != after.spread {
         words.push(format!("spread {}", after.spread));
     }
-    if before.mirror != after.mirror {
-        let role = if after.mirror {
-            "a mirror from now on"
-        } else {
-            "no longer a mirror"
-        };
-        words.push(role.to_owned());
+    if before.mode != after.mode {
+        words.push(match after.mode {
+            ClusterMode::Primary => "no longer a mirror".to_owned(),
+            ClusterMode::Mirror => "a mirror from now on".to_owned(),
+            ClusterMode::HandedOver { to, .. } => format!("handed over to cluster {to}"),
+        });
     }
     if old.lost != new.lost {
         let lost = new.lost.iter().filter(|span| !old.lost.contains(span));

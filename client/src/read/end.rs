@@ -75,6 +75,8 @@ impl Log {
                 let end = SequencerRequest::End { streams };
                 self.ask_sequencer(layout, end).await?
             };
+            // Only the answer shows that this layout is still the newest.
+            self.check_current_in(layout)?;
             match answer {
                 SequencerReply::End { end, term, streams } => {
                     Ok(self.record_end(end, term, streams))

@@ -65,6 +65,7 @@ pub fn verify<'a>(
     progress: ProgressCallback<'a>,
 ) -> BoxFuture<'a, Result<VerificationResult, Unavailable>> {
     Box::pin(async move {
+        let log = &log.with_outdated_reads();
         log.newest_layout().await?;
         let end = log.end().await?.counter;
         let verification = OnlineVerification {

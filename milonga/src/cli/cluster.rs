@@ -177,7 +177,7 @@ impl InitArguments {
         loop {
             if let Ok(before) = log.with_deadline(ANSWER_TIMEOUT).newest_layout().await {
                 // Completes an interrupted earlier attempt.
-                log.end().await?;
+                log.with_outdated_reads().end().await?;
                 return print_layout(context, &before.layout, "already initialised");
             }
             match control::init(&log, &genesis).await {

@@ -83,7 +83,7 @@ impl MirrorArguments {
 impl PromoteArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let mirror = context.cluster.connect()?;
-        if !mirror.newest_layout().await?.layout.settings.mirror {
+        if !mirror.newest_layout().await?.layout.settings.is_mirror() {
             // An earlier run may have been interrupted.
             if self.source.is_none() {
                 remove_lost_objects(&mirror).await;
@@ -114,7 +114,7 @@ impl PromoteArguments {
             let last = promoted.last.as_ref();
             let last = last.map_or(String::new(), |last| format!(", appended {last}"));
             let lacks = if source.is_some() {
-                "nothing is missing; the former source serves old data, and no clients of Kafka, until it follows this cluster, with `milonga cluster mirror`; start that before this log is trimmed, or it needs new servers"
+                "nothing is missing; the former source serves no clients until it follows this cluster, with `milonga cluster mirror`; start that before this log is trimmed, or it needs new servers"
             } else {
                 "records that the source had from there on are missing"
             };

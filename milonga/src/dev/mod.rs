@@ -76,7 +76,7 @@ impl DevOptions {
         let socket = ControlSocket::open(supervisor.dir())?;
         let tasks = milonga_host::Tasks::new();
         let mut ending = std::pin::pin!(shutdown.requested(&tasks));
-        tokio::select! {
+        let is_mirror = tokio::select! {
             biased;
             signal = &mut ending => {
                 notice(format_args!("{signal} while starting"));
@@ -84,14 +84,15 @@ impl DevOptions {
             }
             started = supervisor.start() => {
                 // Draining servers would wait for this client.
-                let (_log, transport) = started?;
+                let (log, transport) = started?;
                 transport.close().await;
+                log.is_mirror()
             }
-        }
+        };
         let mut frontends = FrontendTasks::default();
         match frontends.start(self.etcd, self.kafka, &supervisor).await {
-            // The trim that frees the disk needs the servers.
-            Err(failure) if supervisor.is_full => report_front_end(&failure),
+            // The trim that frees the disk needs the servers, and so does the copier of a mirror.
+            Err(failure) if supervisor.is_full || is_mirror => report_front_end(&failure),
             started => started?,
         }
         print_servers(&supervisor)?;

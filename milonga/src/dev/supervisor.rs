@@ -199,7 +199,10 @@ impl DevSupervisor {
             self.plan.save(&self.dir)?;
         }
         control::reconfigure(log, "the dev cluster was started", None).await?;
-        log.with_deadline(END_TIMEOUT).end().await?;
+        log.with_deadline(END_TIMEOUT)
+            .with_outdated_reads()
+            .end()
+            .await?;
         Ok(())
     }
 

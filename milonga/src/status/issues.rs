@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
 use milonga_wire::{
-    CLOCK_MS, Chain, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term, UNISSUED_WRITES,
+    CLOCK_MS, Chain, ClusterMode, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term,
+    UNISSUED_WRITES,
 };
 use serde::Serialize;
 
@@ -199,7 +200,17 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
     found.extend(shared_hosts(layout));
+    found.extend(handed_over(layout));
     found
+}
+
+fn handed_over(layout: &Layout) -> Option<ClusterIssue> {
+    let ClusterMode::HandedOver { to, .. } = layout.settings.mode else {
+        return None;
+    };
+    let text = format!("has handed over to cluster {to}, and serves nothing as current");
+    let fix = "send clients there; to make this cluster its mirror, run `milonga cluster mirror --to FILE` there with the cluster file of this one";
+    Some(issue("handed-over", "the cluster", text, fix))
 }
 
 /// True if `unit` answers with the directory that the layout lists.

@@ -47,7 +47,7 @@ impl Sequencer {
         let state = State::Serving {
             next: decided.layout.open_segment().start,
             streams: BTreeMap::new(),
-            is_mirror: decided.layout.settings.mirror,
+            is_mirror: decided.layout.settings.is_mirror(),
         };
         Self {
             server,
@@ -136,7 +136,7 @@ impl Sequencer {
                             .into_iter()
                             .map(|tail| (tail.stream, tail.last))
                             .collect(),
-                        is_mirror: decided.layout.settings.mirror,
+                        is_mirror: decided.layout.settings.is_mirror(),
                     };
                 }
                 Ok(SequencerReply::Bootstrapped { serving: true })

@@ -93,7 +93,7 @@ fn the_open_segment_starts_above_everything_that_any_server_knows() {
 #[test]
 fn a_mirror_opens_above_what_all_units_of_a_chain_hold() {
     let mut old = old();
-    old.settings.mirror = true;
+    old.settings.mode = ClusterMode::Mirror;
     let answers = |counter| seals(&[(10, 1, 7), (11, 1, 5)], counter);
     let start = |change: &LayoutEdit, counter| {
         let next = changed(&old, change, &answers(counter)).unwrap();
@@ -103,7 +103,7 @@ fn a_mirror_opens_above_what_all_units_of_a_chain_hold() {
     assert_eq!(start(&same, None), Position(5));
     assert_eq!(start(&same, Some(6)), Position(6));
     let promoted = LayoutEdit {
-        mirror: Some(false),
+        mode: Some(ClusterMode::Primary),
         ..LayoutEdit::default()
     };
     assert_eq!(start(&promoted, Some(5)), Position(7));

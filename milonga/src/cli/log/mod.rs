@@ -170,6 +170,8 @@ async fn fill_hole(context: &CommandContext, position: Position) -> Outcome {
 
 async fn print_streams(context: &CommandContext, asked: Vec<String>) -> Outcome {
     let log = context.cluster.connect()?;
+    log.layout().await?;
+    log.check_current()?;
     let mut names = control::stream_names(&log).await;
     for (name, listed) in Objects::new(&log).all().await? {
         names.insert(listed.stream, format!("{} {name}", listed.kind));
