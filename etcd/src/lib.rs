@@ -12,6 +12,7 @@ mod changes;
 mod check;
 mod error;
 mod frontend;
+mod health;
 mod json;
 mod keyspace;
 mod kv;

@@ -2,12 +2,11 @@
 
 use crate::API_VERSION;
 use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend, LOST_AFTER};
+use crate::frontend::{Answer, Frontend};
 use crate::keyspace::Keyspace;
 use crate::proto::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Done, Empty, HashKvRequest,
-    HashKvResponse, HealthCheckResponse, Member, MemberListRequest, MemberListResponse,
-    StatusResponse,
+    HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusResponse,
 };
 
 impl Frontend {
@@ -47,9 +46,14 @@ impl Frontend {
             None => self.read(read).await?,
         };
         let (header, member) = (self.header(revision), self.shared.member_id);
-        let alarm = self
-            .has_alarm()
-            .then(|| format!("memberID:{member} alarm:NOSPACE "));
+        let lacks_space = match lost {
+            Some(_) => Ok(self.has_alarm()),
+            None => self.lacks_space().await,
+        };
+        let alarm = match lacks_space {
+            Ok(lacks) => lacks.then(|| format!("memberID:{member} alarm:NOSPACE ")),
+            Err(error) => Some(error.to_string()),
+        };
         let applied = self.shared.view.played().0;
         // etcdctl 3.6 divides by it.
         let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
@@ -66,12 +70,12 @@ impl Frontend {
         })
     }
 
-    /// Lists `NOSPACE` while the quota is exceeded. No request raises or ends an alarm.
+    /// Lists `NOSPACE` while space is lacking. No request raises or ends an alarm.
     pub(crate) async fn alarms(self, request: AlarmRequest) -> Answer<AlarmResponse> {
         let revision = self.read(Keyspace::revision).await?;
         let is_asked = AlarmAction::of(request.action) == Some(AlarmAction::GET)
             && AlarmType::of(request.alarm) != Some(AlarmType::CORRUPT);
-        let alarm = (is_asked && self.has_alarm()).then_some(AlarmMember {
+        let alarm = (is_asked && self.lacks_space().await?).then_some(AlarmMember {
             member_id: self.shared.member_id,
             alarm: AlarmType::NOSPACE as i32,
         });
@@ -92,15 +96,6 @@ impl Frontend {
             hash,
             compact_revision,
         })
-    }
-
-    /// The health check of gRPC, whatever service it names.
-    pub(crate) async fn check_health(self, _: Empty) -> Answer<HealthCheckResponse> {
-        const SERVING: i64 = 1;
-        let read = self.read(|keyspace| keyspace.check_revision(0));
-        let read = self.host().clock.within(LOST_AFTER, read).await;
-        read.map_err(|_| EtcdError::LogLost)???;
-        Ok(HealthCheckResponse { status: SERVING })
     }
 
     /// Answers with a header alone: there is nothing to defragment, and there are no users to

@@ -31,9 +31,9 @@ use crate::API_VERSION;
 use crate::check::REQUEST_BYTES_MAX;
 use crate::error::EtcdError;
 use crate::frontend::{Answer, Frontend, Messages};
+use crate::health::HealthScope;
 use crate::json::with_schema_names;
 use crate::large_range::LargeRange;
-use crate::proto::Empty;
 use crate::request_memory::{BodyError, MemoryShare};
 use crate::unary;
 
@@ -272,15 +272,14 @@ impl Frontend {
             unary "v3electionpb.Election/Resign" ["election/resign"] resign;
             streaming "v3electionpb.Election/Observe" ["election/observe"] observe;
         }
-        let (front, other, local) = (self.clone(), self.clone(), self.clone());
+        let front = self.clone();
         let health = |uri: Uri| async move { front.health(uri.query().unwrap_or_default()).await };
-        // HAProxy checks with `OPTIONS`, by default for `/`.
-        let by_proxy = options({
+        let check = |scope| {
             let front = self.clone();
-            || front.health("exclude=NOSPACE")
-        });
-        let ready = get(|| other.health("exclude=NOSPACE"));
-        let readable = get(|| local.health("exclude=NOSPACE&serializable=true"));
+            move || front.health_of(scope)
+        };
+        // HAProxy checks with `OPTIONS`, by default for `/`.
+        let by_proxy = options(check(HealthScope::Writes));
         let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
         let others = methods
             .router
@@ -288,9 +287,15 @@ impl Frontend {
             .route("/version", get(|| async move { axum::Json(version) }))
             .route("/", by_proxy.clone().fallback(not_offered))
             .route("/health", by_proxy.clone().get(health))
-            .route("/readyz", by_proxy.merge(ready.clone()))
-            .route("/readyz/linearizable_read", ready)
-            .route("/readyz/serializable_read", readable)
+            .route("/readyz", by_proxy.get(check(HealthScope::Writes)))
+            .route(
+                "/readyz/linearizable_read",
+                get(check(HealthScope::LinearizableReads)),
+            )
+            .route(
+                "/readyz/serializable_read",
+                get(check(HealthScope::SerializableReads)),
+            )
             .route("/livez", get(|| async { "ok\n" }))
             .route("/livez/serializable_read", get(|| async { "ok\n" }))
             .fallback(not_offered);
@@ -298,27 +303,6 @@ impl Frontend {
             methods: Arc::new(methods.grpc),
             others,
         }
-    }
-
-    /// The health check over HTTP. A serializable one is a liveness probe, and needs no log.
-    pub(crate) async fn health(self, query: &str) -> Response {
-        let has = |parameter| query.split('&').any(|it| it == parameter);
-        let checked = if has("serializable=true") {
-            let view = &self.shared.view;
-            let read = view
-                .read_local(|_| ())
-                .and_then(|()| Ok(view.log().check_current()?));
-            read.map_err(|why| EtcdError::Unavailable(why.to_string()))
-        } else {
-            self.clone().check_health(Empty {}).await.map(drop)
-        };
-        let reason = match checked {
-            Ok(()) if !has("exclude=NOSPACE") && self.has_alarm() => "ALARM NOSPACE".to_owned(),
-            Ok(()) => return axum::Json(json!({"health": "true", "reason": ""})).into_response(),
-            Err(error) => error.to_string(),
-        };
-        let answer = json!({"health": "false", "reason": reason});
-        (StatusCode::SERVICE_UNAVAILABLE, axum::Json(answer)).into_response()
     }
 }
 
@@ -693,5 +677,29 @@ mod tests {
                 assert_eq!(answer["health"], expected, "{path}");
             }
         }
+    }
+
+    /// Regression: every put failed, and every health check passed.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_disk_fails_the_health_checks_that_cover_writes() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        let get = async |path| answer(&front, Request::get(path), Value::Null).await;
+
+        cluster.in_reserve("u-01");
+
+        for path in ["/health", "/readyz"] {
+            let reason = get(path).await["reason"].to_string();
+            assert!(reason.contains("u-01 is full"), "{path}: {reason}");
+        }
+        for path in ["/health?exclude=NOSPACE", "/readyz/linearizable_read"] {
+            assert_eq!(get(path).await["health"], "true", "{path}");
+        }
+        for path in ["/v3/maintenance/alarm", "/v3/maintenance/status"] {
+            let answer = answer(&front, Request::post(path), json!({})).await;
+            assert!(answer.to_string().contains("NOSPACE"), "{answer}");
+        }
+        cluster.full("u-01", false);
+        assert_eq!(get("/health").await["health"], "true");
     }
 }

@@ -77,3 +77,21 @@ fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
     far.kill_all(true);
     mirror.reports(Some("the mirror is unreachable"));
 }
+
+/// Regression: the end of the log could be read, so both were ready while every write failed.
+#[test]
+fn front_ends_are_not_ready_while_a_chain_cannot_take_records() {
+    let dev = Dev::start(&[&SMALL[..], &["--no-caretaker"]].concat());
+    dev.run(&["cluster", "set", "min-replicas=2"]).done();
+    let front_ends = ["etcd", "kafka"]
+        .map(|kind| ProbedProcess::start(&dev, &[kind, "--listen", "127.0.0.1:0"]));
+    for front_end in &front_ends {
+        front_end.reports(None);
+    }
+
+    dev.tell("stop", "unit-2", &["--kill"]).done();
+
+    for front_end in &front_ends {
+        run(&["ready", &front_end.admin]).refused(3, &["not ready"]);
+    }
+}

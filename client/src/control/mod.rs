@@ -21,6 +21,7 @@
 //!
 //! Sources: CORFU (NSDI '12), "Mapping in CORFU"; Lamport, *Paxos Made Simple*.
 
+mod appendable;
 mod apply_request;
 mod backup;
 mod copies;
@@ -53,6 +54,7 @@ mod survey;
 mod translate;
 mod trimmed_segments;
 
+pub use appendable::{AppendObstacle, check_appendable};
 pub use apply_request::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use backup::{
     RestoreError, SavedLog, begin_restore, init_from_backup, is_placeholder, is_restored,

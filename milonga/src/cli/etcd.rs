@@ -14,6 +14,7 @@ use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::readiness;
 
 #[derive(Serialize)]
 struct PrintedFrontend<'a> {
@@ -45,6 +46,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
             Some(false) => Ok(()),
         };
         let (metrics, clock) = (metrics.clone(), host.clock.clone());
+        let ready = readiness::of_front_end(log.clone(), ready);
         admin = Some(admin::serve(address, metrics, ready, clock, &host.tasks).await?);
     }
     let (keyspace, min_revision) = (options.keyspace.clone(), options.min_revision);

@@ -10,6 +10,7 @@ use crate::failure::{Failure, Outcome};
 use crate::kafka::{KafkaOptions, KafkaServer};
 use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::readiness;
 
 pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outcome {
     if options.listen.ip().is_unspecified() && options.advertise.is_none() {
@@ -37,6 +38,7 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
             ),
             Some(false) => Ok(()),
         };
+        let ready = readiness::of_front_end(log.clone(), ready);
         admin = Some(admin::serve(address, metrics, ready, host.clock.clone(), &host.tasks).await?);
     }
     let name = options.name.clone();

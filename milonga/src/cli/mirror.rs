@@ -70,7 +70,7 @@ impl MirrorArguments {
         let mut admin = None;
         if let Some(address) = self.admin {
             let process = Arc::clone(&process);
-            let ready = move || process.readiness();
+            let ready = admin::local_check(move || process.readiness());
             admin = Some(admin::serve(address, registry, ready, host.clock, &host.tasks).await?);
         }
         let position = copier.position();

@@ -9,7 +9,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::line;
 use crate::serve::admin;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = admin::READY_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

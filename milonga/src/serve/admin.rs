@@ -13,7 +13,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use milonga_host::sync::Mutex;
-use milonga_host::{Clock, Tasks};
+use milonga_host::{BoxFuture, Clock, Tasks};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -34,6 +34,20 @@ const ANSWER_MAX: u64 = 4 << 20;
 
 /// Beginning of the CPU time's type line.
 const CPU: &str = "# TYPE process_cpu_seconds_total";
+
+/// Time for a readiness check, which may ask other servers.
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A check that returns the reason for not being ready. Each request for `/readyz` runs it.
+pub(crate) type ReadinessCheck =
+    Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// A check of the state of this process alone. It must not block.
+pub(crate) fn local_check(
+    check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+) -> ReadinessCheck {
+    Arc::new(move || Box::pin(std::future::ready(check())))
+}
 
 /// The metrics of this process. Clones share them.
 #[derive(Clone)]
@@ -109,12 +123,11 @@ impl MetricsRegistry {
 }
 
 /// Serves `/metrics`, `/livez` and `/readyz` on `address` until `tasks` end, and returns the bound
-/// address. `ready` returns the reason for not being ready; each request calls it, so it must not
-/// block.
+/// address.
 pub(crate) async fn serve(
     address: SocketAddr,
     metrics: MetricsRegistry,
-    ready: impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static,
+    ready: ReadinessCheck,
     clock: Clock,
     tasks: &Tasks,
 ) -> Outcome<SocketAddr> {
@@ -128,7 +141,7 @@ pub(crate) async fn serve(
     };
     let listener = TcpListener::bind(address).await.map_err(listen)?;
     let bound = listener.local_addr().map_err(listen)?;
-    let routes = routes(metrics.clone(), ready);
+    let routes = routes(metrics.clone(), ready, clock.clone());
     tasks.spawn(bounded::serve(listener, routes, clock.clone(), LIFETIME));
     tasks.spawn(metrics.upkeep(clock));
     Ok(bound)
@@ -144,23 +157,21 @@ pub(crate) async fn ask(address: &str, path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-fn routes(
-    metrics: MetricsRegistry,
-    ready: impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static,
-) -> Router {
+fn routes(metrics: MetricsRegistry, ready: ReadinessCheck, clock: Clock) -> Router {
     let render = move || {
         let response = metrics.response();
         async move { response }
     };
-    let readyz = move || {
-        let answer = match ready() {
+    let readyz = move || async move {
+        let checked = clock.within(READY_TIMEOUT, ready()).await;
+        let late = "the cluster does not answer; see `milonga cluster status`";
+        match checked.unwrap_or_else(|_| Err(late.to_owned())) {
             Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
             Err(why) => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("not ready: {why}\n"),
             ),
-        };
-        async move { answer.into_response() }
+        }
     };
     Router::new()
         .route("/metrics", get(render))
@@ -201,7 +212,7 @@ mod tests {
         serve(
             address,
             MetricsRegistry::install().unwrap(),
-            says,
+            local_check(says),
             Clock::real(),
             tasks,
         )

@@ -9,6 +9,7 @@ use milonga_layout::{LayoutConfig, LayoutService, ReportList};
 use tokio::sync::watch;
 
 use super::added_metrics::AddedMetrics;
+use super::admin::local_check;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use crate::caretaker::{Caretaker, CaretakerHealth};
 use crate::client_thread::ClientThread;
@@ -62,7 +63,7 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     Ok(ServiceParts {
         node,
         settings,
-        ready: Arc::new(move || asked.ready()),
+        ready: local_check(move || asked.ready()),
         service: Arc::new(AddedMetrics {
             service,
             find: move || seen.borrow().clone(),

@@ -10,6 +10,7 @@ use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
 use milonga_wire::{Address, ClusterId, HealthReport, LayoutRequest, Request, ServerKind, Term};
 
+use super::admin::local_check;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use crate::failure::{Failure, Outcome};
 
@@ -33,7 +34,7 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     Ok(ServiceParts {
         node,
         settings,
-        ready: Arc::new(move || ready(&asked)),
+        ready: local_check(move || ready(&asked)),
         service,
         disk: Some(disk),
         finish: Box::pin(async move {

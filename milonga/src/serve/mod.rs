@@ -10,6 +10,7 @@ mod layout;
 mod logunit;
 mod parts;
 pub(crate) mod process;
+pub(crate) mod readiness;
 mod sequencer;
 
 use std::net::SocketAddr;
@@ -78,7 +79,7 @@ pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome
     });
     if let Some(address) = settings.admin {
         let metrics = admin::MetricsRegistry::install()?;
-        admin::serve(address, metrics, move || ready(), clock, &node.host.tasks).await?;
+        admin::serve(address, metrics, ready, clock, &node.host.tasks).await?;
     }
     let handle = node.transport.serve(&settings.listen, service).await?;
     let address = handle.local_address();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use milonga_host::{BoxFuture, DiskThread, ServerSettings, Service};
 use milonga_wire::ServerKind;
 
-use super::admin::MetricsRegistry;
+use super::admin::{MetricsRegistry, ReadinessCheck};
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
 
@@ -41,7 +41,7 @@ pub(super) struct ServiceParts {
     pub(super) node: Node,
     pub(super) settings: ServerSettings,
     pub(super) service: Arc<dyn Service>,
-    pub(super) ready: Arc<dyn Fn() -> Result<(), String> + Send + Sync>,
+    pub(super) ready: ReadinessCheck,
     pub(super) finish: BoxFuture<'static, ()>,
     pub(super) disk: Option<DiskThread>,
 }

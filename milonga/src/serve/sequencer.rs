@@ -5,6 +5,7 @@ use std::sync::Arc;
 use milonga_host::{ServerSettings, SettingsReader};
 use milonga_sequencer::{Sequencer, SequencerConfig};
 
+use super::admin::local_check;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use crate::failure::Outcome;
 
@@ -17,7 +18,7 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     Ok(ServiceParts {
         node,
         settings,
-        ready: Arc::new(move || asked.ready()),
+        ready: local_check(move || asked.ready()),
         service,
         disk: None,
         finish: Box::pin(async {}),
