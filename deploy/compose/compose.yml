@@ -20,7 +20,7 @@ x-server: &server
   security_opt: ["no-new-privileges:true"]
 x-health: &health
   interval: 5s
-  timeout: 3s
+  timeout: 6s
   start_period: 30s
 
 services:

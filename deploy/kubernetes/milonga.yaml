@@ -59,7 +59,7 @@ spec:
         env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
         ports: [{name: quic, containerPort: 7001, protocol: UDP}, {name: admin, containerPort: 9701}]
         livenessProbe: {httpGet: {path: /livez, port: admin}, periodSeconds: 10, failureThreshold: 6}
-        readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 5}
+        readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 5, timeoutSeconds: 5}
         resources: {requests: {cpu: 250m, memory: 256Mi}}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         volumeMounts: [{name: certs, mountPath: /certs, readOnly: true}, {name: data, mountPath: /data}]
@@ -117,8 +117,7 @@ spec:
         env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
         ports: [{name: quic, containerPort: 7011, protocol: UDP}, {name: admin, containerPort: 9711}]
         livenessProbe: {httpGet: {path: /livez, port: admin}, periodSeconds: 10, failureThreshold: 6}
-        # A standby fails /readyz, which would block rolling updates and drains.
-        readinessProbe: {httpGet: {path: /livez, port: admin}, periodSeconds: 5}
+        readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 5, timeoutSeconds: 5}
         resources: {requests: {cpu: 250m, memory: 256Mi}}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         volumeMounts: [{name: certs, mountPath: /certs, readOnly: true}]
@@ -171,7 +170,7 @@ spec:
         env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
         ports: [{name: quic, containerPort: 7021, protocol: UDP}, {name: admin, containerPort: 9721}]
         livenessProbe: {httpGet: {path: /livez, port: admin}, periodSeconds: 10, failureThreshold: 6}
-        readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 5}
+        readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 5, timeoutSeconds: 5}
         resources: {requests: {cpu: 250m, memory: 256Mi}}
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         volumeMounts: [{name: certs, mountPath: /certs, readOnly: true}, {name: data, mountPath: /data}]

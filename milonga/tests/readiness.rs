@@ -1,4 +1,4 @@
-//! `/readyz` of the processes that are clients of a cluster.
+//! `/readyz` of servers, and of the processes that are clients of a cluster.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
@@ -93,5 +93,36 @@ fn front_ends_are_not_ready_while_a_chain_cannot_take_records() {
 
     for front_end in &front_ends {
         run(&["ready", &front_end.admin]).refused(3, &["not ready"]);
+    }
+}
+
+/// Regression: they were never ready, which blocked rolling updates.
+#[test]
+fn spares_and_standbys_are_ready_while_they_are_listed() {
+    let dev = Dev::start(&["--chains", "1", "--replicas", "1"]);
+
+    for (role, name) in [("spare", "unit-2"), ("standby", "sequencer-2")] {
+        run(&["ready", &dev.address(name)]).done();
+        dev.run(&["cluster", "remove", role, name]).done();
+        run(&["ready", &dev.address(name)]).refused(3, &["does not list"]);
+    }
+}
+
+/// Regression: it was ready as soon as it took appends, and a rolling restart left one copy.
+#[test]
+fn a_unit_that_joins_a_chain_is_ready_once_it_has_the_older_records() {
+    let dev = Dev::start(&["--chains", "1", "--spares", "2", "--no-caretaker"]);
+    let ready = |name| run(&["ready", &dev.address(name)]);
+    dev.run(&["log", "append", "old"]).done();
+
+    dev.run(&["cluster", "remove", "unit", "unit-2", "--now"])
+        .done();
+
+    ready("unit-4").refused(3, &["lacks records"]);
+    ready("unit-5").refused(3, &["missing copies"]);
+    ready("unit-2").refused(3, &["does not list"]);
+    dev.run(&["cluster", "heal", "--wait"]).done();
+    for name in ["unit-1", "unit-4", "unit-5"] {
+        ready(name).done();
     }
 }

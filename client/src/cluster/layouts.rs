@@ -282,7 +282,7 @@ impl Layouts {
         if blank >= needed && answers.is_empty() {
             return (answers, Some(LayoutsError::Blank));
         }
-        if untrusted == asked {
+        if asked > 0 && untrusted == asked {
             return (answers, Some(LayoutsError::Untrusted(why.swap_remove(0))));
         }
         let answered = answers.len();

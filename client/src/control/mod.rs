@@ -16,6 +16,7 @@
 //!   units, `trimmed_segments.rs` drops those that are trimmed, `repair.rs` replaces damaged
 //!   records, `maintenance.rs` heals and returns removed units in the background, `backup.rs`
 //!   restores a log, `mirror.rs` copies one to another cluster.
+//! - Health checks: `appendable.rs` is for front ends, `readiness.rs` for servers.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
 //!
@@ -39,6 +40,7 @@ mod maintenance;
 mod mirror;
 mod plan;
 mod preview;
+mod readiness;
 mod relocate;
 mod repair;
 mod request;
@@ -68,6 +70,7 @@ pub use health::{describe, is_empty, listed_servers, metrics};
 pub use lost::{found_lost, token_holder};
 pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 pub use plan::{LayoutEdit, PlanError, SealAnswers, next};
+pub use readiness::{NotReady, check_standby_ready, check_unit_ready};
 pub use relocate::relocate;
 pub use repair::{RepairError, RepairResult, repair};
 pub use reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};

@@ -10,8 +10,8 @@ use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
 use milonga_wire::{Address, ClusterId, HealthReport, LayoutRequest, Request, ServerKind, Term};
 
-use super::admin::local_check;
 use super::parts::{ServerRole, ServiceParts, open_node};
+use super::readiness;
 use crate::failure::{Failure, Outcome};
 
 /// Timeout for each layout server to receive the announcement.
@@ -30,11 +30,12 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let disk = DiskThread::start().map_err(Failure::failed)?;
     let service = UnitService::start(&node.host, Some(&disk), Box::new(store), cluster, config);
     let (net, layout) = (Arc::clone(&node.host.net), settings.layout.clone());
-    let (asked, drained) = (Arc::clone(&service), Arc::clone(&service));
+    let ready = readiness::of_unit(&node, &settings, Arc::clone(&service));
+    let drained = Arc::clone(&service);
     Ok(ServiceParts {
         node,
         settings,
-        ready: local_check(move || ready(&asked)),
+        ready,
         service,
         disk: Some(disk),
         finish: Box::pin(async move {
@@ -63,12 +64,4 @@ async fn announce_restart(net: Arc<dyn Network>, cluster: ClusterId, layout: Vec
         count = sent.count(),
         "announced the restart to layout servers"
     );
-}
-
-fn ready(unit: &UnitService) -> Result<(), String> {
-    let description = unit.describe();
-    match (unit.is_ready(), description.state.as_str()) {
-        (true, "serving") => Ok(()),
-        (_, state) => Err(format!("{state}, in term {}", description.term)),
-    }
 }

@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
-use milonga_client::{Log, control};
+use milonga_client::{Log, Options, control};
+use milonga_host::ServerSettings;
+use milonga_logunit::UnitService;
+use milonga_sequencer::Sequencer;
 
-use super::admin::ReadinessCheck;
+use super::admin::{READY_TIMEOUT, ReadinessCheck};
+use crate::node::Node;
 
 /// A front end is ready if it passes its `own` check, and the log can take records.
 pub(crate) fn of_front_end(
@@ -22,4 +26,62 @@ pub(crate) fn of_front_end(
                 .map_err(|why| why.to_string())
         })
     })
+}
+
+/// A log unit is ready if it takes commands, and the next one may be stopped.
+pub(super) fn of_unit(
+    node: &Node,
+    settings: &ServerSettings,
+    unit: Arc<UnitService>,
+) -> ReadinessCheck {
+    let log = passive_client(node, settings);
+    Arc::new(move || {
+        let unit = Arc::clone(&unit);
+        let log = log.clone();
+        Box::pin(async move {
+            if !unit.is_ready() {
+                return Err("its disk failed, or it is stopping; see its log".to_owned());
+            }
+            control::check_unit_ready(&log, &unit.describe())
+                .await
+                .map_err(|why| why.to_string())
+        })
+    })
+}
+
+/// A sequencer is ready if it issues positions, or is a standby.
+pub(super) fn of_sequencer(
+    node: &Node,
+    settings: &ServerSettings,
+    sequencer: Arc<Sequencer>,
+) -> ReadinessCheck {
+    let log = passive_client(node, settings);
+    Arc::new(move || {
+        let is_issuing = sequencer.ready().is_ok();
+        let log = log.clone();
+        Box::pin(async move {
+            if is_issuing {
+                return Ok(());
+            }
+            control::check_standby_ready(&log, &log.caller().name)
+                .await
+                .map_err(|why| why.to_string())
+        })
+    })
+}
+
+/// A client with the server's certificate. It gives up in time for its error to be the answer.
+fn passive_client(node: &Node, settings: &ServerSettings) -> Log {
+    let options = Options {
+        deadline: READY_TIMEOUT / 4,
+        reconfigure: false,
+        maintain: false,
+        ..Options::default()
+    };
+    Log::new(
+        node.host.clone(),
+        node.caller.clone(),
+        settings.layout.clone(),
+        options,
+    )
 }

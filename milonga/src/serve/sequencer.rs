@@ -5,8 +5,8 @@ use std::sync::Arc;
 use milonga_host::{ServerSettings, SettingsReader};
 use milonga_sequencer::{Sequencer, SequencerConfig};
 
-use super::admin::local_check;
 use super::parts::{ServerRole, ServiceParts, open_node};
+use super::readiness;
 use crate::failure::Outcome;
 
 pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
@@ -14,11 +14,11 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
         settings.read(|keys| (SequencerConfig::read(keys), ServerSettings::read(keys)))?;
     let node = open_node(&settings, ServerRole::Sequencer)?;
     let service = Sequencer::start(node.host.clone(), node.caller.cluster, &config);
-    let asked = Arc::clone(&service);
+    let ready = readiness::of_sequencer(&node, &settings, Arc::clone(&service));
     Ok(ServiceParts {
         node,
         settings,
-        ready: local_check(move || asked.ready()),
+        ready,
         service,
         disk: None,
         finish: Box::pin(async {}),
