@@ -71,7 +71,7 @@ pub(crate) struct BackupSummary {
 impl BackupSummary {
     fn read(dir: &Path) -> Outcome<Option<Self>> {
         let path = dir.join(SUMMARY);
-        match fs::read_to_string(&path) {
+        match milonga_host::fs::read_regular(&path) {
             Ok(text) => {
                 let read = serde_json::from_str(&text);
                 read.map(Some).map_err(|why| {
@@ -86,6 +86,10 @@ impl BackupSummary {
     /// Replaces the file, atomically and durably.
     fn write(&self, dir: &Path) -> Outcome {
         let (next, path) = (dir.join(NEXT_SUMMARY), dir.join(SUMMARY));
+        // A FIFO would block the write.
+        if fs::metadata(&next).is_ok_and(|found| !found.is_file()) {
+            return Err(Failure::failed("not a regular file; remove it").about(next.display()));
+        }
         let written = fs::write(&next, json(self) + "\n");
         let written = written.and_then(|()| fs::File::open(&next)?.sync_all());
         written.map_err(|why| Failure::file(&next, why))?;
@@ -264,7 +268,7 @@ async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Posit
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records
 /// (MIRROR-3).
 async fn check_mirror(log: &Log, replaces: bool) -> Outcome {
-    let is_mirror = log.newest_layout().await?.layout.settings.mirror;
+    let is_mirror = log.newest_layout().await?.layout.settings.is_mirror();
     let has_lost = async || {
         RetentionPolicy::of(&Objects::new(log))
             .has_lost_objects()

@@ -27,7 +27,7 @@ use crate::failure::{Failure, Outcome};
 use crate::node::Node;
 use crate::placement::SequencerPlacement;
 use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, MetricValues};
-use crate::status::ClusterStatus;
+use crate::status::{ClusterHealth, ClusterStatus};
 
 /// Pause before the work of a caretaker that panicked begins again.
 const RESTART_PAUSE: Duration = Duration::from_secs(15);
@@ -205,7 +205,7 @@ async fn export_status(log: &Log) {
         for (code, count) in &counts {
             gauge!(ISSUES, "code" => *code).set(*count);
         }
-        gauge!(AVAILABLE).set(u8::from(status.health != "unavailable"));
+        gauge!(AVAILABLE).set(u8::from(status.health != ClusterHealth::Unavailable));
         log.host().clock.sleep(STATUS_INTERVAL).await;
     }
 }

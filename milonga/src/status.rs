@@ -22,11 +22,36 @@ use crate::probe::{self, ServerMetrics};
 /// Timeout of a server's description, and of the confirmation of the end.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Codes of the issues that stop the log until a server is back, or is given up.
-const OUTAGES: [&str; 4] = ["no-end", "chain-down", "waits", "too-few-units"];
+const OUTAGES: [&str; 5] = [
+    "handed-over",
+    "no-end",
+    "chain-down",
+    "waits",
+    "too-few-units",
+];
+
+/// The summary of all issues.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ClusterHealth {
+    /// There is no issue.
+    Ok,
+    /// There are issues, but the log is in service.
+    Degraded,
+    /// Appends or current reads fail.
+    #[default]
+    Unavailable,
+}
+
+impl fmt::Display for ClusterHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ClusterStatus {
-    pub(crate) health: &'static str,
+    pub(crate) health: ClusterHealth,
     pub(crate) term: Option<u64>,
     pub(crate) end: Option<u64>,
     pub(crate) watermark: Option<u64>,
@@ -113,7 +138,7 @@ impl ClusterStatus {
             Err(error) => return Err(error.into()),
         };
         let layout = &decided.layout;
-        let quick = log.with_deadline(ANSWER_TIMEOUT);
+        let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
         let (probe, removed, metrics, end, watermark, alone) = tokio::join!(
             biased;
             ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
@@ -165,7 +190,7 @@ impl ClusterStatus {
             spread: Some(layout.settings.spread)
                 .filter(|rule| *rule != Spread::default())
                 .map(|rule| rule.to_string()),
-            mirror: layout.settings.mirror,
+            mirror: layout.settings.is_mirror(),
             layout_servers: rows(&probe.layout_servers),
             sequencer: Some(ServerRow::of(&probe.sequencer)),
             standbys: rows(&probe.standbys),
@@ -209,7 +234,7 @@ impl ClusterStatus {
             ),
         };
         Self {
-            health: "unavailable",
+            health: ClusterHealth::Unavailable,
             issues: vec![issue("no-majority", "the layout servers", text, fix)],
             ..Self::default()
         }
@@ -291,19 +316,19 @@ impl RemovedUnit {
     }
 }
 
-fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> &'static str {
+fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> ClusterHealth {
     let open = &layout.open_segment().chains;
     let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
     let is_full = |unit| probe.unit(unit).is_some_and(|it| state(it) == "full");
     if issues.is_empty() {
-        "ok"
+        ClusterHealth::Ok
     } else if issues.iter().any(|issue| OUTAGES.contains(&issue.code))
         || open.iter().any(is_too_short)
         || open.iter().all(|chain| layout.units_of(chain).any(is_full))
     {
-        "unavailable"
+        ClusterHealth::Unavailable
     } else {
-        "degraded"
+        ClusterHealth::Degraded
     }
 }
 

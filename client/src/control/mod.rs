@@ -18,11 +18,13 @@
 //!   units, `trimmed_segments.rs` drops those that are trimmed, `repair.rs` replaces damaged
 //!   records, `maintenance.rs` heals and returns removed units in the background, `backup.rs`
 //!   restores a log, `mirror.rs` copies one to another cluster.
+//! - Health checks: `appendable.rs` is for front ends, `readiness.rs` for servers.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
 //!
 //! Sources: CORFU (NSDI '12), "Mapping in CORFU"; Lamport, *Paxos Made Simple*.
 
+mod appendable;
 mod apply_request;
 mod backup;
 mod copies;
@@ -42,6 +44,7 @@ mod mirror;
 mod plan;
 mod preview;
 mod probe;
+mod readiness;
 mod relocate;
 mod repair;
 mod request;
@@ -59,6 +62,7 @@ mod translate;
 mod trimmed_segments;
 mod watchdog;
 
+pub use appendable::{AppendObstacle, check_appendable};
 pub use apply_request::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use backup::{
     RestoreError, SavedLog, begin_restore, init_from_backup, is_placeholder, is_restored,
@@ -73,6 +77,7 @@ pub use lost::{found_lost, token_holder};
 pub use mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};
 pub use plan::{LayoutEdit, PlanError, SealAnswers, next};
 pub use probe::{ClusterProbe, ProbedServer, probe_all};
+pub use readiness::{NotReady, check_standby_ready, check_unit_ready};
 pub use relocate::relocate;
 pub use repair::{RepairError, RepairResult, repair};
 pub use reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};

@@ -30,7 +30,9 @@ pub(super) enum ClusterCommand {
     /// Shows the newest layout, the state of all servers, and a fix for each problem.
     #[command(after_help = "Example:
   milonga cluster status
-  milonga cluster status -o json --wait --deadline 30s")]
+  milonga cluster status -o json --wait --deadline 30s
+
+The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`.")]
     Status {
         /// Waits until health is `ok`.
         #[arg(long)]
@@ -175,7 +177,7 @@ impl InitArguments {
         loop {
             if let Ok(before) = log.with_deadline(ANSWER_TIMEOUT).newest_layout().await {
                 // Completes an interrupted earlier attempt.
-                log.end().await?;
+                log.with_outdated_reads().end().await?;
                 return print_layout(context, &before.layout, "already initialised");
             }
             match control::init(&log, &genesis).await {

@@ -1,6 +1,5 @@
 //! `milonga etcd`: serves etcd's clients.
 
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -15,6 +14,7 @@ use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::readiness;
 
 #[derive(Serialize)]
 struct PrintedFrontend<'a> {
@@ -46,6 +46,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
             Some(false) => Ok(()),
         };
         let (metrics, clock) = (metrics.clone(), host.clock.clone());
+        let ready = readiness::of_front_end(log.clone(), ready);
         admin = Some(admin::serve(address, metrics, ready, clock, &host.tasks).await?);
     }
     let (keyspace, min_revision) = (options.keyspace.clone(), options.min_revision);
@@ -86,7 +87,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
 
 fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
     let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
-    let file = File::open(path).map_err(|why| named(why.to_string()))?;
+    let file = milonga_host::fs::open_regular(path).map_err(|why| named(why.to_string()))?;
     let snapshot = EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))?;
     for warning in snapshot.warnings() {
         notice(format_args!("warning: {warning}"));

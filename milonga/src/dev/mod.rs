@@ -27,6 +27,7 @@ use self::supervisor::DevSupervisor;
 use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
 use crate::kafka::{KafkaOptions, KafkaServer};
+use crate::local_path::local_path;
 use crate::output::{line, notice};
 use crate::serve::admin::MetricsRegistry;
 
@@ -45,7 +46,7 @@ pub(crate) struct DevOptions {
     #[command(flatten)]
     care: CaretakerOptions,
     /// Starts a new cluster with the log of this backup.
-    #[arg(long, value_name = "BACKUP")]
+    #[arg(long, value_name = "BACKUP", value_parser = local_path())]
     restore: Option<PathBuf>,
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION", requires = "restore")]
@@ -75,7 +76,7 @@ impl DevOptions {
         let socket = ControlSocket::open(supervisor.dir())?;
         let tasks = milonga_host::Tasks::new();
         let mut ending = std::pin::pin!(shutdown.requested(&tasks));
-        tokio::select! {
+        let is_mirror = tokio::select! {
             biased;
             signal = &mut ending => {
                 notice(format_args!("{signal} while starting"));
@@ -83,14 +84,15 @@ impl DevOptions {
             }
             started = supervisor.start() => {
                 // Draining servers would wait for this client.
-                let (_log, transport) = started?;
+                let (log, transport) = started?;
                 transport.close().await;
+                log.is_mirror()
             }
-        }
+        };
         let mut frontends = FrontendTasks::default();
         match frontends.start(self.etcd, self.kafka, &supervisor).await {
-            // The trim that frees the disk needs the servers.
-            Err(failure) if supervisor.is_full => report_front_end(&failure),
+            // The trim that frees the disk needs the servers, and so does the copier of a mirror.
+            Err(failure) if supervisor.is_full || is_mirror => report_front_end(&failure),
             started => started?,
         }
         print_servers(&supervisor)?;

@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use milonga_client::control::{ClusterProbe, ProbedServer};
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
 use milonga_wire::{
-    CLOCK_MS, Chain, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term, UNISSUED_WRITES,
+    CLOCK_MS, Chain, ClusterMode, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term,
+    UNISSUED_WRITES,
 };
 use serde::Serialize;
 
@@ -205,7 +207,18 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(unreachable_chains(layout, probe, &closed));
     found.extend(missing_copies(layout));
     found.extend(crowded_chains(layout));
+    found.extend(shared_hosts(layout));
+    found.extend(handed_over(layout));
     found
+}
+
+fn handed_over(layout: &Layout) -> Option<ClusterIssue> {
+    let ClusterMode::HandedOver { to, .. } = layout.settings.mode else {
+        return None;
+    };
+    let text = format!("has handed over to cluster {to}, and serves nothing as current");
+    let fix = "send clients there; to make this cluster its mirror, run `milonga cluster mirror --to FILE` there with the cluster file of this one";
+    Some(issue("handed-over", "the cluster", text, fix))
 }
 
 /// True if `unit` answers with the directory that the layout lists.
@@ -580,6 +593,36 @@ pub(crate) fn crowded_chains(layout: &Layout) -> Vec<ClusterIssue> {
     issues.collect()
 }
 
+/// Units of one chain that would fail with one machine. A cluster on loopback addresses is on one
+/// machine by intent.
+fn shared_hosts(layout: &Layout) -> Vec<ClusterIssue> {
+    let mut by_host: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (chain, _) in layout.chains() {
+        let units = layout
+            .units_of(chain)
+            .filter(|unit| !control::is_placeholder(unit));
+        for unit in units.clone() {
+            let host = unit.address.host();
+            let there = units.clone().filter(|other| other.address.host() == host);
+            if there.count() > 1 && !is_loopback(host) {
+                by_host.entry(host).or_default().insert(unit.name.as_str());
+            }
+        }
+    }
+    let issues = by_host.into_iter().map(|(host, names)| {
+        let names = Vec::from_iter(names).join(", ");
+        let text = format!("runs several units of one chain, which would fail together: {names}");
+        let fix = "start a log unit on another machine, then run `milonga cluster replace UNIT ADDRESS --wait`";
+        issue("shared-host", host, text, fix)
+    });
+    issues.collect()
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
 /// A unit of `chain`, and a spare that would cover a missing place instead.
 fn better_spare<'a>(
     layout: &'a Layout,
@@ -751,7 +794,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             ))
         }
         "full" => {
-            let fix = "run `milonga log trim POSITION --snapshots`, add space, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
+            let fix = "run `milonga log trim POSITION --snapshots`, add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
             Some(issue(
                 "disk-full",
                 name,
@@ -810,5 +853,27 @@ mod tests {
             panic!("one region has most layout servers, and none has all sequencers");
         };
         assert!(servers.text.contains("the loss of eu"), "{servers}");
+    }
+
+    /// Regression: three copies on one machine were reported as healthy.
+    #[test]
+    fn units_of_a_chain_on_one_host_are_an_issue_unless_it_is_loopback() {
+        for (hosts, shared) in [
+            (["10.0.0.1"; 3], Some("10.0.0.1")),
+            (["db-1", "db-2", "db-1"], Some("db-1")),
+            (["db-1", "db-2", "db-3"], None),
+            (["127.0.0.2"; 3], None),
+            (["[::1]"; 3], None),
+            (["localhost"; 3], None),
+        ] {
+            let mut layout = crate::placement::tests::layout(&[], &["s"], &["a", "b", "c"], &[]);
+            for (port, (unit, host)) in layout.units.iter_mut().zip(hosts).enumerate() {
+                unit.address = format!("{host}:{port}").parse().unwrap();
+            }
+
+            let subject = shared_hosts(&layout).pop().map(|issue| issue.subject);
+
+            assert_eq!(subject.as_deref(), shared, "{hosts:?}");
+        }
     }
 }

@@ -30,7 +30,7 @@ pub async fn check_liveness(workload: &Workload, cluster: &Cluster) {
         Ok(newest) => newest.layout.clone(),
         Err(error) => return world.violation(format!("I19: no layout: {error}")),
     };
-    if layout.settings.mirror {
+    if layout.settings.is_mirror() {
         return;
     }
     let (lacking, outside) =
