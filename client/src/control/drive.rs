@@ -238,7 +238,7 @@ async fn make_layout_with(
                 continue;
             }
         }
-        survey.add_arrivals(log, change).await;
+        survey.adapt_to(log, change).await;
         survey.check_change(old, change)?;
         is_newest?;
         own = Some(rank);

@@ -58,6 +58,8 @@ pub struct LayoutEdit {
     pub leave: BTreeSet<Identity>,
     /// True if these units may return automatically, after a reset.
     pub may_return: bool,
+    /// Units that are treated like failed ones, though they answer: no seal waits for them.
+    pub unsealed: BTreeSet<Identity>,
     /// Units that are replaced in the open segment, with their replacements.
     pub replace: BTreeMap<Identity, ServerEntry>,
     /// Units that join the end of a chain of the open segment, with its number.

@@ -151,8 +151,8 @@ async fn replace(log: &Log, layout: &Layout, number: usize, slow: &ServerEntry, 
         return tracing::warn!(why, "no spare can replace a slow unit");
     };
     let change = LayoutEdit {
-        leave: [slow.identity].into(),
-        may_return: true,
+        // Its seal would take so long that another caretaker would finish the term, and keep it.
+        unsealed: [slow.identity].into(),
         join: vec![(number, spare.clone())],
         ..LayoutEdit::default()
     };

@@ -160,8 +160,11 @@ impl HealthSurvey {
         }
     }
 
-    /// Adds the new units of `change` that answer.
-    pub(super) async fn add_arrivals(&mut self, log: &Log, change: &LayoutEdit) {
+    /// Adds the new units of `change` that answer, and counts those that it does not seal as down.
+    pub(super) async fn adapt_to(&mut self, log: &Log, change: &LayoutEdit) {
+        self.down.extend(&change.unsealed);
+        self.descriptions
+            .retain(|unit, _| !change.unsealed.contains(unit));
         let describe = |unit| log.calls.describe_listed(unit, ServerKind::LogUnit);
         let arrivals: Vec<_> = change.arrivals().map(describe).collect();
         for description in join_all(arrivals).await.into_iter().flatten() {
