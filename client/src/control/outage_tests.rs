@@ -159,3 +159,35 @@ async fn a_full_restart_needs_all_layout_servers() {
     );
     done(&log, ChangeRequest::ContinueOnTrust).await;
 }
+
+/// The unit failed with a record that it alone had got. That was not acknowledged, as the others
+/// proved before they restarted, so no operator has to decide about it.
+#[tokio::test(start_paused = true)]
+async fn a_removed_unit_returns_though_its_witnesses_have_restarted_since() {
+    for loses_counter in [false, true] {
+        let cluster = Cluster::new(1, 3, 1);
+        let log = cluster.client(Role::Control);
+        fill_up(&log, 0, 3).await;
+        dead(&cluster, "u-01");
+        cluster
+            .client(Role::Writer)
+            .append("lonely")
+            .await
+            .unwrap_err();
+        cluster.heal();
+        dead(&cluster, "u-00");
+        if loses_counter {
+            cluster.restart_sequencer("q-0");
+        }
+        fill_up(&log, 3, 5).await;
+        restore(&log).await.unwrap();
+        cluster.restart_unit("u-01");
+        cluster.restart_unit("u-02");
+        cluster.heal();
+        reconfigure(&log, "a test", None).await.unwrap();
+
+        maintain(&log).await;
+
+        assert_eq!(open(&cluster), ["u-01", "u-02", "u-00"]);
+    }
+}

@@ -138,6 +138,8 @@ pub(super) struct SoleCopies {
     pub(super) missing: BTreeMap<Stamp, Position>,
     /// A position at which the log may have one of them, but cannot be read.
     unreadable: Option<Position>,
+    /// The proof that some of its last records were never acknowledged.
+    removal: Option<WitnessedRemoval>,
     depth: SearchDepth,
     /// Payload bytes that were read from the unit, and in the search for its records.
     read_bytes: usize,
@@ -180,6 +182,7 @@ impl SoleCopies {
             diverged: description.end,
             missing: BTreeMap::new(),
             unreadable: None,
+            removal: None,
             depth,
             read_bytes: 0,
             is_cut: false,
@@ -203,7 +206,9 @@ impl SoleCopies {
         for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
             self.compare(log, lost, limit, ComparisonScope::All).await?;
         }
-        let ends = ends_without_witness(log, newest, description.identity).await?;
+        let history = recent_layouts(log, newest).await?;
+        self.removal = WitnessedRemoval::find(&history, description.identity);
+        let ends = ends_without_witness(log, &history, description.identity).await;
         let mut rest = stored;
         for end in ends.into_iter().rev().map(|end| end.min(stored.end)) {
             if end > rest.end {
@@ -261,6 +266,9 @@ impl SoleCopies {
             while above > span.start && self.missing.len() < limit && !self.has_read_enough() {
                 let start = Position(above.0.saturating_sub(window)).max(span.start);
                 let mut records = self.records(log, Span::new(start, above)).await?;
+                let removal = self.removal.filter(|_| scope == ComparisonScope::Newest);
+                records
+                    .retain(|at, (_, term)| !removal.is_some_and(|it| it.lies_beyond(*at, *term)));
                 let has_records = !records.is_empty();
                 let mut below_end: Vec<Position> = records.keys().copied().collect();
                 below_end.retain(|position| *position < self.end);
@@ -272,19 +280,20 @@ impl SoleCopies {
                     let entries = log.read_first(rest, READ_BYTES as usize).await?;
                     rest = &rest[entries.len().clamp(1, rest.len())..];
                     for entry in &entries {
-                        let is_there = match &entry.kind {
+                        let is_accounted_for = match &entry.kind {
                             kind if scope == ComparisonScope::Unreadable => {
                                 *kind != EntryKind::Unknown
                             }
-                            EntryKind::Data { stamp, .. } => {
-                                records.get(&entry.position) == Some(stamp)
-                            }
+                            EntryKind::Data { stamp, .. } => records
+                                .get(&entry.position)
+                                .is_some_and(|(own, _)| own == stamp),
                             EntryKind::Trimmed => true,
-                            EntryKind::Junk { .. } | EntryKind::Unwritten | EntryKind::Unknown => {
-                                false
-                            }
+                            EntryKind::Junk { term } => removal
+                                .zip(records.get(&entry.position))
+                                .is_some_and(|(removal, (_, own))| removal.saw_fill(*own, *term)),
+                            EntryKind::Unwritten | EntryKind::Unknown => false,
                         };
-                        if is_there {
+                        if is_accounted_for {
                             records.remove(&entry.position);
                         }
                     }
@@ -299,7 +308,7 @@ impl SoleCopies {
                 }
                 let missing = records.into_iter();
                 self.missing
-                    .extend(missing.map(|(position, stamp)| (stamp, position)));
+                    .extend(missing.map(|(position, (stamp, _))| (stamp, position)));
                 // Each unreadable stripe takes a deadline, and one is enough to keep the unit.
                 if self.unreadable.is_some() {
                     break;
@@ -337,13 +346,13 @@ impl SoleCopies {
         &mut self,
         log: &Log,
         span: Span,
-    ) -> Result<BTreeMap<Position, Stamp>, Interruption> {
+    ) -> Result<BTreeMap<Position, (Stamp, Term)>, Interruption> {
         let (mut records, mut rest) = (BTreeMap::new(), span);
         while !rest.is_empty() && !self.has_read_enough() {
             for found in self.read(log, &mut rest).await? {
                 if let UnitContent::Data(head, payload) = found {
                     self.read_bytes += payload.len();
-                    records.insert(head.position, head.stamp);
+                    records.insert(head.position, (head.stamp, head.term));
                 }
             }
         }
@@ -477,16 +486,79 @@ pub(super) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
     all.iter().flatten().map(|it| it.identity).collect()
 }
 
+/// `newest` and the layouts before it, newest first.
+async fn recent_layouts(log: &Log, newest: &Layout) -> Result<Vec<Layout>, Interruption> {
+    let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
+    let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
+    let mut history = vec![newest.clone()];
+    for then in join_all(past).await.into_iter().rev() {
+        let Some(then) = then? else { break };
+        history.push(then.layout);
+    }
+    Ok(history)
+}
+
+/// The removal of a unit while another unit of its chain kept running. The records of that term
+/// which this witness lacked were never acknowledged, and that stays true when it restarts later.
+#[derive(Clone, Copy)]
+struct WitnessedRemoval {
+    /// The last term in which the removed unit took new records.
+    term: Term,
+    /// The start of the next term, above everything that the witness held.
+    end: Position,
+    /// The last term that listed the same incarnation of the witness for those positions.
+    witnessed_until: Term,
+}
+
+impl WitnessedRemoval {
+    /// Looks for the removal of `unit` in `history`, which begins with the newest layout.
+    fn find(history: &[Layout], unit: Identity) -> Option<Self> {
+        let (age, number) = history.iter().enumerate().find_map(|(age, layout)| {
+            let chains = &layout.open_segment().chains;
+            Some((age, chains.iter().position(|it| it.units.contains(&unit))?))
+        })?;
+        let then = &history[age];
+        let open = then.open_segment();
+        let later = &history[..age];
+        let last_term_with = |witness: &ServerEntry| {
+            let has_it = |layout: &&Layout| {
+                let chain = layout.segment_of(open.start).chains.get(number);
+                chain.is_some_and(|chain| layout.units_of(chain).any(|it| it == witness))
+            };
+            later
+                .iter()
+                .rev()
+                .take_while(has_it)
+                .map(|it| it.term)
+                .last()
+        };
+        let others = then
+            .units_of(&open.chains[number])
+            .filter(|it| it.identity != unit);
+        // A mirror's next term may start below what its units hold (P1).
+        (!then.settings.is_mirror()).then_some(Self {
+            term: then.term,
+            end: later.last()?.open_segment().start,
+            witnessed_until: others.filter_map(last_term_with).max()?,
+        })
+    }
+
+    /// True if a record of `term` at `position` lies above everything that the witness held.
+    fn lies_beyond(self, position: Position, term: Term) -> bool {
+        term == self.term && position >= self.end
+    }
+
+    /// True if the witness was asked before junk of `filled` took the place of a record of `term`.
+    fn saw_fill(self, term: Term, filled: Term) -> bool {
+        term == self.term && filled <= self.witnessed_until
+    }
+}
+
 /// The ends of the last chains of `unit` that have no witness: a sound unit that has run since
 /// then. A witness has all that its chain acknowledged, so records that only `unit` holds there
 /// were not acknowledged. One that joined later knows nothing of earlier segments.
-async fn ends_without_witness(
-    log: &Log,
-    newest: &Layout,
-    unit: Identity,
-) -> Result<BTreeSet<Position>, Interruption> {
-    let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
-    let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
+async fn ends_without_witness(log: &Log, history: &[Layout], unit: Identity) -> BTreeSet<Position> {
+    let newest = &history[0];
     let sound = sound_units(log, newest).await;
     let is_witness = |then: &ServerEntry| {
         let now = newest
@@ -495,23 +567,20 @@ async fn ends_without_witness(
         now.is_some_and(|now| now.incarnation == then.incarnation && sound.contains(&now.identity))
     };
     let mut ends = BTreeSet::new();
-    for then in join_all(past).await.into_iter().rev() {
-        let Some(then) = then?.map(|decided| decided.layout) else {
-            break;
-        };
+    for then in &history[1..] {
         for (chain, stripes) in then.chains() {
             if chain.units.contains(&unit) && !then.units_of(chain).any(is_witness) {
                 ends.insert(stripes.span.end);
             }
         }
-        if then.unit(unit).is_some_and(|it| !is_closed_only(&then, it)) {
-            return Ok(ends);
+        if then.unit(unit).is_some_and(|it| !is_closed_only(then, it)) {
+            return ends;
         }
     }
     // It was removed in an earlier term, or has another log: one that was initialised with the same
     // certificates.
     ends.insert(Position(u64::MAX));
-    Ok(ends)
+    ends
 }
 
 /// The removed units that hold records which the log lacks, each with a phrase that says where.
