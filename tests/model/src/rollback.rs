@@ -36,7 +36,7 @@ pub struct RollbackScope {
     pub copy_during_change: bool,
     /// One machine may keep running while the others restart.
     pub survivor: bool,
-    /// A stricter rule than 6.2b: without a complete unit, all layout servers must answer.
+    /// The first case of 6.2b: without a complete unit, all layout servers must answer.
     pub waits_for_all_servers: bool,
 }
 

@@ -35,7 +35,7 @@ const INTERRUPTIONS: RollbackScope = RollbackScope {
     interruptions: true,
     ..WHOLE_MACHINES
 };
-const STRICTER_RULE: RollbackScope = RollbackScope {
+const WAIT_FOR_ALL: RollbackScope = RollbackScope {
     copy_during_change: true,
     waits_for_all_servers: true,
     ..INTERRUPTIONS
@@ -64,7 +64,7 @@ fn an_older_machine_takes_no_term_back() {
     }
 }
 
-/// A stricter rule than 6.2b covers all limits below but that of the machine that kept running.
+/// Waiting for all servers covers all limits below but that of the machine that kept running.
 #[test]
 #[ignore = "wide"]
 fn waiting_for_all_layout_servers_covers_a_restart_of_all_machines() {
@@ -72,7 +72,7 @@ fn waiting_for_all_layout_servers_covers_a_restart_of_all_machines() {
     for replicas in [2, 3] {
         let whole = RollbackScope {
             replicas,
-            ..STRICTER_RULE
+            ..WAIT_FOR_ALL
         };
         let separate = RollbackScope {
             separate_servers: true,
@@ -115,7 +115,7 @@ fn without_6_2b_checks_a_proposer_believes_its_own_promise() {
 /// 6.2b: a machine accepted a layout before it stopped, and the others decided another one.
 #[test]
 fn without_6_2b_checks_a_proposer_finishes_a_layout_that_had_lost() {
-    for scope in both_modes(STRICTER_RULE) {
+    for scope in both_modes(WAIT_FOR_ALL) {
         caught(Guard::CheckPrecedesFinishing, &scope, ONE_LAYOUT, 5);
     }
 }
