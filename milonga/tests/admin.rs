@@ -109,7 +109,13 @@ impl Bench {
 
     fn status(&self) -> Value {
         let status = self.dev.run(&["cluster", "status", "-o", "json"]);
-        status.done().json()
+        let is_unavailable = status.json()["health"] == "unavailable";
+        assert_eq!(
+            status.code,
+            if is_unavailable { 3 } else { 0 },
+            "{status:?}"
+        );
+        status.json()
     }
 
     /// Number of layouts made by admins. Caretakers make others.

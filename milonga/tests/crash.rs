@@ -76,13 +76,9 @@ fn a_unit_that_lost_its_data_and_starts_first_takes_nothing_from_the_others() {
     for server in ["layout-1", "layout-2", "layout-3", "sequencer-1", "unit-1"] {
         dev.tell("restart", server, &[]).done();
     }
-    // Until a control client has tried to continue with this unit alone.
-    let status = loop {
-        let status = dev.run(&["cluster", "status", "-o", "json"]).json();
-        if status["term"] != 0 || status["sequencer"]["state"] == "sealed" {
-            break status;
-        }
-    };
+    let alone = dev.run(&["cluster", "rebuild-sequencer"]);
+    alone.refused(3, &["bring back unit-2, unit-3"]);
+    let status = dev.run(&["cluster", "status", "-o", "json"]).json();
     assert_eq!(status["term"], 0, "{status}");
     let issues = status["issues"].as_array().unwrap();
     assert!(

@@ -39,8 +39,8 @@ fn tell_all(dev: &Dev, verb: &str, names: &[&str]) {
 
 /// H62: only the second of three lines survives. A paused unit completes no handshake, so the
 /// writer reaches only the head.
-#[test]
-fn a_resume_appends_exactly_the_lines_that_did_not_survive() {
+#[tokio::test]
+async fn a_resume_appends_exactly_the_lines_that_did_not_survive() {
     for writes in ["writes=parallel", "writes=chain"] {
         let field = Field::new(&[&ONE_CHAIN[..], &["--no-caretaker"]].concat());
         let dev = &field.dev;
@@ -68,8 +68,8 @@ fn a_resume_appends_exactly_the_lines_that_did_not_survive() {
 }
 
 /// H63: the spare serves new positions at once, but the record has one copy until healing.
-#[test]
-fn a_record_on_one_unit_is_acknowledged_only_after_healing() {
+#[tokio::test]
+async fn a_record_on_one_unit_is_acknowledged_only_after_healing() {
     let field = Field::new(&["--chains", "1", "--no-caretaker"]);
     let dev = &field.dev;
     tell_all(dev, "stop", &["unit-1", "unit-3"]);
@@ -162,8 +162,8 @@ async fn paused_units_stay_in_a_chain_that_needs_them() {
 }
 
 /// H66.
-#[test]
-fn commands_that_would_stop_all_appends_are_refused() {
+#[tokio::test]
+async fn commands_that_would_stop_all_appends_are_refused() {
     let field = Field::new(&["--chains", "1"]);
     let dev = &field.dev;
     dev.run(&["cluster", "add", "chain", "unit-4"])
