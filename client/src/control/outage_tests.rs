@@ -191,3 +191,35 @@ async fn a_removed_unit_returns_though_its_witnesses_have_restarted_since() {
         assert_eq!(open(&cluster), ["u-01", "u-02", "u-00"]);
     }
 }
+
+/// P11: the silent unit has the only good copy of a record, so the removed one cannot be emptied.
+#[tokio::test(start_paused = true)]
+async fn a_damaged_unit_is_not_left_alone_in_its_chain() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    dead(&cluster, "u-02");
+    fill_up(&log, 0, 3).await;
+    cluster.heal();
+    dead(&cluster, "u-00");
+    cluster.damage("u-01", 2);
+
+    reconfigure(&log, "a test", None).await.unwrap_err();
+
+    assert_eq!(open(&cluster), ["u-00", "u-01"]);
+}
+
+/// P3 refuses a lower `min-replicas` until the two are trusted, so P11 must not refuse the trust.
+#[tokio::test(start_paused = true)]
+async fn an_admin_can_trust_fewer_units_than_min_replicas() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Admin);
+    done(&log, ChangeRequest::MinReplicas(3)).await;
+    cluster.restart_unit("u-00");
+    cluster.restart_unit("u-01");
+    dead(&cluster, "u-02");
+
+    done(&log, ChangeRequest::ContinueOnTrust).await;
+    done(&log, ChangeRequest::MinReplicas(2)).await;
+
+    fill_up(&log, 0, 1).await;
+}

@@ -28,8 +28,8 @@
 //!   trim point, and have learnt the trimmed streams without a restart since (H39); or if an admin
 //!   gives up all other units that knew those streams.
 //! - P11 No change takes an open chain below `min-replicas`, or further below it, unless an admin
-//!   gives data up, or units that answer can join in the next term. Silent units that stay listed
-//!   serve again the moment they return; removed ones must be emptied first.
+//!   accepts a loss, or units that answer can join in the next term. Silent units that stay
+//!   listed serve again the moment they return; removed ones must be emptied first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -373,11 +373,13 @@ fn check_min_replicas(
     seals: &SealAnswers,
     new: &Layout,
 ) -> Result<(), PlanError> {
-    // No unit is emptied while a listed one is silent: it may hold what that one has.
-    let can_empty = new
-        .units
-        .iter()
-        .all(|it| seals.units.contains_key(&it.identity));
+    if change.trusts_once {
+        // The chain has stopped, and P3 refuses every other change that would get it going.
+        return Ok(());
+    }
+    // No unit is emptied while a listed one is silent or damaged: it may hold the last good copy.
+    let is_sound = |unit| seals.units.contains_key(unit) && !seals.damaged.contains(unit);
+    let can_empty = new.units.iter().map(|unit| &unit.identity).all(is_sound);
     if change.gives_data_up() || new.replica_shortfall() <= change.returning && can_empty {
         return Ok(());
     }
