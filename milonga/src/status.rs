@@ -157,10 +157,15 @@ impl ClusterStatus {
             issues.retain(|issue| !["half-done", "restarted"].contains(&issue.code));
             issues.push(stale);
         }
+        // No term can begin while servers are awaited, so none is advised.
+        let waits = issues
+            .iter()
+            .any(|issue| ["waits", "too-few-units"].contains(&issue.code));
+        issues.retain(|issue| !waits || !["half-done", "restarted"].contains(&issue.code));
         if let Err(error) = &end {
             let fix = if probe.lacks_sequencer() {
                 "start one of the sequencers"
-            } else if probe.needs_new_term() {
+            } else if probe.needs_new_term() && !waits {
                 "wait for a caretaker, or run `milonga cluster rebuild-sequencer`"
             } else {
                 "start the servers named here"

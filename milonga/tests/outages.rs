@@ -117,6 +117,14 @@ async fn a_restarted_cluster_waits_for_the_machine_with_the_newest_records() {
     field
         .names("waits", "chain 0", "heal --trust-restarted`, at the risk")
         .await;
+    let status = field.status();
+    for issue in status["issues"].as_array().unwrap() {
+        let fix = issue["fix"].as_str().unwrap();
+        assert!(
+            !fix.contains("rebuild-sequencer") && !fix.contains("remove unit"),
+            "{issue}"
+        );
+    }
     tell_all(dev, "restart", &machines[1]);
 
     append_patiently(dev, "later");

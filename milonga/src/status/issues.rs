@@ -174,12 +174,7 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
             .chain(closed.iter().map(|it| it.1));
         let without = if chains.any(|chain| chain.units.contains(identity)) {
             "its whole chain is down".to_owned()
-        } else if layout
-            .open_segment()
-            .chains
-            .iter()
-            .any(|chain| chain.units.contains(identity) && !has_witness(layout, probe, chain))
-        {
+        } else if is_awaited(layout, probe, &probed.listed) {
             "its chain waits for it".to_owned()
         } else {
             named(probed, commands)
@@ -335,7 +330,7 @@ fn restarted_cluster(layout: &Layout, probe: &ClusterProbe) -> Option<ClusterIss
 
 fn trust_advice(silent: &str) -> String {
     format!(
-        "start {silent}; or go on without: `milonga cluster heal --trust-restarted`, at the risk that acknowledged records are lost and their positions issued again, if a machine came back with older data"
+        "start {silent}, with the same data as before; or go on without: `milonga cluster heal --trust-restarted`, at the risk that acknowledged records are lost and their positions issued again, if a machine came back with older data"
     )
 }
 
@@ -364,6 +359,17 @@ fn stopped_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
         has_witness(layout, probe, chain).then(|| issue("too-few-units", format!("chain {number}"), text, fix))
     });
     issues.collect()
+}
+
+/// True if the open chain of `unit` cannot simply go on without it.
+fn is_awaited(layout: &Layout, probe: &ClusterProbe, unit: &ServerEntry) -> bool {
+    let chains = &layout.open_segment().chains;
+    let chain = chains.iter().find(|it| it.units.contains(&unit.identity));
+    chain.is_some_and(|chain| {
+        let answering = chain.units.len() - silent_units(layout, probe, chain).len();
+        !has_witness(layout, probe, chain)
+            || answering + layout.spares.len() < layout.settings.needed().into()
+    })
 }
 
 /// True if a unit of `chain` has run since it was listed, and so has all acknowledged records.
