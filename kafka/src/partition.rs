@@ -260,6 +260,13 @@ impl Partition {
         self.producers.offset_of(header)
     }
 
+    /// The position in the log of the batch with `offset`, unless that was deleted.
+    pub(crate) fn position_of(&self, offset: u64) -> Option<Position> {
+        let index = self.batches.partition_point(|it| it.end() <= offset);
+        let batch = self.batches.get(index).filter(|it| it.offset <= offset)?;
+        Some(batch.position)
+    }
+
     /// Producers whose transactions include this partition, and have not ended.
     pub(crate) fn open_producers(&self) -> BTreeSet<i64> {
         self.open.keys().copied().collect()

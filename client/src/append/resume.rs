@@ -61,10 +61,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Unavailable`]: the record is in the log, but may still be lost with one disk.
-    pub(crate) fn await_replicas(
-        &self,
-        position: Position,
-    ) -> BoxFuture<'_, Result<(), Unavailable>> {
+    pub fn await_replicas(&self, position: Position) -> BoxFuture<'_, Result<(), Unavailable>> {
         Box::pin(async move {
             let mut backoff = self.backoff();
             let mut decided = self.layout().await?;

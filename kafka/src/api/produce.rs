@@ -14,6 +14,7 @@ use crate::error::KafkaError;
 use crate::frontend::Frontend;
 use crate::metrics::count_request;
 use crate::open_partition::PartitionHandle;
+use crate::partition::Partition;
 use crate::producers::SendOrder;
 use crate::retries::ConnectionSequences;
 use crate::settings::{CHANGES, batch_limits, replicas_min};
@@ -134,9 +135,18 @@ async fn refuse_unless_stored(
 ) -> PendingOffset {
     let header = BatchHeader::parse(batch).filter(|_| refusal != KafkaError::CorruptBatch);
     let header = header.filter(|it| it.producer >= 0).ok_or(refusal)?;
-    let stored = partition.view.read(|it| it.offset_of(&header)).await?;
+    let original = |it: &Partition| {
+        let offset = it.offset_of(&header)?;
+        Some((offset, it.position_of(offset)))
+    };
+    let (offset, position) = partition.view.read(original).await?.ok_or(refusal)?;
+    if let Some(position) = position {
+        // The retry is not stored, so this acknowledges the copies of the original.
+        let replicated = partition.view.log().await_replicas(position).await;
+        replicated.map_err(|_| KafkaError::TimedOut)?;
+    }
     let (answer, answered) = oneshot::channel();
-    let _ = answer.send(stored.ok_or(refusal));
+    let _ = answer.send(Ok(offset));
     Ok(answered)
 }
 
