@@ -45,7 +45,7 @@ pub async fn check_liveness(workload: &Workload, cluster: &Cluster) {
     let is_checking = AtomicBool::new(true);
     let checks = async {
         check_appends(workload, cluster).await;
-        check_replication(workload, cluster).await;
+        check_replication(workload, cluster, REPLICATION_WITHIN).await;
         is_checking.store(false, Ordering::Relaxed);
     };
     tokio::join!(biased; checks, take_care(&caretaker, || is_checking.load(Ordering::Relaxed)));
@@ -80,7 +80,7 @@ pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
 }
 
 /// Waits until the cluster has as many replicas as its units allow.
-pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster) {
+pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster, within: Duration) {
     let world = &workload.world;
     let began = world.clock().now();
     let (_, log) = connect(workload, cluster, Role::Writer);
@@ -93,7 +93,7 @@ pub(super) async fn check_replication(workload: &Workload, cluster: &Cluster) {
             Err(error) => Some(error.to_string()),
         };
         let Some(why) = lacking else { return };
-        if world.clock().now().since(began) > REPLICATION_WITHIN {
+        if world.clock().now().since(began) > within {
             return world.violation(format!("I19: still under-replicated: {why}"));
         }
         world.clock().sleep(Duration::from_secs(2)).await;
@@ -152,9 +152,13 @@ async fn unused_unit(world: &World, log: &Log, layout: &Layout) -> Option<String
     let is_free = |unit: &&ServerEntry| has_one_chain || layout.unit(unit.identity).is_none();
     let unit = outside.into_iter().find(is_free).filter(|_| lacking > 0)?;
     let kept = control::find_sole_copies(log, APPENDS_WITHIN).await;
+    let reasons: String = kept
+        .iter()
+        .map(|(unit, holds)| format!("; {} {holds}", unit.name))
+        .collect();
     Some(format!(
-        "a chain is short, and {} answers {kept:?} {:?}",
-        unit.name, layout.lost
+        "a chain is short, and {} answers{reasons}",
+        unit.name
     ))
 }
 

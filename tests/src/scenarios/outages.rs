@@ -24,6 +24,8 @@ use crate::sim::{NodeId, Profile, World};
 
 /// Longer than any operation of the clients.
 const QUIET: Duration = Duration::from_secs(30);
+/// Time for two removed units to return, one after the other.
+const REPLICATION_WITHIN: Duration = Duration::from_secs(200);
 
 /// The kinds of outages.
 #[derive(Clone, Copy, Debug)]
@@ -80,12 +82,16 @@ pub fn play_outage(world: World, outage: Outage) -> BoxFuture<'static, ()> {
             Outage::SlowDisk => run.slow_disk().await,
         }
         check_appends(&run.workload, &run.cluster).await;
-        check_replication(&run.workload, &run.cluster).await;
+        check_replication(&run.workload, &run.cluster, REPLICATION_WITHIN).await;
         if matches!(
             outage,
             Outage::TwoUnitsDie | Outage::Pause | Outage::SlowDisk
         ) {
             run.check_no_term_stopped_appends().await;
+        }
+        if world.has_violations() {
+            // The audit would wait for the same cluster again.
+            return;
         }
         run.workload.stop.store(true, Ordering::Relaxed);
         world.clock().sleep(QUIET).await;
@@ -190,7 +196,7 @@ impl OutageRun {
                 self.world.unblock(node, *unit);
             }
             check_appends(&self.workload, &self.cluster).await;
-            check_replication(&self.workload, &self.cluster).await;
+            check_replication(&self.workload, &self.cluster, REPLICATION_WITHIN).await;
             if number == 1 {
                 self.cut_off_at_next_token(node).await;
             }

@@ -8,8 +8,7 @@
 //! H60: the clocks of the sequencers differ, and timestamps do not fall when another one takes
 //! over.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_client::{Entry, Log, Options};
@@ -19,7 +18,6 @@ use milonga_wire::{Position, Role, Span};
 use super::cluster::{Cluster, Shape, log};
 use super::liveness::check_liveness;
 use super::workload::{Client, Workload};
-use crate::history::History;
 use crate::invariants;
 use crate::sim::faults::{flip, pick};
 use crate::sim::{NodeId, Profile, World};
@@ -50,14 +48,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             Ok(cluster) => cluster,
             Err(why) => return world.violation(format!("the cluster does not start: {why}")),
         };
-        let workload = Workload {
-            world: world.clone(),
-            history: History::default(),
-            layout: cluster.layout.clone(),
-            stop: Arc::new(AtomicBool::new(false)),
-            processes: Arc::new(AtomicU64::new(1)),
-            trims: false,
-        };
+        let workload = Workload::new(&world, &cluster.layout, false);
         world.start_faults(profile.network.clone());
         let old_side = world.add_client("old-side", Role::Reader, 0);
         let new_side = world.add_client("new-side", Role::Control, 0);

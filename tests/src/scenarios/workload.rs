@@ -166,7 +166,7 @@ impl Client {
                 0..5 => self.append(1, streams).await,
                 5 => {
                     self.append_input(1 + self.random.below(5), streams, |_| async {})
-                        .await
+                        .await;
                 }
                 // Now and then a batch so large that a stream is walked, not scanned.
                 6..8 if self.random.below(100) == 0 => {

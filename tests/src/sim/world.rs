@@ -534,6 +534,11 @@ impl World {
         self.0.lock().violations.push(text);
     }
 
+    /// True if an invariant has been violated.
+    pub fn has_violations(&self) -> bool {
+        !self.0.lock().violations.is_empty()
+    }
+
     /// Ends every process and the delivery of messages. Returns the violations and the trace.
     pub(super) fn end(&self) -> (Vec<String>, Trace) {
         let nodes = self.0.lock().nodes.len();
