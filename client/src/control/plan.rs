@@ -7,7 +7,7 @@
 //!   - A mirror is opened above what *all* units of a chain hold: the copier writes the rest again,
 //!     and is the only writer there.
 //! - P2 Every unit of the new open segment is sealed in its term.
-//! - P3 A unit leaves a chain only if a sealed one that stays is complete there; or, at an operator's
+//! - P3 A unit leaves a chain only if a sealed one that stays is complete there; or, at an admin's
 //!   risk, if two restarted ones stay. Those may have lost what the missing units hold: a directory
 //!   does not show whether it is the newest.
 //! - P4 An open segment in which nothing was written is replaced, not closed; no segment is empty.
