@@ -18,6 +18,8 @@ use super::workload::{Client, Workload};
 use crate::sim::World;
 
 const APPENDS_WITHIN: Duration = Duration::from_secs(5);
+/// Round trips between regions that come on top: a removed unit returns in two terms and a reset.
+const WIDE_ROUND_TRIPS: u32 = 50;
 /// Removed units return one minute after they answer, and later if they failed repeatedly.
 const REPLICATION_WITHIN: Duration = Duration::from_secs(40 * 60);
 
@@ -51,7 +53,7 @@ pub async fn check_liveness(workload: &Workload, cluster: &Cluster) {
     tokio::join!(biased; checks, take_care(&caretaker, || is_checking.load(Ordering::Relaxed)));
 }
 
-/// Checks that an append to all chains is acknowledged within five seconds from now.
+/// Checks that an append to all chains is acknowledged within five seconds, in one region.
 pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
     let world = &workload.world;
     let began = world.clock().now();
@@ -66,12 +68,16 @@ pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
         process,
         log.with_deadline(Duration::from_secs(1)),
     );
+    let servers = cluster.servers.iter().flatten();
+    let farthest = servers.map(|server| world.distance(*server)).max();
+    let round_trip = 4 * farthest.unwrap_or_default();
+    let limit = APPENDS_WITHIN + WIDE_ROUND_TRIPS * round_trip;
     let mut is_appended = false;
-    while !is_appended && waited() < 4 * APPENDS_WITHIN {
+    while !is_appended && waited() < 4 * limit {
         is_appended = writer.try_append(count).await;
         world.clock().sleep(Duration::from_millis(10)).await;
     }
-    if waited() > APPENDS_WITHIN {
+    if waited() > limit {
         world.violation(format!(
             "I19: no append for {:?} after the faults",
             waited()

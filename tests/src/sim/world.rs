@@ -437,6 +437,11 @@ impl World {
         self.0.lock().node_mut(id).region = (region, far_us);
     }
 
+    /// The time of a message from node `id` to the centre of all regions.
+    pub fn distance(&self, id: NodeId) -> Duration {
+        Duration::from_micros(self.0.lock().node(id).region.1)
+    }
+
     /// Ends [`World::block`].
     pub fn unblock(&self, from: NodeId, to: NodeId) {
         let mut state = self.0.lock();
