@@ -35,7 +35,7 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "etcd",
+        "frontends/etcd",
         &[
             "miniature",
             "milonga-client",
@@ -45,7 +45,7 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
         ],
     ),
     (
-        "kafka",
+        "frontends/kafka",
         &[
             "miniature",
             "milonga-client",
@@ -478,7 +478,7 @@ fn things_have_one_name(file: &File) -> Vec<String> {
     }
     let code = file.code();
     // Kafka's protocol has its own words.
-    let is_foreign = file.path.starts_with("kafka/src/");
+    let is_foreign = file.path.starts_with("frontends/kafka/src/");
     let mut findings = vec![];
     for (index, line) in code.lines().enumerate().filter(|_| !is_foreign) {
         // The Unix epoch is called nothing else.

@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_setting_under_its_support() {
-        let guide = include_str!("../../docs/kafka.md");
+        let guide = include_str!("../../../docs/kafka.md");
         for (name, _, _, support) in SETTINGS {
             let title = match support {
                 Works => "Settings that work",
