@@ -25,15 +25,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use milonga_host::certificates::{
-    Certificate, CertificateError, CertificateSubject, NameAttribute, SCHEME, check_streams,
-    digest, file_error, first_certificate, moment_text, read, read_key,
+    Certificate, CertificateError, CertificateSubject, SCHEME, check_streams, digest, file_error,
+    first_certificate, moment_text, read, read_key,
 };
 use milonga_host::{Clock, Random};
 use milonga_wire::{Caller, ClusterId, Role, ServerName};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SanType,
+    SerialNumber, SignatureAlgorithm,
 };
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::retry_on_intr;
@@ -441,8 +441,8 @@ pub fn sign(
             not_after: moment_text(certificate.not_after),
         });
     }
-    let name = certificate.name_der.clone();
-    let issuer = issuer(certificate, &authority.key)?;
+    let issuer = issuer(authority, &certificate)?;
+    let authority_name = certificate.name_der;
 
     let is_frontend = !caller.role.is_server() && !hosts.is_empty();
     let key = new_key(
@@ -480,7 +480,7 @@ pub fn sign(
     let certificate = params
         .signed_by(&key, &issuer)
         .map_err(CertificateError::not_milonga)?;
-    if Certificate::from_der(certificate.der())?.issuer_der != name {
+    if Certificate::from_der(certificate.der())?.issuer_der != authority_name {
         let why = "the authority's name has an unsupported encoding";
         return Err(CertificateError::not_milonga(why).into());
     }
@@ -490,34 +490,20 @@ pub fn sign(
     })
 }
 
-/// Converts an authority for rcgen. Preserves its name exactly, including its string types:
-/// members find their issuer by it.
-fn issuer(certificate: Certificate, key: &str) -> Result<Issuer<'static, KeyPair>, IssueError> {
-    let key = KeyPair::from_pem(key).map_err(|error| CertificateError::NotPem {
+/// Prepares `authority`, whose parsed certificate is `certificate`, for signing.
+fn issuer(
+    authority: &CertificatePair,
+    certificate: &Certificate,
+) -> Result<Issuer<'static, KeyPair>, IssueError> {
+    let key = KeyPair::from_pem(&authority.key).map_err(|error| CertificateError::NotPem {
         expected: "private key",
         why: error.to_string(),
     })?;
     if key.subject_public_key_info() != certificate.public_key {
         return Err(IssueError::KeyMismatch);
     }
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    for NameAttribute { kind, tag, text } in certificate.name {
-        let value = match tag {
-            0x0c => Ok(DnValue::Utf8String(text)),
-            0x13 => text.as_str().try_into().map(DnValue::PrintableString),
-            0x16 => text.as_str().try_into().map(DnValue::Ia5String),
-            _ => Err(rcgen::Error::CouldNotParseCertificate), // Obsolete string types.
-        };
-        let kind = DnType::CustomDnType(kind);
-        params
-            .distinguished_name
-            .push(kind, value.map_err(CertificateError::not_milonga)?);
-    }
-    if let Some(id) = certificate.key_id {
-        params.key_identifier_method = KeyIdMethod::PreSpecified(id);
-    }
-    Ok(Issuer::new(params, key))
+    let der = first_certificate(&authority.certificate)?;
+    Ok(Issuer::from_ca_cert_der(&der, key).map_err(CertificateError::not_milonga)?)
 }
 
 fn new_key(kind: &'static SignatureAlgorithm) -> KeyPair {
@@ -525,11 +511,31 @@ fn new_key(kind: &'static SignatureAlgorithm) -> KeyPair {
     if !key.is_compatible(&PKCS_ED25519) {
         return key;
     }
-    // OpenSSL and BoringSSL read Ed25519 keys in the first version of PKCS #8 only, without the
-    // public key at the end: another length, and version 0 instead of 1.
-    let private = &key.serialize_der()[5..48];
-    let first = [&[0x30, 0x2e, 0x02, 0x01, 0x00], private].concat();
-    KeyPair::try_from(first).expect("the same key")
+    let der = without_public_key(&key.serialize_der()).expect("rcgen writes PKCS #8");
+    KeyPair::try_from(der).expect("it is the same key")
+}
+
+/// Rewrites a private key in the first version of PKCS #8, which has no public key at its end.
+/// OpenSSL and `BoringSSL` read Ed25519 keys in that version only.
+///
+/// Source: RFC 5958, "Asymmetric Key Package CMS Content Type".
+fn without_public_key(pkcs8: &[u8]) -> yasna::ASN1Result<Vec<u8>> {
+    let (algorithm, private_key) = yasna::parse_der(pkcs8, |key| {
+        key.read_sequence(|fields| {
+            let _version = fields.next().read_u8()?;
+            let algorithm = fields.next().read_der()?;
+            let private_key = fields.next().read_bytes()?;
+            let _public_key = fields.next().read_der()?;
+            Ok((algorithm, private_key))
+        })
+    })?;
+    Ok(yasna::construct_der(|key| {
+        key.write_sequence(|fields| {
+            fields.next().write_u8(0);
+            fields.next().write_der(&algorithm);
+            fields.next().write_bytes(&private_key);
+        });
+    }))
 }
 
 /// Unique serial number of 16 bytes, positive in DER.
@@ -728,7 +734,7 @@ mod tests {
         (params.not_before, params.not_after) = VALID.bounds().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let mut own = named("ours");
-        let printable = DnValue::PrintableString("Example and Sons".try_into().unwrap());
+        let printable = rcgen::DnValue::PrintableString("Example and Sons".try_into().unwrap());
         own.push(DnType::OrganizationName, printable);
         params.distinguished_name = own;
         params.subject_alt_names = vec![uri(&format!("{SCHEME}{cluster}"))];
@@ -916,7 +922,7 @@ mod tests {
         use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let authority = authority(1);
         let certificate = Certificate::from_pem(&authority.certificate).unwrap();
-        let issuer = issuer(certificate, &authority.key).unwrap();
+        let issuer = issuer(&authority, &certificate).unwrap();
         let is_loaded = |algorithm, usages: &[ExtendedKeyUsagePurpose]| {
             let key = new_key(algorithm);
             let member = format!("{SCHEME}{}/server/unit-1", ClusterId([1; 16]));
