@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::image::{ImageError, ImageReader, ImageWriter};
-use crate::part::{ObjectPart, PartVersion};
+use crate::transaction::part::{ObjectPart, PartVersion};
 
 /// A deterministic state machine. Its default is the state before the first update.
 ///

@@ -105,7 +105,7 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
 const PURE: [&str; 3] = [
     "wire/src/",
     "logunit/src/unit/",
-    "client/src/control/plan.rs",
+    "client/src/control/change/plan.rs",
 ];
 
 /// Code that runs on simulated machines as well as on real ones.

@@ -1,6 +1,6 @@
 //! Layouts: the units that hold each position in a term, and the proof that a layout was decided.
 //!
-//! Pure data and look-ups. Clients compute the next layout (`milonga-client`, `control/plan.rs`);
+//! Pure data and look-ups. Clients compute the next layout (`milonga-client`, `control/change/plan.rs`);
 //! layout servers decide it (`acceptor.rs`).
 //!
 //! - L1 Segments are in order, none is empty, they cover every position from 0 and only the last is

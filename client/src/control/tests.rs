@@ -9,20 +9,20 @@ use milonga_wire::{
     ServerEntry, Span, UnitRequest,
 };
 
-use super::maintenance::maintain;
-use super::*;
 use crate::cluster::options::Options;
+use crate::control::health::maintenance::maintain;
+use crate::control::*;
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once, rebuild};
 
-pub(super) async fn fill_up(log: &Log, from: u8, to: u8) {
+pub(crate) async fn fill_up(log: &Log, from: u8, to: u8) {
     for number in from..to {
         log.append(vec![number]).await.unwrap();
     }
 }
 
 /// The records of the whole log, in order.
-pub(super) async fn records(log: &Log) -> Vec<Bytes> {
+pub(crate) async fn records(log: &Log) -> Vec<Bytes> {
     let all = Span::new(Position::FIRST, Position(u64::MAX));
     let entries = log.read_range(all).await.unwrap();
     entries
@@ -31,16 +31,16 @@ pub(super) async fn records(log: &Log) -> Vec<Bytes> {
         .collect()
 }
 
-pub(super) fn numbers(to: u8) -> Vec<Bytes> {
+pub(crate) fn numbers(to: u8) -> Vec<Bytes> {
     (0..to).map(|number| Bytes::from(vec![number])).collect()
 }
 
-pub(super) fn dead(cluster: &Cluster, name: &str) {
+pub(crate) fn dead(cluster: &Cluster, name: &str) {
     let name = name.to_owned();
     cluster.rule(move |server, _| (server == name).then_some(Fault::Down));
 }
 
-pub(super) fn open(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn open(cluster: &Cluster) -> Vec<String> {
     let layout = cluster.layout();
     let chain = &layout.open_segment().chains[0];
     layout
@@ -49,7 +49,7 @@ pub(super) fn open(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-pub(super) async fn with_spare(cluster: &Cluster) -> (Log, ServerEntry) {
+pub(crate) async fn with_spare(cluster: &Cluster) -> (Log, ServerEntry) {
     let log = cluster.client(Role::Control);
     let spare = cluster.add_unit("s-0");
     let ready = LayoutEdit {

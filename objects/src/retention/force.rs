@@ -191,9 +191,9 @@ mod tests {
     use milonga_wire::{Refusal, Request, Role, UnitRequest};
 
     use super::*;
-    use crate::any_object::ObjectKind;
     use crate::counter::CounterState;
     use crate::cursors::CursorCondition;
+    use crate::replay::any_object::ObjectKind;
     use crate::retention::RetentionTask;
     use crate::testing::{Cluster, Fault};
     use crate::{Counter, Cursors, Map, Objects};

@@ -9,13 +9,13 @@ use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink};
 use serde::Serialize;
 
 use super::{RetentionPolicy, RetentionState};
-use crate::any_object::ObjectKind;
 use crate::codec::{ObjectId, ROLL_BACK_WINDOW, SnapshotManifest};
 use crate::cursors::CursorsState;
 use crate::directory::{DirectoryEntry, DirectoryState};
 use crate::error::{DecideError, OpenError, PlayError};
 use crate::lock::LockError;
-use crate::playback::read_stream;
+use crate::replay::any_object::ObjectKind;
+use crate::replay::record_feed::read_stream;
 use crate::snapshot;
 use crate::{Cursors, Object, Objects, SnapshotError};
 

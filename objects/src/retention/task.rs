@@ -15,7 +15,7 @@ use super::{
     RetentionUpdate, TimedEnd, TrimResult,
 };
 use crate::metrics::retention_blocked;
-use crate::observed_leases::ObservedLeases;
+use crate::types::observed_leases::ObservedLeases;
 use crate::{Object, Objects, PlayError};
 
 /// Shortest interval between two rounds.

@@ -6,15 +6,15 @@ use milonga_wire::{Request, Role, Span, Term, UnitRequest};
 use miniature::Slot;
 
 use super::*;
-use crate::any_object::ObjectKind;
 use crate::counter::CounterState;
 use crate::cursors::CursorCondition;
 use crate::cursors::CursorsState;
 use crate::directory::DirectoryState;
 use crate::map::MapState;
 use crate::queue::QueueState;
+use crate::replay::any_object::ObjectKind;
 use crate::testing::{Cluster, Fault, Gate};
-use crate::transact::tests::{append_untold, value};
+use crate::transaction::commit::tests::{append_untold, value};
 use crate::{
     Counter, Cursors, ImageError, ImageReader, ImageWriter, Lock, Map, PlayError, Queue, codec,
     snapshot,

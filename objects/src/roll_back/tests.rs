@@ -7,7 +7,7 @@ use super::*;
 use crate::codec::{ObjectRecord, ROLL_BACK_WINDOW, decode};
 use crate::directory::DirectoryState;
 use crate::testing::{Cluster, Fault};
-use crate::transact::tests::{move_one, value};
+use crate::transaction::commit::tests::{move_one, value};
 use crate::{Counter, Map, Object, retention};
 
 /// Several objects are reset at once, to any position, and restored again. Later replicas agree.
