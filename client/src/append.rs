@@ -67,12 +67,15 @@ impl Log {
         Ok(appended)
     }
 
-    /// [`Log::append_batch`]. The first of several appends that shared a batch also gets all of it,
-    /// if all of it is in the log.
+    /// Like [`Log::append_batch`], and also returns the records of appends that went with this one.
+    ///
+    /// Small concurrent appends to the same streams are written as one batch. If all of that batch
+    /// is in the log, its first append gets it as a [`SharedBatch`](crate::SharedBatch), and the
+    /// others get `None`. A process that also replays these streams can then apply the records
+    /// without reading them back.
     ///
     /// # Errors
-    /// [`AppendError`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// [`AppendError`], which says whether the records may be in the log.
     pub async fn append_shared(&self, records: &[Bytes], streams: &[StreamId]) -> SharedOutcome {
         check_records(records, streams)?;
         if batcher::is_batchable(records) && self.calls.trace.is_none() && !self.calls.uses_reserve
@@ -83,12 +86,13 @@ impl Log {
         Ok((appended.await?, None))
     }
 
-    /// [`Log::append_batch`], but the records keep their order, as those of a
-    /// [`Producer`](crate::Producer) do. Shares no token with other appends.
+    /// Like [`Log::append_batch`], but the records keep their order if some of them must be written
+    /// again, as those of a [`Producer`](crate::Producer) do.
+    ///
+    /// The call shares no batch with concurrent appends, so many small calls are slower.
     ///
     /// # Errors
-    /// [`AppendError`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// [`AppendError`], which says whether the records may be in the log.
     pub async fn append_in_order(
         &self,
         records: &[Bytes],

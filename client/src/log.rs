@@ -209,26 +209,32 @@ impl Log {
     }
 
     /// The network, clock, randomness and tasks that this client uses.
-    #[doc(hidden)] // For the crates beside this one.
+    ///
+    /// Code that builds on the log can take its time and start its tasks here, in place of calling
+    /// the operating system or tokio. It then also runs in a deterministic simulation.
     pub fn host(&self) -> &Host {
         &self.shared.host
     }
 
-    /// The identity and role in this client's certificate.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The name and role in this client's certificate, and the streams that it is limited to.
+    ///
+    /// Servers check each request against them. With [`Caller::may`], a program can skip work that
+    /// would be refused.
     pub fn caller(&self) -> &Caller {
         &self.shared.caller
     }
 
-    /// True if the cluster is a mirror, as far as this client knows: it takes no appends.
-    #[doc(hidden)] // For the crates beside this one.
+    /// True if the cluster is a mirror of another one, and so takes no appends.
+    ///
+    /// This asks no server. It is false until the client has learnt a layout, so call
+    /// [`Log::layout`] first if this is the client's first operation.
     pub fn is_mirror(&self) -> bool {
         let known = self.shared.layouts.known();
         known.is_some_and(|known| known.layout.settings.is_mirror())
     }
 
-    /// The session in the stamps of this client's appends.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The random identifier that this client and its clones put into the [`Stamp`](crate::Stamp)
+    /// of each record. A reader can recognise its own records by it. Each new client has another.
     pub fn session(&self) -> Session {
         self.shared.session
     }
@@ -271,9 +277,11 @@ impl Log {
 
     /// Reads the newest decided layout from a majority of the layout servers.
     ///
+    /// Unlike [`Log::layout`], this always costs a round trip. Appends and reads do not need it,
+    /// since servers tell them of a newer layout. It is for programs that show or change a cluster.
+    ///
     /// # Errors
     /// [`Unavailable`] if the deadline passes without a majority.
-    #[doc(hidden)] // For the crates beside this one.
     pub fn newest_layout(&self) -> BoxFuture<'_, Result<Arc<DecidedLayout>, Unavailable>> {
         Box::pin(async move {
             let mut backoff = self.backoff();
@@ -289,9 +297,10 @@ impl Log {
         })
     }
 
-    /// The decided layout of `term`, if a majority of the layout servers answers and one of those
-    /// knows it.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The layout that was decided for `term`, which may have ended long ago.
+    ///
+    /// Asks the layout servers once. `None` proves nothing: the term may be undecided or forgotten,
+    /// or fewer than a majority may have answered.
     pub fn layout_of(&self, term: Term) -> BoxFuture<'_, Option<DecidedLayout>> {
         Box::pin(async move { self.shared.layouts.decided_at(term).await.ok()? })
     }

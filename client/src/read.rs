@@ -97,13 +97,14 @@ impl Log {
         }
     }
 
-    /// Reads each of `positions`, which ascend and lie below a confirmed end. Uses as few calls as
-    /// possible, to all chains at once. Entries that are not on their whole chain are resolved
-    /// afterwards.
+    /// Reads scattered positions, such as those from an index, and returns one entry for each.
+    ///
+    /// `positions` must ascend, and lie below an end that [`Log::end`] has returned. All chains are
+    /// asked at once, in as few calls as possible. Holes and partial writes are resolved as by
+    /// [`Log::read`]. All entries are held in memory, so ask for large ones in portions.
     ///
     /// # Errors
-    /// [`Unavailable`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// [`Unavailable`]. The call can be repeated.
     pub async fn read_each(&self, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
         self.read_first(positions, usize::MAX).await
     }

@@ -70,11 +70,11 @@ impl Log {
         })
     }
 
-    /// Fails as [`Log::trim`] would, but deletes nothing.
+    /// Checks that [`Log::trim`] to `to` would succeed now, and deletes nothing. Call it before
+    /// work that only makes sense if the trim follows. Like a trim, it fills holes below `to`.
     ///
     /// # Errors
-    /// [`TrimError`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// The [`TrimError`] that the trim would return.
     pub fn check_trim(&self, to: Position) -> BoxFuture<'_, Result<(), TrimError>> {
         Box::pin(async move {
             let end = self.end().await?.counter;
@@ -163,7 +163,6 @@ impl Log {
     ///
     /// # Errors
     /// [`Unavailable`].
-    #[doc(hidden)] // For the crates beside this one.
     pub fn watermark(&self) -> BoxFuture<'_, Result<Position, Unavailable>> {
         Box::pin(self.retry(move |newest| async move { self.watermark_in(&newest.layout).await }))
     }

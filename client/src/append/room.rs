@@ -11,18 +11,21 @@ use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 
 impl Log {
-    /// The same client, with access to the reserved space of full units (3.8). For records that
-    /// must be written before the log can be trimmed.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The same client, with access to the space that units keep in reserve when their disks fill.
+    ///
+    /// Use it only for records that must be written before the log can be trimmed, such as
+    /// snapshots. Other records would use up the space that is needed to get out of a full disk.
+    /// The rule is 3.8 in `docs/protocol.md`.
     pub fn with_reserve(&self) -> Self {
         let mut log = self.clone();
         Arc::make_mut(&mut log.calls).uses_reserve = true;
         log
     }
 
-    /// True if this client has found a full disk in a chain for new positions, and it is still
-    /// full.
-    #[doc(hidden)] // For the crates beside this one.
+    /// True if a unit for new records has refused this client for lack of space, and is still full.
+    ///
+    /// A caller can use this to put off writes that can wait. False does not promise space: only
+    /// units that refused earlier are asked.
     pub async fn has_full_unit(&self) -> bool {
         let Some(newest) = self.shared.layouts.known() else {
             return false;

@@ -148,11 +148,11 @@ impl Follower {
         Ok(round.transpose()?.and_then(entries))
     }
 
-    /// The next entries, at least one: those that a single read found.
+    /// Waits for the next entry like [`Follower::next`], and returns it with all later ones that
+    /// have arrived already. This suits callers that work in batches.
     ///
     /// # Errors
     /// As [`Follower::next`].
-    #[doc(hidden)] // For the crates beside this one.
     pub async fn next_some(&mut self) -> Result<Vec<Entry>, Unavailable> {
         let mut some = vec![self.next().await?];
         some.extend(self.ready.drain(..));
