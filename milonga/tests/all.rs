@@ -28,10 +28,13 @@ mod moved;
 mod network;
 mod observers;
 mod outages;
+mod own_object;
 mod quotas;
 mod readiness;
 mod regions;
 mod retention;
+#[path = "../../objects/examples/cinema/seats.rs"]
+mod seats;
 mod signals;
 mod support;
 mod upgrade;
