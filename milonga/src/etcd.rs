@@ -24,6 +24,7 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
+use milonga_frontend_server::registry::{FrontEndRow, keep_listed};
 use milonga_host::Clock;
 use milonga_objects::Objects;
 use serde_json::json;
@@ -35,7 +36,6 @@ use crate::client_listener::{ClientListener, EncryptionOptions, serve_while_trus
 use crate::client_thread::ClientThread;
 use crate::dashboard::is_this_machine;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends::{FrontEndRow, keep_listed};
 use crate::local_path::local_path;
 use crate::log_api::LogApi;
 use crate::serve::admin::MetricsRegistry;
@@ -213,6 +213,14 @@ impl EtcdServer {
             () = served => Ok(()),
         }
     }
+}
+
+/// Objects that can write snapshots of etcd's keyspaces, too. Those of Kafka's partitions would
+/// free nothing: only their front end moves or deletes old batches.
+pub(crate) fn with_keyspaces(log: &Log) -> Objects {
+    let objects = Objects::new(log);
+    Frontend::register(&objects);
+    objects
 }
 
 /// Serves every connection. `axum::serve` would allow 200 streams on each.

@@ -9,6 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use futures_util::stream::{StreamExt, try_unfold};
 use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdChange, KeyChanges};
+use milonga_frontend_server::registry::{FrontEndRow, keep_listed, largest_lags};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Clock};
 use milonga_kafka::{
@@ -22,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 use crate::client_listener::{ClientListener, EncryptionOptions, serve_while_trusted};
 use crate::etcd::KEYSPACE;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends::{FrontEndRow, keep_listed, largest_lags};
 
 /// Default namespace of topics.
 pub(crate) const TOPICS: &str = "kafka";

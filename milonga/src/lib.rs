@@ -25,7 +25,6 @@ mod dev;
 mod entry;
 mod etcd;
 mod failure;
-mod front_ends;
 mod history;
 mod kafka;
 mod local_path;

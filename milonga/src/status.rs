@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
 use milonga_client::{Log, control};
+use milonga_frontend_server::registry::FrontEndRow;
 use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, Spread};
 use serde::Serialize;
 
@@ -16,7 +17,6 @@ use self::issues::{
     shared_places, stale_layouts, unemptied_unit, unissued_writes, wrong_clocks,
 };
 use crate::failure::Outcome;
-use crate::front_ends::FrontEndRow;
 use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use milonga_client::Log;
+use milonga_frontend_server::registry::FrontEndList;
 use milonga_host::Moment;
 use milonga_objects::{Cursors, Objects};
 use serde::Serialize;
@@ -13,7 +14,6 @@ use tokio::sync::watch;
 
 use crate::connect::ClusterAccess;
 use crate::failure::Outcome;
-use crate::front_ends::FrontEndList;
 use crate::history::{self, PastLayout};
 use crate::probe::ServerMetrics;
 use crate::status::ClusterStatus;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Packages of the workspace that each package may name, in any section of dependencies.
-const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
+const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "deploy/bench/compare",
         &["milonga-client", "milonga-objects"],
@@ -34,6 +34,7 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
             "milonga-wire",
         ],
     ),
+    ("frontends/server", &["milonga-objects"]),
     (
         "frontends/etcd",
         &[
@@ -60,6 +61,7 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
             "milonga-certs",
             "milonga-client",
             "milonga-etcd",
+            "milonga-frontend-server",
             "milonga-host",
             "milonga-kafka",
             "milonga-layout",
@@ -622,7 +624,10 @@ fn listed_places_exist(files: &[File]) -> Vec<String> {
         &TIME_AND_CHANCE,
     ]
     .concat();
-    let packages = MAY_DEPEND_ON.map(|(folder, _)| format!("{folder}/Cargo.toml"));
+    let packages: Vec<_> = MAY_DEPEND_ON
+        .iter()
+        .map(|(folder, _)| format!("{folder}/Cargo.toml"))
+        .collect();
     let places = places
         .into_iter()
         .chain(packages.iter().map(String::as_str));

@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use milonga_client::Position;
+use milonga_frontend_server::registry;
 use milonga_kafka::Frontend;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::directory::INTERNAL_PREFIX;
@@ -12,7 +13,6 @@ use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends;
 use crate::output::{notice, printed};
 
 #[derive(Debug, clap::Args)]
@@ -134,7 +134,7 @@ pub(super) async fn open_user_object<O: Object>(objects: &Objects, name: &str) -
 async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
     let own = [
         (SNAPSHOT_LOCK, LockState::KIND),
-        (front_ends::LIST, MapState::KIND),
+        (registry::LIST, MapState::KIND),
     ];
     if let Some((_, kind)) = own.into_iter().find(|(own, _)| *own == name)
         && objects

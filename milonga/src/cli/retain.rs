@@ -5,8 +5,8 @@ use milonga_wire::Position;
 
 use super::context::CommandContext;
 use super::log::{SNAPSHOTS_HINT, print_trim};
+use crate::etcd::with_keyspaces;
 use crate::failure::Outcome;
-use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
 use crate::size::parse_size;
 

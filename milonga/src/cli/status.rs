@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use indicatif::BinaryBytes;
 use milonga_client::Position;
+use milonga_frontend_server::registry::{FrontEndList, total_lag};
 use milonga_objects::{Objects, RetentionPolicy};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends::{FrontEndList, total_lag};
 use crate::output::{json, line, or_dash, table, with_former_keys};
 use crate::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
 

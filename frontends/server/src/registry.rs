@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
-use milonga_client::Log;
 use milonga_objects::{Keys, Map, Objects};
 use serde::{Deserialize, Serialize};
 
-/// Name of that map.
-pub(crate) const LIST: &str = "milonga/front-ends";
+/// The name of the map that holds the list.
+pub const LIST: &str = "milonga/front-ends";
 /// Time after which a silent front end is no longer listed.
 const LIFETIME: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -20,17 +19,17 @@ const GROUPS_MAX: usize = 100;
 
 /// A front end, as it describes itself.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct FrontEndRow {
+pub struct FrontEndRow {
     /// `etcd` or `kafka`.
-    pub(crate) protocol: String,
+    pub protocol: String,
     /// Advertised address.
-    pub(crate) address: String,
+    pub address: String,
     /// Lag in records of the consumer groups that have most, in this front end's partitions.
-    pub(crate) lag: BTreeMap<String, u64>,
+    pub lag: BTreeMap<String, u64>,
 }
 
 /// Lists a front end for as long as it is polled.
-pub(crate) async fn keep_listed(objects: Objects, describe: impl Fn() -> FrontEndRow) {
+pub async fn keep_listed(objects: Objects, describe: impl Fn() -> FrontEndRow) {
     loop {
         if let Err(why) = list(&objects, &describe).await {
             tracing::debug!(%why, "the front end is not listed");
@@ -58,13 +57,14 @@ async fn list(objects: &Objects, describe: impl Fn() -> FrontEndRow) -> Result<(
 }
 
 /// A reusable reader of the list.
-pub(crate) struct FrontEndList {
+pub struct FrontEndList {
     objects: Objects,
     map: Option<Map>,
 }
 
 impl FrontEndList {
-    pub(crate) fn new(objects: &Objects) -> Self {
+    /// Creates a reader. It sends nothing until the first read, and never creates the list.
+    pub fn new(objects: &Objects) -> Self {
         Self {
             objects: objects.clone(),
             map: None,
@@ -72,7 +72,7 @@ impl FrontEndList {
     }
 
     /// All front ends that run; none if the log cannot be read.
-    pub(crate) async fn read(&mut self) -> Vec<FrontEndRow> {
+    pub async fn read(&mut self) -> Vec<FrontEndRow> {
         if self.map.is_none() {
             self.map = self.objects.find(LIST).await.ok().flatten();
         }
@@ -86,28 +86,20 @@ impl FrontEndList {
     }
 }
 
-/// The [`GROUPS_MAX`] groups with most lag.
-pub(crate) fn largest_lags(all: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+/// Keeps the hundred groups with most lag, so that a row fits in a record.
+pub fn largest_lags(all: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let mut all: Vec<_> = all.into_iter().collect();
     all.sort_by_key(|(_, lag)| std::cmp::Reverse(*lag));
     all.into_iter().take(GROUPS_MAX).collect()
 }
 
 /// Lag of each consumer group, summed over all front ends.
-pub(crate) fn total_lag(front_ends: &[FrontEndRow]) -> BTreeMap<&str, u64> {
+pub fn total_lag(front_ends: &[FrontEndRow]) -> BTreeMap<&str, u64> {
     let mut total = BTreeMap::new();
     for (group, lag) in front_ends.iter().flat_map(|front_end| &front_end.lag) {
         *total.entry(group.as_str()).or_default() += lag;
     }
     total
-}
-
-/// Objects that can write snapshots of etcd's keyspaces, too. Those of Kafka's partitions would
-/// free nothing: only their front end moves or deletes old batches.
-pub(crate) fn with_keyspaces(log: &Log) -> Objects {
-    let objects = Objects::new(log);
-    milonga_etcd::Frontend::register(&objects);
-    objects
 }
 
 #[cfg(test)]

@@ -1,0 +1,3 @@
+//! The parts that all front ends share, whatever their protocol.
+
+pub mod registry;
