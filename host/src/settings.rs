@@ -16,12 +16,6 @@ use toml::{Table, Value};
 
 use crate::CredentialFiles;
 
-/// Former names of keys, accepted for one more version, and their present ones.
-const FORMER_KEYS: [(&str, &str); 2] = [
-    ("opinion-ms", "probe-timeout-ms"),
-    ("steady-ms", "return-after-ms"),
-];
-
 /// Invalid settings: all problems on one line, with the file and its lines.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
@@ -45,17 +39,12 @@ impl SettingsReader {
     /// # Errors
     /// The text is not TOML.
     pub fn new(path: &Path, text: String, flags: Table) -> Result<Self, InvalidSettings> {
-        let mut file: Table = text.parse().map_err(|error: toml::de::Error| {
+        let file: Table = text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.unwrap_or_default().matches('\n').count() + 1;
             let why = error.message().replace('\n', " ");
             InvalidSettings(format!("{}: line {line}: {why}", path.display()))
         })?;
-        for (former, key) in FORMER_KEYS {
-            if let Some(value) = file.remove(former) {
-                file.entry(key).or_insert(value);
-            }
-        }
         Ok(Self {
             path: path.to_owned(),
             text,
@@ -303,13 +292,6 @@ certs = "certs"
             "{why}"
         );
         why
-    }
-
-    /// Files of the last version must not keep a server from starting.
-    #[test]
-    fn a_key_is_found_under_its_former_name() {
-        let read = |keys: &mut SettingsReader| keys.number::<u32>("return-after-ms", 1..=9);
-        assert_eq!(reader("steady-ms = 7", "").unwrap().read(read), Ok(Some(7)));
     }
 
     #[test]

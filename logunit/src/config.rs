@@ -42,8 +42,6 @@ pub struct ScrubOptions {
 impl UnitConfig {
     /// Reads the keys of a log unit.
     pub fn read(keys: &mut SettingsReader) -> Self {
-        // Accepted for one more version: files are not mapped any more.
-        keys.switch("map");
         let entry_bytes = keys.number("entry-bytes-max", 1..=ENTRY_BYTES_MAX as u64);
         let queue_bytes = keys.number("queue-bytes-max", FRAME_BYTES_MAX as u64..=4 << 30);
         let file_bytes = keys.number("file-bytes", 2 * FRAME_BYTES_MAX as u64..=4 << 30);

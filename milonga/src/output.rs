@@ -2,7 +2,6 @@
 //! stderr.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -73,28 +72,6 @@ macro_rules! printed {
     }};
 }
 pub(crate) use printed;
-
-/// `object`, with renamed keys under their former names, too. Scripts may use those for one more
-/// version.
-pub(crate) fn with_former_keys(object: impl Serialize) -> impl Serialize {
-    const FORMER_KEYS: [(&str, &str); 3] = [
-        ("settled", "watermark"),
-        ("left", "removed"),
-        ("settled_read_ms", "replica_read_ms"),
-    ];
-    #[derive(Serialize)]
-    struct Aliased<T> {
-        #[serde(flatten)]
-        object: T,
-        #[serde(flatten)]
-        former: BTreeMap<&'static str, serde_json::Value>,
-    }
-    let keys = serde_json::to_value(&object).unwrap_or_default();
-    let former = FORMER_KEYS.iter();
-    let former = former.filter_map(|(former, key)| Some((*former, keys.get(key)?.clone())));
-    let former = former.collect();
-    Aliased { object, former }
-}
 
 /// Formats a table without borders.
 pub(crate) fn table(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {

@@ -128,7 +128,7 @@ async fn a_unit_that_takes_seconds_to_restart_keeps_its_place() {
         json!(["unit-1", "unit-2"]),
         "{status}"
     );
-    assert_eq!(status["left"], json!([]));
+    assert_eq!(status["removed"], json!([]));
 }
 
 /// PAR-13.

@@ -143,16 +143,13 @@ const BANNED: &str = "whoever, nobody, somebody, everybody, mend, mends, mended,
     settling, piece, pieces, figure, figures, keeper, keepers, lamed, anew, by hand, in good order, \
     in good earnest, process start, for ever, for good";
 
-/// Texts with a banned word that stay: former names, stored ones, and those of others.
-const NOT_BANNED: [&str; 8] = [
-    "opinion-ms",
+/// Texts with a banned word that stay: stored names, and those of others.
+const NOT_BANNED: &[&str] = &[
     "milonga_layout_opinions_total",
-    "\"settled",
     "milonga/keeper",
     "ZooKeeper",
     "BookKeeper",
     "process_start_time",
-    ".ci/figures",
 ];
 
 /// A file of the repository.

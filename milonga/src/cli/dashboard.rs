@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::context::CommandContext;
 use crate::dashboard;
 use crate::failure::{Failure, Outcome};
-use crate::output::{json, printed, with_former_keys};
+use crate::output::{json, printed};
 use crate::watch::{ClusterView, Watcher};
 
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ impl DashboardArguments {
         })?;
         let address = listener.local_addr().unwrap_or(self.listen);
         let mut watcher = Watcher::new(&context.cluster)?;
-        let shown = |view: ClusterView| Arc::from(json(&with_former_keys(view)));
+        let shown = |view: ClusterView| Arc::from(json(&view));
         let (newest, views) = watch::channel(shown(watcher.observe().await));
         let url = format!("http://{address}/");
         let text = || format!("the dashboard is at {url}");

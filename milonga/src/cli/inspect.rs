@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::local_path::local_path;
-use crate::output::{json, line, or_dash, table, with_former_keys};
+use crate::output::{json, line, or_dash, table};
 use crate::serve::ServerRole;
 
 #[derive(Debug, clap::Args)]
@@ -93,9 +93,7 @@ impl InspectArguments {
             role: ServerRole::LogUnit,
             report: &report,
         };
-        context
-            .output
-            .one(&with_former_keys(&unit), || format_unit(&report))?;
+        context.output.one(&unit, || format_unit(&report))?;
         self.check_violations(
             report.violations.len(),
             "repair a log unit with `milonga cluster repair`, a backup with `milonga cluster backup --verify`",

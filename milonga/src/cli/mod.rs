@@ -14,7 +14,6 @@ mod dev;
 mod encoding;
 mod etcd;
 mod explain;
-mod former;
 mod genesis;
 mod input;
 mod inspect;
@@ -36,7 +35,6 @@ mod servers;
 mod status;
 mod verify;
 
-use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -52,7 +50,6 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use self::context::{CommandContext, block_on};
-use self::former::replace_former;
 use crate::bench::{Benchmark, NodeArgs};
 use crate::connect::ClusterAccess;
 use crate::etcd::EtcdOptions;
@@ -203,13 +200,10 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
     /// Lists, rolls back and removes named objects.
     Object(object::ObjectCommand),
     /// Writes due snapshots and trims the log.
-    #[command(hide = true, alias = "keep")]
+    #[command(hide = true)]
     Retain(retain::RetainCommand),
     /// Explains a term, a position, an aborted transaction or a server.
     Explain(explain::ExplainArguments),
-    /// Runs `cluster status`. Accepted for one more version.
-    #[command(hide = true, after_help = "Example: milonga cluster status")]
-    Top,
     /// Serves a web page with live cluster status.
     Dashboard(dashboard::DashboardArguments),
     /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
@@ -250,16 +244,9 @@ fn has_escape_arguments() -> bool {
     })
 }
 
-fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(args).or_else(|error| match replace_former(args, &error) {
-        Some(args) => Cli::try_parse_from(args),
-        None => Err(error),
-    })
-}
-
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let cli = match parse(&std::env::args_os().collect::<Vec<_>>()) {
+    let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         // Clap quotes the arguments, which may hold escape sequences from elsewhere.
         Err(error) if error.use_stderr() && has_escape_arguments() => {
@@ -313,7 +300,6 @@ fn run(cli: Cli) -> Outcome {
         Command::Object(object) => block_on(&context, object.run(&context)),
         Command::Retain(retain) => block_on(&context, retain.run(&context)),
         Command::Explain(explain) => block_on(&context, explain.run(&context)),
-        Command::Top => block_on(&context, status::run(&context, false)),
         Command::Dashboard(dashboard) => block_on(&context, dashboard.run(&context)),
         Command::Etcd(options) => block_on(&context, etcd::run(&context, options)),
         Command::Kafka(options) => block_on(&context, kafka::run(&context, options)),
@@ -374,34 +360,6 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Scripts written for the last version go on working.
-    #[test]
-    fn former_names_are_read_as_the_present_ones() {
-        for (former, present) in [
-            ("add-unit --plan 0 a:1", "add unit --plan 0 a:1"),
-            ("add-chain a:1,b:1", "add chain a:1,b:1"),
-            ("add-spare a:1", "add spare a:1"),
-            ("add-standby a:1", "add standby a:1"),
-            ("drain u", "remove unit u"),
-            (
-                "-o json evict u --plan",
-                "-o json remove unit u --now --plan",
-            ),
-            ("remove-unit u", "remove unit u --now --no-spare"),
-            ("remove-chain 0 1", "remove chain 0,1"),
-            ("remove-standby s", "remove standby s"),
-            ("move-sequencer s", "set sequencer s"),
-            ("set-layout-servers a b:1", "set layout-servers a b:1"),
-        ] {
-            let parsed = [former, present].map(|line| {
-                let line = format!("milonga cluster {line}");
-                let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-                format!("{:?}", parse(&args).unwrap().command)
-            });
-            assert_eq!(parsed[0], parsed[1]);
-        }
-    }
 
     /// Clap finds contradictions only in a built command.
     #[test]

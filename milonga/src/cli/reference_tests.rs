@@ -263,9 +263,7 @@ fn the_reference_has_every_key_of_servers() {
         let settings = SettingsReader::new(Path::new(""), text, Table::new()).unwrap();
         let started = runtime().unwrap().block_on(serve::start(role, settings));
         let command = cli.find_subcommand(role.as_str()).unwrap();
-        let mut expected = expected_keys(&started.err().unwrap());
-        // It has no effect any more.
-        expected.remove("map");
+        let expected = expected_keys(&started.err().unwrap());
         assert_eq!(names(command), expected);
     }
 }

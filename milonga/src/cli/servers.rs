@@ -102,13 +102,13 @@ pub(super) struct LayoutArguments {
     caretaker_key: Option<PathBuf>,
     /// Time that a removed log unit must answer before the caretaker takes it back, in
     /// milliseconds.
-    #[arg(long, value_name = "MS", alias = "steady-ms")]
+    #[arg(long, value_name = "MS")]
     return_after_ms: Option<u64>,
     /// Maximum client reports kept for the caretaker.
     #[arg(long, value_name = "N")]
     reports_max: Option<u64>,
     /// Timeout of a probe that confirms a failure, in milliseconds.
-    #[arg(long, value_name = "MS", alias = "opinion-ms")]
+    #[arg(long, value_name = "MS")]
     probe_timeout_ms: Option<u64>,
 }
 
@@ -167,9 +167,6 @@ pub(super) struct LogunitArguments {
     /// Size of a data file in bytes.
     #[arg(long, value_name = "BYTES")]
     file_bytes: Option<u64>,
-    /// Accepted for one more version, without an effect.
-    #[arg(long, hide = true)]
-    map: Option<bool>,
     /// Interval between two scrubs in seconds; 0 for none.
     #[arg(long, value_name = "SECONDS")]
     scrub_every: Option<u64>,

@@ -11,7 +11,7 @@ use milonga_objects::{Objects, RetentionPolicy};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::{json, line, or_dash, table, with_former_keys};
+use crate::output::{json, line, or_dash, table};
 use crate::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
 
 /// Default deadline for a majority of the layout servers.
@@ -82,7 +82,7 @@ fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
 
 fn print(status: &ClusterStatus, context: &CommandContext) -> Outcome {
     if context.output.is_json() {
-        return line(&json(&with_former_keys(status)));
+        return line(&json(status));
     }
     let spread = status.spread.as_ref();
     line(&format!(

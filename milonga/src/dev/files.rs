@@ -36,7 +36,7 @@ pub(crate) struct CaretakerOptions {
     no_caretaker: bool,
     /// Time that a removed log unit must answer before a caretaker takes it back, until the next
     /// start [default: 60000].
-    #[arg(long, hide = true, alias = "steady-ms", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, hide = true, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     return_after_ms: Option<u32>,
 }
 

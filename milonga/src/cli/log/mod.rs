@@ -19,7 +19,7 @@ use super::context::CommandContext;
 use crate::entry::INTERNAL_STREAMS;
 use crate::entry::kind_name;
 use crate::failure::Outcome;
-use crate::output::{printed, with_former_keys};
+use crate::output::printed;
 
 pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
 
@@ -76,9 +76,6 @@ pub(super) enum LogCommand {
         #[arg(long)]
         snapshots: bool,
     },
-    /// Lists what `retention` shows as needed. Accepted for one more version.
-    #[command(hide = true, after_help = "Example: milonga log retention")]
-    Needs,
     /// Shows or sets retention and the snapshot policy, and shows the records that objects, cursors
     /// and readers need.
     #[command(after_help = "Example:
@@ -146,7 +143,6 @@ impl LogCommand {
                     Box::pin(retention::trim(context, to, snapshots)).await
                 }
             }
-            Self::Needs => Box::pin(retention::needs(context)).await,
             Self::Retention(retain) => Box::pin(retain.run(context)).await,
             Self::At { time } => Box::pin(retention::at(context, time)).await,
             Self::Streams { names } => print_streams(context, names).await,
@@ -220,7 +216,7 @@ async fn print_stat(context: &CommandContext, interval: Duration) -> Outcome {
         units: probe.units.len(),
         records_per_s: end.0.saturating_sub(before.0) as f64 / seconds,
     };
-    context.output.one(&with_former_keys(&stat), || {
+    context.output.one(&stat, || {
         format!(
             "end        {}\nwatermark  {}\ntrimmed    {}\npositions  {}\nbytes      {} on {} units\ngrows by   {:.0} records/s",
             stat.end, stat.watermark, stat.trimmed, stat.positions, BinaryBytes(stat.bytes), stat.units, stat.records_per_s

@@ -44,9 +44,6 @@ pub(crate) struct RetentionArguments {
     /// Snapshots an object after this many bytes of updates, e.g. `64MiB`.
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     snapshot_bytes: Option<u64>,
-    /// Has no effect; accepted for one more version.
-    #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true")]
-    note_times: Option<bool>,
 }
 
 /// Parses a duration of at least a millisecond.
@@ -126,13 +123,6 @@ fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
         return "nothing automatically".to_owned();
     }
     format!("{}, unless something needs them", limits.join(", and "))
-}
-
-pub(super) async fn needs(context: &CommandContext) -> Outcome {
-    let needs = open_retention(context)?.needs().await?;
-    context.output.list(&needs, &["from", "needed by"], |need| {
-        vec![need.from.to_string(), need.what.clone()]
-    })
 }
 
 /// Opens objects with a client that may write to full disks, since its snapshots let the log be
