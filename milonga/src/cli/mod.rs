@@ -177,6 +177,12 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
     )]
     Log(log::LogCommand),
     /// Manages cursors: named positions from which readers continue.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga log follow --cursor billing --raw      # continues at the cursor
+  milonga cursor list"
+    )]
     Cursor(cursor::CursorCommand),
     /// Manages locks with leases and fences.
     #[command(
@@ -198,12 +204,24 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
     /// Reads and writes a replicated map.
     Kv(kv::KvArguments),
     /// Lists, rolls back and removes named objects.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga object list
+  milonga object roll-back orders --to 4711"
+    )]
     Object(object::ObjectCommand),
     /// Writes due snapshots and trims the log.
     #[command(hide = true)]
     Retain(retain::RetainCommand),
     /// Explains a term, a position, an aborted transaction or a server.
-    Explain(explain::ExplainArguments),
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga explain term 3
+  milonga explain server unit-2"
+    )]
+    Explain(explain::ExplainCommand),
     /// Serves a web page with live cluster status.
     Dashboard(dashboard::DashboardArguments),
     /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.

@@ -1,6 +1,6 @@
 //! `milonga object`: named objects of any kind.
 
-use clap::ValueEnum;
+use clap::Subcommand;
 use milonga_client::Position;
 use milonga_frontend_server::registry;
 use milonga_kafka::Frontend;
@@ -15,37 +15,41 @@ use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  milonga object list -o json
-  milonga kv get stock --at 4711                   # shows the old value
-  milonga object roll-back default orders --to 4711
-  milonga object remove old-orders")]
-pub(super) struct ObjectCommand {
-    action: ObjectAction,
-    /// Names of objects; for maps, the names that `--map` takes.
-    names: Vec<String>,
-    /// Last position whose update `roll-back` keeps.
-    #[arg(long, value_name = "P")]
-    to: Option<u64>,
-}
-
-#[derive(Copy, Clone, Debug, ValueEnum)]
-enum ObjectAction {
-    /// Lists all named objects.
+#[derive(Debug, Subcommand)]
+pub(super) enum ObjectCommand {
+    /// Lists all named objects, with their kinds and streams.
+    #[command(after_help = "Example:
+  milonga object list -o json")]
     List,
-    /// Restores the state that objects had at a position, all at once, by a new record. Idempotency
-    /// keys stay used.
-    #[value(alias = "rollback")]
-    RollBack,
-    /// Removes the names of unused objects.
-    Remove,
+    /// Returns objects to the state that they had at an earlier position.
+    ///
+    /// One new record rolls back all the objects at once, so the history stays in the log.
+    /// Idempotency keys that were used after that position stay used.
+    #[command(after_help = "Example:
+  milonga kv get stock --at 4711                      # shows the old value
+  milonga object roll-back default orders --to 4711")]
+    RollBack {
+        /// Names of the objects; for maps, the names that `--map` takes.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Position of the last update to keep.
+        #[arg(long, value_name = "POSITION")]
+        to: u64,
+    },
+    /// Removes an object with all its content. Only a backup brings it back.
+    ///
+    /// A lock that is held, and a map whose changes feed a Kafka topic, are not removed.
+    #[command(after_help = "Example:
+  milonga object remove old-orders")]
+    Remove {
+        /// Name of the object, as in `milonga object list`.
+        name: String,
+    },
 }
 
 impl ObjectCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let objects = Objects::new(&context.cluster.connect()?);
-        let names = self.names;
         let shown = |name: String, listed: DirectoryEntry| {
             let DirectoryEntry {
                 kind,
@@ -55,8 +59,8 @@ impl ObjectCommand {
             } = listed;
             printed! { name, kind, stream, since }
         };
-        match (self.action, self.to) {
-            (ObjectAction::List, None) if names.is_empty() => {
+        match self {
+            Self::List => {
                 let all = objects.all().await?.into_iter();
                 let all: Vec<_> = all.map(|(name, listed)| shown(name, listed)).collect();
                 let head = ["name", "kind", "since", "stream"];
@@ -70,7 +74,7 @@ impl ObjectCommand {
                     ]
                 })
             }
-            (ObjectAction::RollBack, Some(to)) if !names.is_empty() => {
+            Self::RollBack { names, to } => {
                 for name in &names {
                     check_user_object(&objects, name).await?;
                     check_existed(&objects, name, Position(to)).await?;
@@ -81,8 +85,7 @@ impl ObjectCommand {
                     format!("{names} rolled back to {to}, by the record at {position}")
                 })
             }
-            (ObjectAction::Remove, None) if names.len() == 1 => {
-                let name = &names[0];
+            Self::Remove { ref name } => {
                 check_user_object(&objects, name).await?;
                 check_unused(&objects, name).await?;
                 let mut parts = Frontend::parts(&objects).await?;
@@ -112,9 +115,6 @@ impl ObjectCommand {
                 }
                 context.output.one(&shown(name.clone(), removed), || text)
             }
-            _ => Err(Failure::usage(
-                "expected `list`, `roll-back NAME… --to P` or `remove NAME`",
-            )),
         }
     }
 }

@@ -163,6 +163,7 @@ Bytes that are not text are in base64, with \"key_encoding\" or \"encoding\": \"
   lease=$(milonga kv lease grant --ttl 10s)
   milonga kv put worker/7 10.0.0.7:80 --lease $lease
   milonga kv lease keep $lease &")]
+    #[command(subcommand)]
     Lease(lease::LeaseCommand),
     /// Shows or sets where values are kept: in memory or in the log.
     ///
