@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Parser, Subcommand};
 
+use super::baseline::NodeArgs;
 use super::failover::FailoverArgs;
 use super::meter::RoundPlan;
 
@@ -23,28 +24,20 @@ pub(crate) enum Benchmark {
     Read(ReadArgs),
     /// Measures a follower: how fast it catches up, or its delay behind live appends.
     #[command(
-        hide = true,
         after_help = "Example:\n  milonga bench follow --among 1000000\n  milonga bench follow --live --rate 10000"
     )]
     Follow(FollowArgs),
-    /// Measures tokens alone. The unused positions become holes, which readers fill.
-    #[command(
-        hide = true,
-        after_help = "Example:\n  milonga bench token --concurrency 256"
-    )]
+    /// Measures the sequencer alone. The positions that it issues become holes, which readers fill.
+    #[command(after_help = "Example:\n  milonga bench token --concurrency 256")]
     Token(TokenArgs),
     /// Measures linearizable reads, and writes, of a map's keys.
     #[command(after_help = "Example:\n  milonga bench kv --concurrency 64 --writes 5")]
     Kv(KvArgs),
     /// Measures transactions on a map, which read some keys and may write one of them.
-    #[command(
-        hide = true,
-        after_help = "Example:\n  milonga bench txn --concurrency 256 --writes 10"
-    )]
+    #[command(after_help = "Example:\n  milonga bench txn --concurrency 256 --writes 10")]
     Txn(TxnArgs),
     /// Measures the playback of a map by a new client, from its start or from a snapshot.
     #[command(
-        hide = true,
         after_help = "Example:\n  milonga bench playback --updates 1000000 --keys 100000
   milonga bench playback --updates 1000000 --keys 1000000 --from-snapshot"
     )]
@@ -56,24 +49,29 @@ pub(crate) enum Benchmark {
     Failover(FailoverArgs),
     /// Measures this machine without a cluster: round trips, durable writes, and the bare append
     /// path.
-    #[command(
-        hide = true,
-        after_help = "Example:\n  milonga bench baseline --dir /var/lib/milonga"
-    )]
+    #[command(after_help = "Example:\n  milonga bench baseline --dir /var/lib/milonga")]
     Baseline(BaselineArgs),
+    /// Runs one server of the baseline. The benchmarks start it by themselves.
+    ///
+    /// A bare server has Milonga's transport but no log: it only answers, or writes, syncs and
+    /// answers. It prints its address on the loopback interface, and ends when stdin is closed.
+    #[command(after_help = "Example:
+  milonga bench bare-server --kind echo bare-0 certs")]
+    BareServer(NodeArgs),
 }
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Load and duration")]
 pub(crate) struct LoadArguments {
     /// Concurrent operations, over all clients.
     #[arg(short, long, value_name = "C", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) concurrency: u32,
     /// Clients, each with its own connections; they share the load.
-    #[arg(hide = true, long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16_384))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub(crate) clients: u32,
     /// Operations due per second; without it, each task starts its next operation when the last one
     /// ends.
-    #[arg(hide = true, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
     /// Length of a round.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = humantime::parse_duration)]
@@ -82,14 +80,14 @@ pub(crate) struct LoadArguments {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: Option<u64>,
     /// Warm-up before each round, which does not count.
-    #[arg(hide = true, long, value_name = "TIME", default_value = "500ms", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "500ms", value_parser = humantime::parse_duration)]
     pub(crate) warm_up: Duration,
     /// Rounds of the cluster, alternating with as many of the baseline.
-    #[arg(hide = true, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: u32,
     /// Directory for the bare servers, on the disk that the cluster uses. They create a temporary
     /// folder in it.
-    #[arg(hide = true, long, value_name = "DIR", default_value = ".")]
+    #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 }
 
@@ -106,8 +104,6 @@ impl LoadArguments {
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct AppendArgs {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
     /// Record size in bytes.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=i64::from(SIZE_MAX)))]
     pub(crate) size: u32,
@@ -117,9 +113,11 @@ pub(crate) struct AppendArgs {
     /// Number of streams; each append names one, in turn.
     #[arg(long, value_name = "S", default_value_t = 0)]
     pub(crate) streams: u32,
-    /// Also measures the bare append path.
-    #[arg(long, value_name = "YES", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    /// Also measures the baseline: the same round trips and syncs, on servers without a log.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    #[command(flatten)]
+    pub(crate) load: LoadArguments,
 }
 
 #[derive(Copy, Clone, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -132,8 +130,6 @@ pub(crate) enum ReadOrder {
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct ReadArgs {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
     /// Size in bytes of records that are written first if needed.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=i64::from(SIZE_MAX)))]
     pub(crate) size: u32,
@@ -144,14 +140,14 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     pub(crate) among: u64,
     /// Also measures the baseline: replies of the same size from a server without a log.
-    #[arg(long, value_name = "YES", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    #[command(flatten)]
+    pub(crate) load: LoadArguments,
 }
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct FollowArgs {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
     /// Size in bytes of records that are written first if needed.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(16..=i64::from(SIZE_MAX)))]
     pub(crate) size: u32,
@@ -161,24 +157,24 @@ pub(crate) struct FollowArgs {
     /// Measures the time from the start of an append to its arrival at a follower.
     #[arg(long)]
     pub(crate) live: bool,
-    /// Also measures bare answers of 1 MiB, to compare with a catch-up.
-    #[arg(long, value_name = "YES", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    /// Also measures the baseline of a catch-up: replies of 1 MiB from a server without a log.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    #[command(flatten)]
+    pub(crate) load: LoadArguments,
 }
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct TokenArgs {
+    /// Also measures the baseline: round trips to a server that only answers.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) baseline: bool,
     #[command(flatten)]
     pub(crate) load: LoadArguments,
-    /// Also measures bare round trips.
-    #[arg(long, value_name = "YES", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
-    pub(crate) baseline: bool,
 }
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct KvArgs {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
     /// Value size in bytes.
     #[arg(long, value_name = "B", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=65_536))]
     pub(crate) size: u32,
@@ -188,12 +184,12 @@ pub(crate) struct KvArgs {
     /// Writes per 100 operations.
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) writes: u32,
+    #[command(flatten)]
+    pub(crate) load: LoadArguments,
 }
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct TxnArgs {
-    #[command(flatten)]
-    pub(crate) load: LoadArguments,
     /// Value size in bytes.
     #[arg(long, value_name = "B", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=65_536))]
     pub(crate) size: u32,
@@ -206,6 +202,8 @@ pub(crate) struct TxnArgs {
     /// Transactions per 100 that write one of their keys.
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) writes: u32,
+    #[command(flatten)]
+    pub(crate) load: LoadArguments,
 }
 
 #[derive(Clone, Debug, Parser)]

@@ -41,7 +41,6 @@ use crate::output::OutputFormat;
 use args::LoadArguments;
 
 pub(crate) use args::Benchmark;
-pub(crate) use baseline::{NodeArgs, node};
 
 impl Benchmark {
     /// Measures, and prints the report.
@@ -55,6 +54,7 @@ impl Benchmark {
             Self::Txn(args) => objects::txn(&connect(cluster, &args.load).await?, args).await?,
             Self::Playback(args) => objects::playback(&cluster.connect()?, args).await?,
             Self::Baseline(args) => baseline::table(args).await?,
+            Self::BareServer(args) => return baseline::node(args).await,
             Self::Failover(args) => {
                 let report = failover::failover(args).await?;
                 return output.one(&report, || report.text());

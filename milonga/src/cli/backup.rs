@@ -18,9 +18,9 @@ pub(super) struct BackupArguments {
     dir: PathBuf,
     #[command(flatten)]
     options: BackupOptions,
-    /// Reads the directories of stopped servers, for a cluster that has lost its layout quorum.
-    /// Name at least one log unit of each chain, and all surviving layout servers. Older
-    /// directories cannot be detected: check the times that are printed.
+    /// Reads the directories of stopped servers, for a cluster that has lost most of its layout
+    /// servers. Name at least one log unit of each chain, and all surviving layout servers. An
+    /// outdated copy of a directory is not detected, so check the times that are printed.
     #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions", value_parser = local_path())]
     dirs: Vec<PathBuf>,
     /// Treats positions that are missing from all `--dirs` as lost. Appends
@@ -37,8 +37,8 @@ pub(super) struct RestoreArguments {
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION")]
     to: Option<u64>,
-    /// Removes the limits of the restored retention, and `retention.ms` of Kafka's topics, which
-    /// would delete old records at once.
+    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
+    /// Otherwise records that have become too old since the backup are deleted at once.
     #[arg(long)]
     keep_all: bool,
     #[command(flatten)]

@@ -88,29 +88,30 @@ to their successors while they run.")]
   milonga cluster heal --wait")]
     Heal {
         /// After all units of a chain were down, goes on with two of them instead of waiting for
-        /// all. Loses acknowledged records if their machines came back with older data (admin).
+        /// all. Loses acknowledged records if their machines came back with older data.
+        /// Needs an admin certificate.
         #[arg(long)]
         trust_restarted: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Starts a new term with the current incarnations of all servers and a fresh sequencer.
+    /// Begins a new term with the same servers, and rebuilds the sequencer's state.
+    ///
+    /// This brings restarted servers back into service. Caretakers do it by themselves.
     #[command(after_help = "Example:
   milonga cluster rebuild-sequencer")]
     RebuildSequencer {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Declares positions lost: those that no reachable unit holds become junk, and readers stop
-    /// waiting (admin).
-    #[command(
-        hide = true,
-        after_help = "Example:
+    /// Gives up records that no log unit holds any more, so that readers stop waiting for them.
+    ///
+    /// Their positions read as junk afterwards. Needs an admin certificate.
+    #[command(after_help = "Example:
   milonga cluster declare-lost 1000..1010 --plan
   milonga cluster declare-lost 1000..1010 --yes-lose-data
 
-Entries that some unit still holds are recovered and stay readable."
-    )]
+Entries that some unit still holds are recovered and stay readable.")]
     DeclareLost {
         /// Range of positions; TO is excluded.
         #[arg(value_name = "FROM..TO", value_parser = parse_span)]
@@ -118,8 +119,8 @@ Entries that some unit still holds are recovered and stay readable."
         /// Confirms the data loss.
         #[arg(long, required_unless_present = "plan")]
         yes_lose_data: bool,
-        /// First position for new records, above everything ever appended. Required if no sequencer
-        /// remembers the end.
+        /// Position at which the log continues; choose one above every record ever appended.
+        /// Required if no running sequencer remembers the end of the log.
         #[arg(long, value_name = "P")]
         end: Option<u64>,
         #[command(flatten)]
@@ -235,12 +236,12 @@ A unit is not removed if it may hold the only copy of some records.")]
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Giving up data")]
 pub(super) struct LossOptions {
-    /// Removes units even if they hold the only copy of some entries, which are recorded as lost
-    /// (admin).
+    /// Removes units even if they hold the only copy of some entries, which are recorded as lost.
+    /// Needs an admin certificate.
     #[arg(long)]
     force_lose_data: bool,
-    /// First position for new records, above everything ever appended. Required if no sequencer
-    /// remembers the end.
+    /// Position at which the log continues; choose one above every record ever appended.
+    /// Required if no running sequencer remembers the end of the log.
     #[arg(long, value_name = "P", requires = "force_lose_data")]
     end: Option<u64>,
 }
@@ -256,7 +257,7 @@ pub(super) struct ChangeOptions {
     #[arg(long, global = true, conflicts_with = "plan")]
     wait: bool,
     /// Reason, recorded in the history of layouts.
-    #[arg(long, global = true, value_name = "TEXT", default_value = DEFAULT_REASON, hide_default_value = true)]
+    #[arg(long, global = true, value_name = "TEXT", default_value = DEFAULT_REASON)]
     why: String,
 }
 

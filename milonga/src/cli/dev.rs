@@ -25,8 +25,8 @@ pub(super) struct DevArguments {
     dir: Option<PathBuf>,
     #[command(flatten)]
     options: DevOptions,
-    /// Exits when this parent process ends.
-    #[arg(long, hide = true)]
+    /// Dies with the parent process, which has this id, so that a test leaves no server behind.
+    #[arg(long, value_name = "PID", help_heading = "For tests")]
     parent: Option<u32>,
 }
 

@@ -29,13 +29,13 @@ pub(super) struct InitialServers {
     /// Spare log units.
     #[arg(long = "spare", value_delimiter = ',', value_name = "ADDR")]
     spares: Vec<Address>,
-    /// Positions per stripe.
+    /// Consecutive positions that go to one chain.
     #[arg(long, default_value_t = STRIPE_WIDTH, value_name = "N")]
     stripe_width: u32,
     /// Places that the units of each chain must cover: `region=3`, or `region=2,zone=2` for two
     /// zones in each of two regions. The names of servers end with their place, as in
     /// `unit-1@eu-west.a`.
-    #[arg(long, value_name = "RULE", default_value_t, hide_default_value = true)]
+    #[arg(long, value_name = "RULE", default_value_t)]
     spread: Spread,
 }
 

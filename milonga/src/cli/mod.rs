@@ -15,6 +15,9 @@ mod encoding;
 mod etcd;
 mod explain;
 mod genesis;
+mod help;
+#[cfg(test)]
+mod help_tests;
 mod input;
 mod inspect;
 mod kafka;
@@ -41,7 +44,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::FmtSpan;
@@ -50,7 +53,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use self::context::{CommandContext, block_on};
-use crate::bench::{Benchmark, NodeArgs};
+use crate::bench::Benchmark;
 use crate::connect::ClusterAccess;
 use crate::etcd::EtcdOptions;
 use crate::failure::{Failure, FailureKind, Outcome};
@@ -65,7 +68,7 @@ use crate::serve::ServerRole;
     name = "milonga",
     version,
     propagate_version = true,
-    max_term_width = 110
+    max_term_width = help::COLUMNS_MAX
 )]
 #[command(after_help = "Example:
   milonga dev                        # starts a local cluster
@@ -103,18 +106,18 @@ struct GlobalArguments {
         global = true,
         env = "MILONGA_LOG_FORMAT",
         value_enum,
-        default_value = "text",
-        hide_short_help = true
+        default_value = "text"
     )]
     log_format: LogFormat,
     /// Logs each request of this command with its duration; servers log it under the same trace id.
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true)]
     trace: bool,
-    /// The cluster file [default: ./milonga.toml, ./milonga-dev/milonga.toml, or the user's].
+    /// The cluster file [default: ./milonga.toml, ./milonga-dev/milonga.toml, or
+    /// ~/.config/milonga/cluster.toml].
     #[arg(long, global = true, env = "MILONGA_CLUSTER", value_name = "FILE")]
     cluster: Option<PathBuf>,
     /// Timeout of an operation, e.g. `5s`. A request in flight may take a little longer.
-    #[arg(long, global = true, value_parser = deadline)]
+    #[arg(long, global = true, value_name = "TIME", value_parser = deadline)]
     deadline: Option<Duration>,
 }
 
@@ -143,11 +146,11 @@ enum Command {
     Dev(dev::DevArguments),
     /// Demonstrates failover and recovery on a local cluster.
     Demo(demo::DemoArguments),
-    /// Runs a layout server.
+    /// Runs a layout server, which votes on the membership of the cluster.
     Layout(servers::LayoutArguments),
-    /// Runs a sequencer.
+    /// Runs a sequencer, which issues the positions of new records.
     Sequencer(servers::SequencerArguments),
-    /// Runs a log unit.
+    /// Runs a log unit, which stores records on its disk.
     Logunit(servers::LogunitArguments),
     /// Creates, rotates and shows certificates.
     #[command(
@@ -163,9 +166,7 @@ enum Command {
         after_help = "Example:
   milonga cluster status
   milonga cluster remove unit unit-2 --plan
-  milonga cluster layouts -o json
-
-To give up records that no unit holds any more, see `milonga cluster declare-lost --help`."
+  milonga cluster layouts -o json"
     )]
     Cluster(cluster::ClusterCommand),
     /// Appends to and reads the log.
@@ -203,7 +204,7 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
     Queue(queue::QueueCommand),
     /// Reads and writes a replicated map.
     Kv(kv::KvArguments),
-    /// Lists, rolls back and removes named objects.
+    /// Lists, rolls back and removes named objects, such as maps, locks and queues.
     #[command(
         subcommand,
         after_help = "Example:
@@ -211,8 +212,10 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
   milonga object roll-back orders --to 4711"
     )]
     Object(object::ObjectCommand),
-    /// Writes due snapshots and trims the log.
-    #[command(hide = true)]
+    /// Applies the retention: writes snapshots of objects, then trims the log.
+    ///
+    /// The caretakers beside the layout servers do this by themselves. Run it for objects that are
+    /// too large for their memory, or in a cluster without caretakers.
     Retain(retain::RetainCommand),
     /// Explains a term, a position, an aborted transaction or a server.
     #[command(
@@ -236,21 +239,13 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
   milonga bench baseline -o json"
     )]
     Bench(Benchmark),
-    /// Runs a bare server of the baseline.
-    #[command(
-        hide = true,
-        after_help = "Example: `milonga bench` starts it by itself."
-    )]
-    BenchNode(NodeArgs),
     /// Prints and checks the directory of a stopped server.
     Inspect(inspect::InspectArguments),
-    /// Checks a server's readiness at its admin endpoint.
-    #[command(hide = true)]
+    /// Exits 0 if a server is ready, and 3 if not: a health check for containers.
     Ready(ready::ReadyArguments),
     /// Prints a completion script for a shell.
     Completions(completions::CompletionsArguments),
     /// Writes the manual pages.
-    #[command(hide = true)]
     Man(man::ManArguments),
 }
 
@@ -262,9 +257,14 @@ fn has_escape_arguments() -> bool {
     })
 }
 
+fn parse() -> Result<Cli, clap::Error> {
+    let matches = help::with_headings(Cli::command()).try_get_matches()?;
+    Cli::from_arg_matches(&matches)
+}
+
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match parse() {
         Ok(cli) => cli,
         // Clap quotes the arguments, which may hold escape sequences from elsewhere.
         Err(error) if error.use_stderr() && has_escape_arguments() => {
@@ -322,7 +322,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Etcd(options) => block_on(&context, etcd::run(&context, options)),
         Command::Kafka(options) => block_on(&context, kafka::run(&context, options)),
         Command::Bench(bench) => block_on(&context, bench.run(&context.cluster, context.output)),
-        Command::BenchNode(node) => crate::bench::node(&node),
+
         Command::Inspect(inspect) => inspect.run(&context),
         Command::Ready(ready) => block_on(&context, ready.run()),
         Command::Completions(completions) => completions.run(Cli::command()),
@@ -373,32 +373,4 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
         .with(logs.with_filter(filter))
         .init();
     Ok(guard)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Clap finds contradictions only in a built command.
-    #[test]
-    fn every_command_is_well_formed_and_shows_an_example() {
-        fn leaves(command: &clap::Command, path: &str, found: &mut Vec<String>) {
-            let path = format!("{path} {}", command.get_name());
-            let help = command
-                .get_after_help()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            if !help.contains("Example") {
-                found.push(path.clone());
-            }
-            command
-                .get_subcommands()
-                .for_each(|sub| leaves(sub, &path, found));
-        }
-        let command = Cli::command();
-        command.clone().debug_assert();
-        let mut without = vec![];
-        leaves(&command, "", &mut without);
-        assert_eq!(without, Vec::<String>::new());
-    }
 }

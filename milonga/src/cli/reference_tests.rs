@@ -91,7 +91,7 @@ fn is_needed(server: &str, key: &str) -> bool {
 
 fn keys(command: &Command) -> Vec<&Arg> {
     let flags = command.get_arguments();
-    let keys = flags.filter(|flag| !flag.is_hide_set() && flag.get_id() != "config");
+    let keys = flags.filter(|flag| flag.get_id() != "parent" && flag.get_id() != "config");
     keys.filter(|flag| flag.get_long().is_some()).collect()
 }
 

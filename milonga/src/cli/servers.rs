@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use clap::Arg;
 use milonga_host::SettingsReader;
 use sd_notify::NotifyState;
 use serde::Serialize;
@@ -12,24 +11,6 @@ use crate::failure::{Failure, Outcome};
 use crate::local_path::local_path;
 use crate::output::notice;
 use crate::serve::{self, ServerRole, runtime};
-
-/// Flags for a first start. `--help` omits all others.
-const FIRST: [&str; 9] = [
-    "config",
-    "name",
-    "listen",
-    "admin",
-    "layout",
-    "certs",
-    "dir",
-    "caretaker_cert",
-    "caretaker_key",
-];
-
-fn hide_unless_first(flag: Arg) -> Arg {
-    let hidden = !FIRST.contains(&flag.get_id().as_str());
-    flag.hide_short_help(hidden).hide_long_help(hidden)
-}
 
 /// Settings of every server.
 #[derive(Debug, clap::Args, Serialize)]
@@ -69,20 +50,17 @@ pub(super) struct SharedSettings {
     /// Audit log file: one JSON object per request that needs a control or admin certificate.
     #[arg(long, value_name = "FILE")]
     audit: Option<PathBuf>,
-    /// Exits when this parent process ends.
-    #[arg(long, hide = true)]
+    /// Dies with the parent process, which has this id, so that a test leaves no server behind.
+    #[arg(long, value_name = "PID", help_heading = "For tests")]
     #[serde(skip)]
     parent: Option<u32>,
 }
 
 #[derive(Debug, clap::Args, Serialize)]
-#[command(
-    mut_args(hide_unless_first),
-    after_help = "Example:
+#[command(after_help = "Example:
   milonga layout --config /etc/milonga/layout-1.toml
   milonga layout --name layout-1 --listen 10.0.0.1:7001 --dir /var/lib/milonga/layout-1 \\
-      --layout 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 --certs /etc/milonga/certs"
-)]
+      --layout 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 --certs /etc/milonga/certs")]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct LayoutArguments {
     #[command(flatten)]
@@ -113,11 +91,8 @@ pub(super) struct LayoutArguments {
 }
 
 #[derive(Debug, clap::Args, Serialize)]
-#[command(
-    mut_args(hide_unless_first),
-    after_help = "Example:
-  milonga sequencer --config /etc/milonga/sequencer-1.toml"
-)]
+#[command(after_help = "Example:
+  milonga sequencer --config /etc/milonga/sequencer-1.toml")]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct SequencerArguments {
     #[command(flatten)]
@@ -144,12 +119,9 @@ pub(super) struct SequencerArguments {
 }
 
 #[derive(Debug, clap::Args, Serialize)]
-#[command(
-    mut_args(hide_unless_first),
-    after_help = "Example:
+#[command(after_help = "Example:
   milonga logunit --config /etc/milonga/unit-1.toml
-  milonga logunit --config unit-1.toml --listen 10.0.0.1:7021 --admin 9721"
-)]
+  milonga logunit --config unit-1.toml --listen 10.0.0.1:7021 --admin 9721")]
 #[serde(rename_all = "kebab-case")]
 pub(super) struct LogunitArguments {
     #[command(flatten)]

@@ -29,14 +29,15 @@ const CARETAKER: &str = "caretaker";
 
 /// Options of the caretakers, valid until the next start.
 #[derive(Copy, Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "For tests")]
 pub(crate) struct CaretakerOptions {
-    /// Runs no caretakers until the next start; only clients with a control certificate repair the
-    /// cluster.
-    #[arg(long, hide = true)]
+    /// Runs no caretakers this time, so failed servers are replaced only by clients with a control
+    /// certificate.
+    #[arg(long)]
     no_caretaker: bool,
-    /// Time that a removed log unit must answer before a caretaker takes it back, until the next
-    /// start [default: 60000].
-    #[arg(long, hide = true, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Milliseconds for which a removed log unit must answer before a caretaker takes it back
+    /// [default: 60000].
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     return_after_ms: Option<u32>,
 }
 

@@ -34,26 +34,24 @@ use crate::serve::admin::MetricsRegistry;
 /// Options of `milonga dev`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevOptions {
-    /// `None` for the existing cluster, or the default shape.
-    #[command(flatten)]
-    shape: Option<ClusterShape>,
     /// First port of a new cluster [default: free ports, chosen once].
     #[arg(long, value_name = "PORT")]
     port_base: Option<u16>,
     /// Runs all servers as threads of this process.
     #[arg(long)]
     in_process: bool,
-    #[command(flatten)]
-    care: CaretakerOptions,
     /// Starts a new cluster with the log of this backup.
     #[arg(long, value_name = "BACKUP", value_parser = local_path())]
+    #[arg(help_heading = "Starting from a backup")]
     restore: Option<PathBuf>,
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION", requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
     to: Option<u64>,
-    /// Removes the limits of the restored retention, and `retention.ms` of Kafka's topics, which
-    /// would delete old records at once.
+    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
+    /// Otherwise records that have become too old since the backup are deleted at once.
     #[arg(long, requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
     keep_all: bool,
     /// Also serves the etcd API [at 127.0.0.1:2379].
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:2379")]
@@ -61,6 +59,11 @@ pub(crate) struct DevOptions {
     /// Also serves the Kafka protocol [at 127.0.0.1:9092].
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:9092")]
     kafka: Option<SocketAddr>,
+    /// `None` for the existing cluster, or the default shape.
+    #[command(flatten)]
+    shape: Option<ClusterShape>,
+    #[command(flatten)]
+    care: CaretakerOptions,
 }
 
 impl DevOptions {

@@ -32,32 +32,33 @@ const UNIT_BYTES: u64 = 4 * FIRST_FILE_BYTES;
 
 /// Size of a dev cluster.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize, clap::Args)]
+#[command(next_help_heading = "Size of a new cluster")]
 pub(crate) struct ClusterShape {
-    /// Number of chains [default: 2].
+    /// Number of chains.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
-    #[arg(default_value_t = Self::default().chains, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().chains)]
     pub(crate) chains: u16,
-    /// Log units per chain [default: 3].
+    /// Log units per chain.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16))]
-    #[arg(default_value_t = Self::default().replicas, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().replicas)]
     pub(crate) replicas: u16,
-    /// Number of layout servers: 1, 3 or 5 [default: 3].
+    /// Number of layout servers: 1, 3 or 5.
     #[arg(long, value_name = "N", value_parser = parse_quorum)]
-    #[arg(default_value_t = Self::default().layout_servers, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().layout_servers)]
     pub(crate) layout_servers: u16,
-    /// Number of standby sequencers [default: 1].
+    /// Number of standby sequencers.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=8))]
-    #[arg(default_value_t = Self::default().standbys, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().standbys)]
     pub(crate) standbys: u16,
-    /// Number of spare log units [default: 1].
+    /// Number of spare log units.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=64))]
-    #[arg(default_value_t = Self::default().spares, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().spares)]
     pub(crate) spares: u16,
-    /// Positions per stripe [default: 256].
-    #[arg(long, hide = true, default_value_t = Self::default().stripe_width)]
+    /// Consecutive positions that go to one chain.
+    #[arg(long, value_name = "N", default_value_t = Self::default().stripe_width)]
     pub(crate) stripe_width: u32,
     /// Uses chain writes, so that earlier versions can take part.
-    #[arg(long, hide = true)]
+    #[arg(long)]
     #[serde(default)]
     pub(crate) chain_writes: bool,
 }

@@ -266,7 +266,7 @@ fn credential_files(certs: &Path, name: &str) -> CredentialFiles {
 /// process.
 async fn spawn(kind: NodeKind, dir: &Path, name: &str) -> Outcome<(Child, String)> {
     let mut child = Command::new(std::env::current_exe().map_err(failed)?)
-        .args(["bench-node", kind.as_str(), name])
+        .args(["bench", "bare-server", "--kind", kind.as_str(), name])
         .arg(dir)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -1,4 +1,4 @@
-//! A bare server process: a hidden command of `milonga`.
+//! A bare server process: `milonga bench bare-server`.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -15,17 +15,16 @@ use super::frames::{BareRequest, FrameSplitter, ID, request_bytes};
 use super::{credential_files, failed};
 use crate::failure::Outcome;
 use crate::node::Node;
-use crate::serve::runtime;
 
 /// Arguments of a bare server.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct NodeArgs {
     /// Reaction to a request.
-    #[arg(value_enum)]
+    #[arg(long, value_enum)]
     kind: NodeKind,
     /// Name of the server.
     name: String,
-    /// Directory of its certificate, in which it creates one of its own.
+    /// Directory with `ca.pem`, `NAME.pem` and `NAME.key`. Data goes to the folder `NAME` in it.
     dir: PathBuf,
 }
 
@@ -48,25 +47,23 @@ impl NodeKind {
 }
 
 /// Runs a bare server on the calling thread until stdin closes. It first prints its address.
-pub(crate) fn node(args: &NodeArgs) -> Outcome {
-    runtime()?.block_on(async {
-        let node = Node::open(&credential_files(&args.dir, &args.name), None)?;
-        let ring = match args.kind {
-            NodeKind::Echo => None,
-            NodeKind::Write => {
-                let disk = FsDisk::at(&args.dir.join(&args.name)).map_err(failed)?;
-                Some(PreallocatedFile::create(&disk, "ring").map_err(failed)?)
-            }
-        };
-        let state = BareState { ring, count: 0 };
-        let service = Arc::new(BareService(Arc::new(Mutex::new(state))));
-        let listen = "127.0.0.1:0".parse().expect("it is an address");
-        let handle = node.transport.serve_bytes(&listen, service).await?;
-        writeln!(std::io::stdout(), "{}", handle.local_address()).map_err(failed)?;
-        // The parent writes nothing and holds the other end until it exits.
-        let _ = tokio::io::stdin().read(&mut [0]).await;
-        Ok(())
-    })
+pub(crate) async fn node(args: &NodeArgs) -> Outcome {
+    let node = Node::open(&credential_files(&args.dir, &args.name), None)?;
+    let ring = match args.kind {
+        NodeKind::Echo => None,
+        NodeKind::Write => {
+            let disk = FsDisk::at(&args.dir.join(&args.name)).map_err(failed)?;
+            Some(PreallocatedFile::create(&disk, "ring").map_err(failed)?)
+        }
+    };
+    let state = BareState { ring, count: 0 };
+    let service = Arc::new(BareService(Arc::new(Mutex::new(state))));
+    let listen = "127.0.0.1:0".parse().expect("it is an address");
+    let handle = node.transport.serve_bytes(&listen, service).await?;
+    writeln!(std::io::stdout(), "{}", handle.local_address()).map_err(failed)?;
+    // The parent writes nothing and holds the other end until it exits.
+    let _ = tokio::io::stdin().read(&mut [0]).await;
+    Ok(())
 }
 
 struct BareService(Arc<Mutex<BareState>>);

@@ -22,7 +22,7 @@ pub(super) struct ReadOptions {
     /// Reads the map as it was after this position.
     #[arg(long, value_name = "P")]
     at: Option<u64>,
-    /// Reads the map up to the watermark; may be slightly stale.
+    /// Reads only as far as the log has no writes in progress, so the newest writes may be missing.
     #[arg(long, conflicts_with = "at")]
     stale: bool,
 }

@@ -31,8 +31,9 @@ pub(crate) struct AppendArguments {
     /// Stream of the records; may be repeated.
     #[arg(long = "stream", value_name = "S")]
     streams: Vec<StreamArgument>,
-    /// Resolves an append with unknown outcome; with the same input and streams, appends the
-    /// missing records. Repeat it until it succeeds, one at a time: no record is appended twice.
+    /// Continues an append that exited with 6 and printed this stamp. Alone, it tells which records
+    /// are in the log. With the same input and streams, it appends the missing ones. Repeating it
+    /// appends no record twice, unless two run at the same time.
     #[arg(long, value_name = "STAMP")]
     resume: Option<SavedAppend>,
 }

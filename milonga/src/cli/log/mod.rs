@@ -49,12 +49,12 @@ pub(super) enum LogCommand {
     #[command(after_help = "Example:
   milonga log end -o json")]
     End,
-    /// Fills a hole without waiting for its writer.
-    #[command(
-        hide = true,
-        after_help = "Example:
-  milonga log fill 41"
-    )]
+    /// Fills a hole, a position that was issued but not written, without waiting for its writer.
+    ///
+    /// A record that has reached some replicas may be completed instead. Readers do the same by
+    /// themselves, after a short wait.
+    #[command(after_help = "Example:
+  milonga log fill 41")]
     Fill {
         /// Position of the hole.
         position: u64,
@@ -84,23 +84,21 @@ pub(super) enum LogCommand {
   milonga log retention")]
     Retention(retention::RetentionArguments),
     /// Prints the position of the first record appended at or after a time.
-    #[command(
-        hide = true,
-        after_help = "Example:
+    #[command(after_help = "Example:
   milonga log at 2h
-  milonga log at 2026-11-23T12:00:00"
-    )]
+  milonga log at 2026-11-23T12:00:00")]
     At {
         /// Time in UTC, or a duration before now.
         #[arg(value_parser = parse_time)]
         time: TimeArgument,
     },
-    /// Lists all streams, with the names given to `log append`; pass other names to match them.
+    /// Lists all streams, with the position of their last record.
     #[command(after_help = "Example:
   milonga log streams
   milonga log streams orders invoices")]
     Streams {
-        /// Names to match with the ids, for streams of other programs.
+        /// Names of streams that other programs write. Without its name, such a stream is listed
+        /// by its id alone.
         #[arg(value_name = "NAME")]
         names: Vec<String>,
     },
