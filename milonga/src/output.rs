@@ -73,6 +73,14 @@ macro_rules! printed {
 }
 pub(crate) use printed;
 
+/// Formats a number with its noun, whose plural must end in `s`: "1 chain", "2 chains".
+pub(crate) fn counted(number: impl std::fmt::Display, noun: &str) -> String {
+    match number.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        number => format!("{number} {noun}s"),
+    }
+}
+
 /// Formats a table without borders.
 pub(crate) fn table(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();

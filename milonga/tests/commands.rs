@@ -838,7 +838,10 @@ fn a_second_dev_cluster_on_the_same_directory_is_refused() {
     let unit = dev.run(&["inspect", &dev.file("unit-1")]);
     unit.refused(1, &["in use"]);
     assert_eq!(dev.interrupt(), 0);
-    run(&["dev", "--dir", &dir, "--chains", "3"]).refused(1, &["holds a cluster of 1 chains"]);
+    run(&["dev", "--dir", &dir, "--chains", "3"]).refused(
+        1,
+        &["holds a cluster of 1 chain of 2, 1 layout server, 0 standbys"],
+    );
     let inspected = run(&["inspect", &dev.file("unit-1"), "-o", "json"])
         .done()
         .json();

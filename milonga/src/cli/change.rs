@@ -516,7 +516,7 @@ fn report_pending_copies(layout: &Layout) {
         ));
     } else if old < new {
         notice(format_args!(
-            "records below {start} keep {old} copies; `milonga cluster set replicas={new} --wait` copies them, too"
+            "records below {start} keep {old} of {new} copies; `milonga cluster set replicas={new} --wait` copies them, too"
         ));
     }
 }

@@ -13,7 +13,7 @@ use super::genesis::{InitialServers, print_layout};
 use super::{backup, latency, mirror, status, verify};
 use crate::failure::{Failure, Outcome};
 use crate::history;
-use crate::output::{notice, printed};
+use crate::output::{counted, notice, printed};
 
 /// Timeout of the request for an existing layout, and the pause before the next attempt.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -214,13 +214,17 @@ async fn reset_unit(
     }
     if left_out > 0 {
         return Err(Failure::conflict(format!(
-            "{appended} records were appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
-             and retention, which would do harm at new positions; objects that were created there stay lost, with their updates; `--force-lose-data` gives those up"
+            "{appended} appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
+             and retention, which would do harm at new positions; objects that were created there stay lost, with their updates; `--force-lose-data` gives those up",
+            appended = counted(appended, "record")
         )));
     }
     let reset = control::reset_removed_unit(&log, address, give_up).await;
     if reset.is_err() && appended > 0 {
-        notice(format_args!("{appended} records were appended again"));
+        notice(format_args!(
+            "{appended} appended again",
+            appended = counted(appended, "record")
+        ));
     }
     let reset = reset?;
     let emptied = printed! {
@@ -233,7 +237,10 @@ async fn reset_unit(
         let name = &emptied.name;
         if emptied.before.is_some() {
             let first = if append {
-                format!("{appended} records appended again; ")
+                format!(
+                    "{appended} appended again; ",
+                    appended = counted(appended, "record")
+                )
             } else {
                 String::new()
             };

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::history::{self, format_millis, format_seconds};
+use crate::output::counted;
 use crate::status::{ClusterStatus, segments};
 
 #[derive(Debug, Subcommand)]
@@ -153,7 +154,10 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
             streams,
             payload,
         } => {
-            explained.add("holds", format!("a record of {} bytes", payload.len()));
+            explained.add(
+                "holds",
+                format!("a record of {}", counted(payload.len(), "byte")),
+            );
             if let Some(time_ms) = time_ms {
                 explained.add("time", format_millis(*time_ms));
             }

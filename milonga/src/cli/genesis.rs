@@ -5,7 +5,7 @@ use milonga_wire::{Address, Layout, Spread};
 
 use super::context::CommandContext;
 use crate::failure::Outcome;
-use crate::output::printed;
+use crate::output::{counted, printed};
 
 /// Positions per stripe: few enough that many writers keep all chains busy, enough for large
 /// batches.
@@ -67,8 +67,8 @@ pub(super) fn print_layout(context: &CommandContext, layout: &Layout, what: &str
     let term = layout.term;
     context.output.one(&printed! { term, layout }, || {
         format!(
-            "{what}: term {term}, {} chains, {} issues positions from {}",
-            layout.open_segment().chains.len(),
+            "{what}: term {term}, {}, {} issues positions from {}",
+            counted(layout.open_segment().chains.len(), "chain"),
             layout.sequencer.name,
             layout.open_segment().start
         )

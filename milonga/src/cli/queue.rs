@@ -20,7 +20,7 @@ use super::lines::{lines_in_log, read_ahead};
 use super::lock::this_process;
 use super::object::{check_not_removed, open_user_object, unless_removed};
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::{json, line, notice, one_line, printed, write_line};
+use crate::output::{counted, json, line, notice, one_line, printed, write_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
@@ -161,7 +161,7 @@ impl QueueCommand {
                 };
                 context.output.one(&pushed, || match pushed.version {
                     Some(version) => format!("pushed at {version}"),
-                    None => format!("pushed {} elements", pushed.pushed),
+                    None => format!("pushed {}", counted(pushed.pushed, "element")),
                 })
             }
             Self::Pop(pop) => pop.run(context, &objects).await,
@@ -288,7 +288,12 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
             appended.map_err(|error| push_failure(error, before))
         };
         let appended = appended.await;
-        appended.map_err(|why| why.about(format!("stopped after {pushed} elements")))?;
+        appended.map_err(|why| {
+            why.about(format!(
+                "stopped after {pushed}",
+                pushed = counted(pushed, "element")
+            ))
+        })?;
     }
     let checked = check_not_removed(queue).await;
     checked.map_err(|why| why.about(format!("after all {pushed} elements")))?;

@@ -11,7 +11,7 @@ use milonga_objects::{Objects, RetentionPolicy};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::{json, line, or_dash, table};
+use crate::output::{counted, json, line, or_dash, table};
 use crate::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
 
 /// Default deadline for a majority of the layout servers.
@@ -116,7 +116,10 @@ fn print(status: &ClusterStatus, context: &CommandContext) -> Outcome {
         line(&format!("front end for {protocol}: {address}"))?;
     }
     for (group, lag) in total_lag(&status.front_ends) {
-        line(&format!("consumer group {group}: {lag} records behind"))?;
+        line(&format!(
+            "consumer group {group}: {lag} behind",
+            lag = counted(lag, "record")
+        ))?;
     }
     for removed in &status.removed {
         line(&format!(

@@ -17,7 +17,7 @@ use milonga_wire::{Chain, Identity, Layout, Position, ServerName, Span, StreamId
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::local_path::local_path;
-use crate::output::{notice, printed, progress, show_on};
+use crate::output::{counted, notice, printed, progress, show_on};
 use crate::stopped_cluster::StoppedCluster;
 
 /// Streams per page of a directory's index.
@@ -62,8 +62,9 @@ impl VerifyArguments {
         }
         let damaged: u64 = findings.damaged.iter().map(|unit| unit.positions).sum();
         Err(Failure::damage(format!(
-            "{} violations, {damaged} damaged positions; run `milonga cluster repair` for damage; after a violation, keep all directories and report it",
-            findings.violations_total
+            "{}, {}; run `milonga cluster repair` for damage; after a violation, keep all directories and report it",
+            counted(findings.violations_total, "violation"),
+            counted(damaged, "damaged position")
         )))
     }
 
@@ -121,11 +122,14 @@ impl RepairArguments {
         context.output.one(&all, || {
             let filled = match all.filled {
                 0 => String::new(),
-                count => format!("\n{count} positions that no unit held are junk now"),
+                count => format!(
+                    "\nfilled {count} that no unit held with junk",
+                    count = counted(count, "position")
+                ),
             };
             format!(
-                "{} positions restored in term {}{filled}{}",
-                all.restored,
+                "{} restored in term {}{filled}{}",
+                counted(all.restored, "position"),
                 all.term,
                 format_spans("lost on every unit", &all.lost)
             )
@@ -157,16 +161,19 @@ fn check_complete(findings: &VerificationResult) -> Outcome {
 
 fn format_findings(findings: &VerificationResult) -> String {
     let mut text = format!(
-        "{} positions and {} streams checked   {} violations",
-        findings.checked, findings.streams, findings.violations_total
+        "{} and {} checked   {}",
+        counted(findings.checked, "position"),
+        counted(findings.streams, "stream"),
+        counted(findings.violations_total, "violation")
     );
     for violation in findings.violations.iter().take(SHOWN_MAX) {
         text += &format!("\nviolation: {}: {}", violation.code, violation.text);
     }
     for damage in &findings.damaged {
         let what = format!(
-            "damaged on {} ({} positions)",
-            damage.unit, damage.positions
+            "damaged on {} ({})",
+            damage.unit,
+            counted(damage.positions, "position")
         );
         text += &format_spans(&what, &damage.spans);
     }

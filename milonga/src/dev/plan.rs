@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::folder::{plan_file, write_file};
 use crate::failure::{Failure, Outcome};
+use crate::output::counted;
 use crate::serve::ServerRole;
 
 /// Range of default ports, below the system's ephemeral ports, so that no other program takes the
@@ -248,12 +249,12 @@ impl std::fmt::Display for ClusterShape {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} chains of {}, {} layout servers, {} standbys and {} spares with stripes of {}",
-            self.chains,
+            "{} of {}, {}, {} and {} with stripes of {}",
+            counted(self.chains, "chain"),
             self.replicas,
-            self.layout_servers,
-            self.standbys,
-            self.spares,
+            counted(self.layout_servers, "layout server"),
+            counted(self.standbys, "standby"),
+            counted(self.spares, "spare"),
             self.stripe_width
         )
     }

@@ -15,7 +15,7 @@ use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, encode};
 use crate::cli::object::open_user_object;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::printed;
+use crate::output::{counted, printed};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LeaseCommand {
@@ -86,7 +86,7 @@ impl LeaseCommand {
                 let map = find_map(objects, name).await?;
                 match map.revoke(Position(lease)).await {
                     Ok(keys) => {
-                        let text = || format!("{keys} keys removed");
+                        let text = || format!("{keys} removed", keys = counted(keys, "key"));
                         context.output.one(&printed! { lease, keys }, text)
                     }
                     Err(LeaseError::Ended(lease)) => Err(ended_lease(FailureKind::NotFound, lease)),

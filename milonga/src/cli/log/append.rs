@@ -18,7 +18,7 @@ use crate::cli::input::given_value;
 use crate::cli::lines::{lines_in_log, read_ahead, short_input};
 use crate::entry::check_not_internal;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::{notice, progress};
+use crate::output::{counted, notice, progress};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("input").args(["data", "lines"]))]
@@ -244,7 +244,10 @@ impl InputAppend<'_> {
                 let records = numbered.filter_map(|(record, position)| position.map(|_| record));
                 let lines = lines_in_log(self.lines_done, records);
                 let count = self.summary.appended;
-                Failure::from(error).about(format!("stopped after {count} records ({lines})"))
+                Failure::from(error).about(format!(
+                    "stopped after {count} ({lines})",
+                    count = counted(count, "record")
+                ))
             }
         }
     }

@@ -19,7 +19,7 @@ use super::context::CommandContext;
 use crate::entry::INTERNAL_STREAMS;
 use crate::entry::kind_name;
 use crate::failure::Outcome;
-use crate::output::printed;
+use crate::output::{counted, printed};
 
 pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
 
@@ -216,8 +216,8 @@ async fn print_stat(context: &CommandContext, interval: Duration) -> Outcome {
     };
     context.output.one(&stat, || {
         format!(
-            "end        {}\nwatermark  {}\ntrimmed    {}\npositions  {}\nbytes      {} on {} units\ngrows by   {:.0} records/s",
-            stat.end, stat.watermark, stat.trimmed, stat.positions, BinaryBytes(stat.bytes), stat.units, stat.records_per_s
+            "end        {}\nwatermark  {}\ntrimmed    {}\npositions  {}\nbytes      {} on {}\ngrows by   {:.0} records/s",
+            stat.end, stat.watermark, stat.trimmed, stat.positions, BinaryBytes(stat.bytes), counted(stat.units, "unit"), stat.records_per_s
         )
     })
 }
