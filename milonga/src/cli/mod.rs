@@ -147,11 +147,11 @@ enum Command {
     /// Demonstrates failover and recovery on a local cluster.
     Demo(demo::DemoArguments),
     /// Runs a layout server, which votes on the membership of the cluster.
-    Layout(servers::LayoutArguments),
+    Layout(servers::ServerArguments<servers::LayoutFlags>),
     /// Runs a sequencer, which issues the positions of new records.
-    Sequencer(servers::SequencerArguments),
+    Sequencer(servers::ServerArguments<servers::SequencerFlags>),
     /// Runs a log unit, which stores records on its disk.
-    Logunit(servers::LogunitArguments),
+    Logunit(servers::ServerArguments<servers::UnitFlags>),
     /// Creates, rotates and shows certificates.
     #[command(
         subcommand,
@@ -305,9 +305,9 @@ fn run(cli: Cli) -> Outcome {
     match cli.command {
         Command::Dev(dev) => dev.run(&context),
         Command::Demo(demo) => demo.run(&context),
-        Command::Layout(flags) => servers::run(ServerRole::Layout, &flags.shared, &flags),
-        Command::Sequencer(flags) => servers::run(ServerRole::Sequencer, &flags.shared, &flags),
-        Command::Logunit(flags) => servers::run(ServerRole::LogUnit, &flags.shared, &flags),
+        Command::Layout(server) => server.run(ServerRole::Layout),
+        Command::Sequencer(server) => server.run(ServerRole::Sequencer),
+        Command::Logunit(server) => server.run(ServerRole::LogUnit),
         Command::Certs(certs) => certs.run(&context),
         Command::Cluster(cluster) => block_on(&context, cluster.run(&context)),
         Command::Log(log) => block_on(&context, log.run(&context)),

@@ -12,6 +12,7 @@ mod parts;
 pub(crate) mod process;
 pub(crate) mod readiness;
 mod sequencer;
+pub(crate) mod settings;
 
 use std::net::SocketAddr;
 use std::path::Path;
