@@ -14,7 +14,6 @@
 
 mod authority_mask;
 mod backup;
-mod bench;
 mod caretaker;
 pub mod cli;
 mod client_listener;

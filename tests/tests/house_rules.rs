@@ -14,6 +14,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "deploy/bench/compare",
         &["milonga-client", "milonga-objects"],
     ),
+    (
+        "deploy/bench/load",
+        &[
+            "milonga-certs",
+            "milonga-client",
+            "milonga-host",
+            "milonga-objects",
+            "milonga-wire",
+        ],
+    ),
     // A program of others.
     ("tests/clients/rust_etcd_client", &[]),
     ("wire", &[]),
@@ -58,6 +68,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "milonga",
         &[
+            "milonga-bench",
             "milonga-certs",
             "milonga-client",
             "milonga-etcd",
@@ -759,9 +770,9 @@ fn home_of<'a>(modules: &'a BTreeMap<String, Module>, path: &str) -> Option<&'a 
 fn imports_form_no_circles(files: &[File]) -> Vec<String> {
     let mut crates: BTreeMap<&str, BTreeMap<String, Module>> = BTreeMap::new();
     for file in files.iter().filter(|file| file.is_rust()) {
-        // `deploy/` is no part of the workspace.
+        // The comparison with other systems is no part of the workspace.
         if let Some((package, path)) = file.path.split_once("/src/")
-            && !package.starts_with("deploy/")
+            && package != "deploy/bench/compare"
         {
             let name = format!("/{}", path.trim_end_matches(".rs"));
             let name = ["/mod", "/lib", "/main"]

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod backup;
+mod bench;
 mod certs;
 mod change;
 mod cluster;
@@ -53,7 +54,6 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use self::context::{CommandContext, block_on};
-use crate::bench::Benchmark;
 use crate::connect::ClusterAccess;
 use crate::etcd::EtcdOptions;
 use crate::failure::{Failure, FailureKind, Outcome};
@@ -238,7 +238,7 @@ enum Command {
   milonga bench append --records 100000 --size 200
   milonga bench baseline -o json"
     )]
-    Bench(Benchmark),
+    Bench(bench::Benchmark),
     /// Prints and checks the directory of a stopped server.
     Inspect(inspect::InspectArguments),
     /// Exits 0 if a server is ready, and 3 if not: a health check for containers.

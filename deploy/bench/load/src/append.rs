@@ -6,14 +6,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use milonga_client::{Log, StreamId};
 
-use super::args::AppendArgs;
-use super::baseline::MachineProbe;
-use super::records::record;
-use super::report::BenchReport;
-use super::rounds::{client_of, measure};
-use crate::failure::Outcome;
+use crate::args::AppendArgs;
+use crate::baseline::MachineProbe;
+use crate::error::Outcome;
+use crate::records::record;
+use crate::report::BenchReport;
+use crate::rounds::{client_of, measure};
 
-pub(super) async fn run(logs: &[Log], args: &AppendArgs) -> Outcome<BenchReport> {
+/// Measures durable appends.
+///
+/// # Errors
+/// [`BenchError`](crate::BenchError), if nothing could be measured.
+pub async fn append(logs: &[Log], args: &AppendArgs) -> Outcome<BenchReport> {
     let streams = (0..args.streams).map(|n| [StreamId::of_name(&format!("bench-{n}"))]);
     let appends = Arc::new(AppendLoad {
         logs: logs.into(),

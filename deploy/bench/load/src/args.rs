@@ -1,74 +1,25 @@
-//! Arguments of `milonga bench`.
+//! Options of the benchmarks, which are the flags of `milonga bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgAction, Parser, Subcommand};
+use clap::{ArgAction, Parser};
 
-use super::baseline::NodeArgs;
-use super::failover::FailoverArgs;
-use super::meter::RoundPlan;
+use crate::meter::RoundPlan;
 
 /// Bytes of the largest record.
 const SIZE_MAX: u32 = milonga_wire::limits::ENTRY_BYTES_MAX as u32;
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum Benchmark {
-    /// Measures durable appends: a token, then a write to all units of a chain.
-    #[command(
-        after_help = "Example:\n  milonga bench append --concurrency 64 --size 128 --seconds 3s"
-    )]
-    Append(AppendArgs),
-    /// Measures reads of single records.
-    #[command(after_help = "Example:\n  milonga bench read --order random --concurrency 64")]
-    Read(ReadArgs),
-    /// Measures a follower: how fast it catches up, or its delay behind live appends.
-    #[command(
-        after_help = "Example:\n  milonga bench follow --among 1000000\n  milonga bench follow --live --rate 10000"
-    )]
-    Follow(FollowArgs),
-    /// Measures the sequencer alone. The positions that it issues become holes, which readers fill.
-    #[command(after_help = "Example:\n  milonga bench token --concurrency 256")]
-    Token(TokenArgs),
-    /// Measures linearizable reads, and writes, of a map's keys.
-    #[command(after_help = "Example:\n  milonga bench kv --concurrency 64 --writes 5")]
-    Kv(KvArgs),
-    /// Measures transactions on a map, which read some keys and may write one of them.
-    #[command(after_help = "Example:\n  milonga bench txn --concurrency 256 --writes 10")]
-    Txn(TxnArgs),
-    /// Measures the playback of a map by a new client, from its start or from a snapshot.
-    #[command(
-        after_help = "Example:\n  milonga bench playback --updates 1000000 --keys 100000
-  milonga bench playback --updates 1000000 --keys 1000000 --from-snapshot"
-    )]
-    Playback(PlaybackArgs),
-    /// Measures how long appends stall when a process is killed, on temporary clusters.
-    #[command(
-        after_help = "Example:\n  milonga bench failover --victims sequencer,head --rounds 5"
-    )]
-    Failover(FailoverArgs),
-    /// Measures this machine without a cluster: round trips, durable writes, and the bare append
-    /// path.
-    #[command(after_help = "Example:\n  milonga bench baseline --dir /var/lib/milonga")]
-    Baseline(BaselineArgs),
-    /// Runs one server of the baseline. The benchmarks start it by themselves.
-    ///
-    /// A bare server has Milonga's transport but no log: it only answers, or writes, syncs and
-    /// answers. It prints its address on the loopback interface, and ends when stdin is closed.
-    #[command(after_help = "Example:
-  milonga bench bare-server --kind echo bare-0 certs")]
-    BareServer(NodeArgs),
-}
-
+/// Load and duration of a benchmark.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Load and duration")]
-pub(crate) struct LoadArguments {
+pub struct LoadArguments {
     /// Concurrent operations, over all clients.
     #[arg(short, long, value_name = "C", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) concurrency: u32,
     /// Clients, each with its own connections; they share the load.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16_384))]
-    pub(crate) clients: u32,
+    pub clients: u32,
     /// Operations due per second; without it, each task starts its next operation when the last one
     /// ends.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -92,7 +43,7 @@ pub(crate) struct LoadArguments {
 }
 
 impl LoadArguments {
-    pub(super) fn plan(&self) -> RoundPlan {
+    pub(crate) fn plan(&self) -> RoundPlan {
         RoundPlan {
             warm_up: self.warm_up,
             lasts: self.seconds,
@@ -102,8 +53,9 @@ impl LoadArguments {
     }
 }
 
+/// Options of [`crate::append()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct AppendArgs {
+pub struct AppendArgs {
     /// Record size in bytes.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=i64::from(SIZE_MAX)))]
     pub(crate) size: u32,
@@ -116,8 +68,9 @@ pub(crate) struct AppendArgs {
     /// Also measures the baseline: the same round trips and syncs, on servers without a log.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    /// Load and duration.
     #[command(flatten)]
-    pub(crate) load: LoadArguments,
+    pub load: LoadArguments,
 }
 
 #[derive(Copy, Clone, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -128,8 +81,9 @@ pub(crate) enum ReadOrder {
     Sequential,
 }
 
+/// Options of [`crate::read()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct ReadArgs {
+pub struct ReadArgs {
     /// Size in bytes of records that are written first if needed.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=i64::from(SIZE_MAX)))]
     pub(crate) size: u32,
@@ -142,12 +96,14 @@ pub(crate) struct ReadArgs {
     /// Also measures the baseline: replies of the same size from a server without a log.
     #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    /// Load and duration.
     #[command(flatten)]
-    pub(crate) load: LoadArguments,
+    pub load: LoadArguments,
 }
 
+/// Options of [`crate::follow()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct FollowArgs {
+pub struct FollowArgs {
     /// Size in bytes of records that are written first if needed.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(16..=i64::from(SIZE_MAX)))]
     pub(crate) size: u32,
@@ -160,21 +116,25 @@ pub(crate) struct FollowArgs {
     /// Also measures the baseline of a catch-up: replies of 1 MiB from a server without a log.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    /// Load and duration.
     #[command(flatten)]
-    pub(crate) load: LoadArguments,
+    pub load: LoadArguments,
 }
 
+/// Options of [`crate::token()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct TokenArgs {
+pub struct TokenArgs {
     /// Also measures the baseline: round trips to a server that only answers.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub(crate) baseline: bool,
+    /// Load and duration.
     #[command(flatten)]
-    pub(crate) load: LoadArguments,
+    pub load: LoadArguments,
 }
 
+/// Options of [`crate::kv()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct KvArgs {
+pub struct KvArgs {
     /// Value size in bytes.
     #[arg(long, value_name = "B", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=65_536))]
     pub(crate) size: u32,
@@ -184,12 +144,14 @@ pub(crate) struct KvArgs {
     /// Writes per 100 operations.
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) writes: u32,
+    /// Load and duration.
     #[command(flatten)]
-    pub(crate) load: LoadArguments,
+    pub load: LoadArguments,
 }
 
+/// Options of [`crate::txn()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct TxnArgs {
+pub struct TxnArgs {
     /// Value size in bytes.
     #[arg(long, value_name = "B", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=65_536))]
     pub(crate) size: u32,
@@ -202,12 +164,14 @@ pub(crate) struct TxnArgs {
     /// Transactions per 100 that write one of their keys.
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) writes: u32,
+    /// Load and duration.
     #[command(flatten)]
-    pub(crate) load: LoadArguments,
+    pub load: LoadArguments,
 }
 
+/// Options of [`crate::playback()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct PlaybackArgs {
+pub struct PlaybackArgs {
     /// Updates in the history of the map. Missing ones are written first.
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) updates: u64,
@@ -225,8 +189,9 @@ pub(crate) struct PlaybackArgs {
     pub(crate) rounds: u32,
 }
 
+/// Options of [`crate::baseline()`].
 #[derive(Clone, Debug, Parser)]
-pub(crate) struct BaselineArgs {
+pub struct BaselineArgs {
     /// Length of each measurement.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
     pub(crate) seconds: Duration,

@@ -7,13 +7,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use milonga_client::{Log, Unavailable};
 use milonga_host::Moment;
 
-use super::args::FollowArgs;
-use super::baseline::{BareServers, MachineProbe};
-use super::meter::{Meter, RoundPlan, RoundSample, measure_once, repeat};
-use super::records::{record, write_missing};
-use super::report::BenchReport;
-use super::rounds::{client_of, combine, measure_rounds};
-use crate::failure::Outcome;
+use crate::args::FollowArgs;
+use crate::baseline::{BareServers, MachineProbe};
+use crate::error::Outcome;
+use crate::meter::{Meter, RoundPlan, RoundSample, measure_once, repeat};
+use crate::records::{record, write_missing};
+use crate::report::BenchReport;
+use crate::rounds::{client_of, combine, measure_rounds};
 
 /// Bare answers that saturate the transport, and their size and concurrency.
 const BULK_BYTES: u32 = 1 << 20;
@@ -23,7 +23,11 @@ const BULK: MachineProbe = MachineProbe::Echo {
     answered: BULK_BYTES,
 };
 
-pub(super) async fn run(logs: &[Log], args: &FollowArgs) -> Outcome<BenchReport> {
+/// Measures how fast a follower catches up, or its delay behind live appends.
+///
+/// # Errors
+/// [`BenchError`](crate::BenchError), if nothing could be measured.
+pub async fn follow(logs: &[Log], args: &FollowArgs) -> Outcome<BenchReport> {
     let report = if args.live {
         measure_rounds(&logs[0], &args.load, None, &|| Box::pin(live(logs, args))).await?
     } else {

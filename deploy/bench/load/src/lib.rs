@@ -8,6 +8,10 @@
 //! therefore has its ratio to a baseline measured in alternating rounds; the ratio is that of the
 //! medians.
 //!
+//! A benchmark spreads its load over the clients in `logs`, which must not be empty. For a baseline
+//! it starts the running program again with the arguments `bench bare-server …`, for which that
+//! program must call [`serve_bare`], as `milonga` does.
+//!
 //! - BENCH-1 Loops are closed: each of `concurrency` tasks starts its next operation when the last
 //!   one ends.
 //! - BENCH-2 Operations outside the window do not count; failed operations count as errors only.
@@ -20,7 +24,7 @@
 mod append;
 mod args;
 mod baseline;
-mod failover;
+mod error;
 mod follow;
 mod meter;
 mod objects;
@@ -31,50 +35,15 @@ mod rounds;
 mod servers;
 mod token;
 
-use bytes::Bytes;
-use milonga_client::Log;
-use milonga_host::join_all;
-
-use crate::connect::ClusterAccess;
-use crate::failure::Outcome;
-use crate::output::OutputFormat;
-use args::LoadArguments;
-
-pub(crate) use args::Benchmark;
-
-impl Benchmark {
-    /// Measures, and prints the report.
-    pub(crate) async fn run(&self, cluster: &ClusterAccess, output: OutputFormat) -> Outcome {
-        let report = match self {
-            Self::Append(args) => append::run(&connect(cluster, &args.load).await?, args).await?,
-            Self::Read(args) => read::run(&connect(cluster, &args.load).await?, args).await?,
-            Self::Follow(args) => follow::run(&connect(cluster, &args.load).await?, args).await?,
-            Self::Token(args) => token::run(&connect(cluster, &args.load).await?, args).await?,
-            Self::Kv(args) => objects::kv(&connect(cluster, &args.load).await?, args).await?,
-            Self::Txn(args) => objects::txn(&connect(cluster, &args.load).await?, args).await?,
-            Self::Playback(args) => objects::playback(&cluster.connect()?, args).await?,
-            Self::Baseline(args) => baseline::table(args).await?,
-            Self::BareServer(args) => return baseline::node(args).await,
-            Self::Failover(args) => {
-                let report = failover::failover(args).await?;
-                return output.one(&report, || report.text());
-            }
-        };
-        output.one(&report, || report.text())
-    }
-}
-
-/// Connects the clients that share the load. Several append one record each, a few at a time: with
-/// all at once, the handshakes of one process would exceed their timeout.
-async fn connect(cluster: &ClusterAccess, load: &LoadArguments) -> Outcome<Vec<Log>> {
-    const AT_ONCE: usize = 16;
-    let logs = (0..load.clients).map(|_| cluster.connect());
-    let logs = logs.collect::<Outcome<Vec<_>>>()?;
-    if logs.len() > 1 {
-        for some in logs.chunks(AT_ONCE) {
-            // Ignore errors: the benchmark reports them, or does not append.
-            join_all(some.iter().map(|log| log.append(Bytes::new()))).await;
-        }
-    }
-    Ok(logs)
-}
+pub use append::append;
+pub use args::{
+    AppendArgs, BaselineArgs, FollowArgs, KvArgs, LoadArguments, PlaybackArgs, ReadArgs, TokenArgs,
+    TxnArgs,
+};
+pub use baseline::{BareServerArgs, baseline, serve_bare};
+pub use error::BenchError;
+pub use follow::follow;
+pub use objects::{kv, playback, txn};
+pub use read::read;
+pub use report::BenchReport;
+pub use token::token;

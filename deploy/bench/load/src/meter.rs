@@ -18,34 +18,34 @@ const CPU_EVERY: u64 = 256;
 
 /// Length and rate of a round.
 #[derive(Copy, Clone, Debug)]
-pub(super) struct RoundPlan {
+pub(crate) struct RoundPlan {
     /// Time before the window.
-    pub(super) warm_up: Duration,
+    pub(crate) warm_up: Duration,
     /// Length of the window.
-    pub(super) lasts: Duration,
+    pub(crate) lasts: Duration,
     /// Number of operations, instead of a length.
-    pub(super) operations: Option<u64>,
+    pub(crate) operations: Option<u64>,
     /// Operations due per second, even if earlier ones are still running (BENCH-4).
-    pub(super) rate: Option<u32>,
+    pub(crate) rate: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct RoundSample {
-    pub(super) operations: u64,
+pub(crate) struct RoundSample {
+    pub(crate) operations: u64,
     /// Operations inside and outside the window.
-    pub(super) all: u64,
-    pub(super) errors: u64,
-    pub(super) seconds: f64,
+    pub(crate) all: u64,
+    pub(crate) errors: u64,
+    pub(crate) seconds: f64,
     /// CPU time of this process inside the window.
-    pub(super) cpu: Duration,
+    pub(crate) cpu: Duration,
     /// Operations during that CPU time.
-    pub(super) cpu_ends: u64,
+    pub(crate) cpu_ends: u64,
     /// Latencies in nanoseconds.
-    pub(super) latency: Histogram<u64>,
+    pub(crate) latency: Histogram<u64>,
 }
 
 /// Measures a single run of `work` over `operations` records.
-pub(super) async fn measure_once<E>(
+pub(crate) async fn measure_once<E>(
     clock: &Clock,
     operations: u64,
     work: impl Future<Output = Result<(), E>>,
@@ -66,7 +66,7 @@ pub(super) async fn measure_once<E>(
 }
 
 impl RoundSample {
-    pub(super) fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         let latency = Histogram::new_with_bounds(1, NANOS_MAX, 3);
         Self {
             operations: 0,
@@ -80,12 +80,12 @@ impl RoundSample {
     }
 
     /// CPU time of this process per operation, in microseconds.
-    pub(super) fn cpu_us(&self) -> f64 {
+    pub(crate) fn cpu_us(&self) -> f64 {
         micros_each(self.cpu, self.cpu_ends)
     }
 
     #[allow(clippy::cast_precision_loss)]
-    pub(super) fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         if self.seconds > 0.0 {
             self.operations as f64 / self.seconds
         } else {
@@ -96,12 +96,12 @@ impl RoundSample {
 
 /// Divides `spent` by `count`, in microseconds.
 #[allow(clippy::cast_precision_loss)]
-pub(super) fn micros_each(spent: Duration, count: u64) -> f64 {
+pub(crate) fn micros_each(spent: Duration, count: u64) -> f64 {
     spent.as_secs_f64() * 1e6 / count.max(1) as f64
 }
 
 #[derive(Debug)]
-pub(super) struct Meter {
+pub(crate) struct Meter {
     clock: Clock,
     from: Moment,
     until: Moment,
@@ -122,7 +122,7 @@ struct MeterState {
 }
 
 impl Meter {
-    pub(super) fn start(clock: &Clock, plan: RoundPlan) -> Arc<Self> {
+    pub(crate) fn start(clock: &Clock, plan: RoundPlan) -> Arc<Self> {
         const FAR: Duration = Duration::from_secs(86_400);
         let from = clock.now().plus(plan.warm_up);
         let lasts = plan.operations.map_or(plan.lasts, |_| FAR);
@@ -142,7 +142,7 @@ impl Meter {
     }
 
     /// Starts an operation at `now`; `None` if the round is over.
-    pub(super) fn begin(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn begin(&self, now: Moment) -> Option<Moment> {
         if now >= self.until {
             return None;
         }
@@ -154,7 +154,7 @@ impl Meter {
     }
 
     /// Counts the end of an operation, and returns its time.
-    pub(super) fn end(&self, began: Moment, succeeded: bool) -> Moment {
+    pub(crate) fn end(&self, began: Moment, succeeded: bool) -> Moment {
         let now = self.clock.now();
         let counted = if self.by_count { began } else { now };
         let mut state = self.state.lock();
@@ -180,7 +180,7 @@ impl Meter {
         now
     }
 
-    pub(super) fn sample(&self) -> RoundSample {
+    pub(crate) fn sample(&self) -> RoundSample {
         let state = self.state.lock();
         let until = if self.by_count {
             state.last
@@ -199,7 +199,7 @@ impl Meter {
 /// BENCH-1, BENCH-4: runs `operation` repeatedly in `concurrency` tasks until the round ends.
 ///
 /// `operation` receives the number of its task and returns whether it succeeded.
-pub(super) async fn repeat<F, O>(
+pub(crate) async fn repeat<F, O>(
     host: &Host,
     concurrency: u32,
     plan: RoundPlan,
@@ -267,7 +267,7 @@ impl Schedule {
 }
 
 /// CPU time of all threads of this process.
-pub(super) fn processor_time() -> Duration {
+pub(crate) fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let seconds = Duration::from_secs(time.tv_sec.unsigned_abs());
     seconds.saturating_add(Duration::from_nanos(time.tv_nsec.unsigned_abs()))

@@ -8,17 +8,21 @@ use milonga_host::Host;
 use milonga_objects::map::{Keys, MapState, MapUpdate};
 use milonga_objects::{Map, Objects, PlayError, TransactError, Transaction, Writes};
 
-use super::args::{KvArgs, PlaybackArgs, TxnArgs};
-use super::meter::measure_once;
-use super::records::record;
-use super::report::BenchReport;
-use super::rounds::{client_of, combine, measure};
-use crate::failure::{Failure, Outcome};
+use crate::args::{KvArgs, PlaybackArgs, TxnArgs};
+use crate::error::{BenchError, Outcome};
+use crate::meter::measure_once;
+use crate::records::record;
+use crate::report::BenchReport;
+use crate::rounds::{client_of, combine, measure};
 
 /// Keys per append during preparation.
 const RUN: u64 = 2_000;
 
-pub(super) async fn kv(logs: &[Log], args: &KvArgs) -> Outcome<BenchReport> {
+/// Measures linearizable reads, and writes, of a map's keys.
+///
+/// # Errors
+/// [`BenchError`], if nothing could be measured.
+pub async fn kv(logs: &[Log], args: &KvArgs) -> Outcome<BenchReport> {
     let log = &logs[0];
     let all = KeyLoad::prepare(logs, "bench-kv", args.keys, args.size).await?;
     let writes = u64::from(args.writes);
@@ -43,8 +47,11 @@ pub(super) async fn kv(logs: &[Log], args: &KvArgs) -> Outcome<BenchReport> {
     })
 }
 
-/// Measures transactions that read some keys; some of them write one.
-pub(super) async fn txn(logs: &[Log], args: &TxnArgs) -> Outcome<BenchReport> {
+/// Measures transactions on a map.
+///
+/// # Errors
+/// [`BenchError`], if nothing could be measured.
+pub async fn txn(logs: &[Log], args: &TxnArgs) -> Outcome<BenchReport> {
     let log = &logs[0];
     let all = KeyLoad::prepare(logs, "bench-txn", args.keys, args.size).await?;
     let (reads, writes) = (args.reads, u64::from(args.writes));
@@ -73,8 +80,11 @@ pub(super) async fn txn(logs: &[Log], args: &TxnArgs) -> Outcome<BenchReport> {
     })
 }
 
-/// Measures the playback of a map by a new client, from its start or from a snapshot.
-pub(super) async fn playback(log: &Log, args: &PlaybackArgs) -> Outcome<BenchReport> {
+/// Measures the playback of a map by a new client.
+///
+/// # Errors
+/// [`BenchError`], if nothing could be measured.
+pub async fn playback(log: &Log, args: &PlaybackArgs) -> Outcome<BenchReport> {
     let name = format!(
         "bench-playback-{}-{}-{}",
         args.updates, args.keys, args.size
@@ -117,9 +127,7 @@ pub(super) async fn playback(log: &Log, args: &PlaybackArgs) -> Outcome<BenchRep
         samples.push(measure_once(&log.host().clock, played, view.sync()).await?);
         let held = view.read_stale(MapState::len) as u64;
         if held != args.keys.min(args.updates) {
-            return Err(Failure::failed(format!(
-                "the replayed map has {held} keys, not as many as were put"
-            )));
+            return Err(BenchError::WrongPlayback(held));
         }
     }
     let report = combine(log, samples, &[], 1.0).await?;

@@ -8,16 +8,20 @@ use std::time::Duration;
 use milonga_client::{EntryKind, Log, Span, control};
 use milonga_wire::{Layout, ServerKind};
 
-use super::args::{ReadArgs, ReadOrder};
-use super::baseline::MachineProbe;
-use super::records::write_missing;
-use super::report::{BenchReport, UnitReads};
-use super::rounds::{client_of, measure};
-use crate::failure::Outcome;
+use crate::args::{ReadArgs, ReadOrder};
+use crate::baseline::MachineProbe;
+use crate::error::Outcome;
+use crate::records::write_missing;
+use crate::report::{BenchReport, UnitReads};
+use crate::rounds::{client_of, measure};
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(logs: &[Log], args: &ReadArgs) -> Outcome<BenchReport> {
+/// Measures reads of single records, which it appends first if the log lacks them.
+///
+/// # Errors
+/// [`BenchError`](crate::BenchError), if nothing could be measured.
+pub async fn read(logs: &[Log], args: &ReadArgs) -> Outcome<BenchReport> {
     let log = &logs[0];
     let decided = log.layout().await?;
     let reads = Arc::new(ReadLoad {

@@ -3,21 +3,21 @@
 use bytes::Bytes;
 use milonga_client::{Log, Position, Span};
 
-use crate::failure::Outcome;
+use crate::error::Outcome;
 
 /// Records per append during preparation, and their bytes.
 const BATCH_RECORDS: u64 = 512;
 const BATCH_BYTES: u64 = 4 << 20;
 
 /// Creates a record of `size` bytes without a short period.
-pub(super) fn record(size: u32) -> Bytes {
+pub(crate) fn record(size: u32) -> Bytes {
     (0..size).map(|n| (n.wrapping_mul(31) >> 3) as u8).collect()
 }
 
 /// Returns the newest `among` positions, and writes the records of `size` bytes that they lack.
 /// Reading them also fills the holes of earlier token benchmarks, so that no fill disturbs the
 /// measurement.
-pub(super) async fn write_missing(log: &Log, among: u64, size: u32) -> Outcome<Span> {
+pub(crate) async fn write_missing(log: &Log, among: u64, size: u32) -> Outcome<Span> {
     let newest = |end: Position| Span::new(Position(end.0.saturating_sub(among)), end);
     let end = log.end().await?.position;
     let (mut rest, mut fit) = (newest(end), newest(end).start);

@@ -2,10 +2,11 @@
 
 use serde::Serialize;
 
-use super::meter::RoundSample;
+use crate::meter::RoundSample;
 
+/// The result of a benchmark. It serializes to the JSON that `milonga bench -o json` prints.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct BenchReport {
+pub struct BenchReport {
     /// Name: `append`, `read`, `follow`, `token`, `kv`, `txn`, `playback` or `baseline`.
     pub(crate) bench: &'static str,
     pub(crate) ops: u64,
@@ -94,7 +95,7 @@ pub(crate) struct LatencyPercentiles {
 }
 
 impl LatencyPercentiles {
-    pub(super) fn of(sample: &RoundSample) -> Self {
+    pub(crate) fn of(sample: &RoundSample) -> Self {
         let at = |quantile| micros(sample.latency.value_at_quantile(quantile));
         Self {
             p50: at(0.5),
@@ -112,7 +113,7 @@ fn micros(nanos: u64) -> f64 {
 }
 
 impl BenchReport {
-    pub(super) fn of(sample: &RoundSample) -> Self {
+    pub(crate) fn of(sample: &RoundSample) -> Self {
         Self {
             ops: sample.operations,
             ops_in_all: sample.all,
@@ -127,13 +128,14 @@ impl BenchReport {
         }
     }
 
-    pub(super) fn sized(mut self, size: u32, records: u32) -> Self {
+    pub(crate) fn sized(mut self, size: u32, records: u32) -> Self {
         self.size = size;
         self.mb_per_s = self.ops_per_s * f64::from(size) * f64::from(records) / 1e6;
         self
     }
 
-    pub(crate) fn text(&self) -> String {
+    /// Formats the report for people.
+    pub fn text(&self) -> String {
         let mut lines = vec![];
         if self.ops > 0 {
             let latency = &self.latency_us;
@@ -166,7 +168,7 @@ impl BenchReport {
     }
 }
 
-pub(super) fn merged(samples: &[RoundSample]) -> RoundSample {
+pub(crate) fn merged(samples: &[RoundSample]) -> RoundSample {
     let empty = RoundSample::empty();
     samples.iter().fold(empty, |mut all, sample| {
         all.operations += sample.operations;
@@ -183,7 +185,7 @@ pub(super) fn merged(samples: &[RoundSample]) -> RoundSample {
 }
 
 /// The median: the middle value, or the mean of two.
-pub(super) fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted.len() {

@@ -5,20 +5,20 @@ use std::time::Duration;
 use milonga_client::Log;
 use milonga_host::BoxFuture;
 
-use super::args::LoadArguments;
-use super::baseline::{BareServers, MachineProbe};
-use super::meter::{RoundSample, micros_each, repeat};
-use super::report::{BenchReport, LatencyPercentiles, RoundResult, median, merged};
-use super::servers::servers_time;
-use crate::failure::{Failure, Outcome};
+use crate::args::LoadArguments;
+use crate::baseline::{BareServers, MachineProbe};
+use crate::error::{BenchError, Outcome};
+use crate::meter::{RoundSample, micros_each, repeat};
+use crate::report::{BenchReport, LatencyPercentiles, RoundResult, median, merged};
+use crate::servers::servers_time;
 
 /// The client of task `number`; tasks take turns.
-pub(super) fn client_of<T>(all: &[T], number: u32) -> &T {
+pub(crate) fn client_of<T>(all: &[T], number: u32) -> &T {
     &all[number as usize % all.len()]
 }
 
 /// Measures `operation`, which receives the number of its task and returns whether it succeeded.
-pub(super) async fn measure<F: Future<Output = bool> + Send + 'static>(
+pub(crate) async fn measure<F: Future<Output = bool> + Send + 'static>(
     log: &Log,
     load: &LoadArguments,
     baseline: Option<MachineProbe>,
@@ -33,7 +33,7 @@ pub(super) async fn measure<F: Future<Output = bool> + Send + 'static>(
 }
 
 /// Alternates rounds, the baseline first, so that the cluster never benefits from a warmer machine.
-pub(super) async fn measure_rounds<'a>(
+pub(crate) async fn measure_rounds<'a>(
     log: &Log,
     load: &LoadArguments,
     baseline: Option<MachineProbe>,
@@ -70,7 +70,7 @@ pub(super) async fn measure_rounds<'a>(
 
 /// Combines the rounds of a cluster with those of the baseline, of which an operation counts as
 /// `worth` operations.
-pub(super) async fn combine(
+pub(crate) async fn combine(
     log: &Log,
     ours: Vec<RoundSample>,
     theirs: &[RoundSample],
@@ -81,11 +81,10 @@ pub(super) async fn combine(
     let other: Vec<f64> = other.collect();
     let all = merged(&ours);
     if all.operations == 0 {
-        let text = format!(
-            "no operation succeeded in {} s ({} failed); try a longer --seconds, or `milonga cluster status`",
-            all.seconds, all.errors
-        );
-        return Err(Failure::unavailable(text));
+        return Err(BenchError::NothingSucceeded {
+            seconds: all.seconds,
+            errors: all.errors,
+        });
     }
     let decided = log.layout().await?;
     let open = decided.layout.open_segment();

@@ -10,15 +10,19 @@ use milonga_wire::{
     Layout, Reply, Request, RequestTarget, SequencerReply, SequencerRequest, ServerKind,
 };
 
-use super::args::TokenArgs;
-use super::baseline::MachineProbe;
-use super::report::BenchReport;
-use super::rounds::{client_of, measure};
-use crate::failure::Outcome;
+use crate::args::TokenArgs;
+use crate::baseline::MachineProbe;
+use crate::error::Outcome;
+use crate::report::BenchReport;
+use crate::rounds::{client_of, measure};
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(logs: &[Log], args: &TokenArgs) -> Outcome<BenchReport> {
+/// Measures the sequencer alone. The positions that it issues become holes.
+///
+/// # Errors
+/// [`BenchError`](crate::BenchError), if nothing could be measured.
+pub async fn token(logs: &[Log], args: &TokenArgs) -> Outcome<BenchReport> {
     let decided = logs[0].layout().await?;
     let tokens = logs.iter();
     let tokens: Arc<[TokenSource]> = tokens

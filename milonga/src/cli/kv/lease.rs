@@ -14,7 +14,7 @@ use crate::cli::arguments::parse_position;
 use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, encode};
 use crate::cli::object::open_user_object;
-use crate::failure::{Failure, FailureKind, Outcome};
+use crate::failure::{FailureKind, Outcome};
 use crate::output::{counted, printed};
 
 #[derive(Debug, Subcommand)]

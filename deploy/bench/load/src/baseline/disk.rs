@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use milonga_host::{Clock, Disk, File, FsDisk};
 
-use crate::bench::meter::{Meter, RoundPlan, RoundSample};
-use crate::bench::records::record;
+use crate::meter::{Meter, RoundPlan, RoundSample};
+use crate::records::record;
 
 /// Size of a bare unit's file, which is overwritten in a circle.
 pub(super) const FILE_BYTES: u64 = 128 << 20;

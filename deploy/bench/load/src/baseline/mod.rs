@@ -20,19 +20,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use milonga_client::Log;
-use milonga_host::{Clock, CredentialFiles, Host, Peer, Random};
+use milonga_host::quic::{Transport, TransportOptions};
+use milonga_host::{Clock, CredentialFiles, Credentials, Host, Peer, Random, Tasks};
 use milonga_wire::{Role, ServerName};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-pub(crate) use node::{NodeArgs, node};
+pub use node::{BareServerArgs, serve_bare};
 
 use super::args::{BaselineArgs, LoadArguments};
 use super::meter::{RoundPlan, RoundSample, repeat};
 use super::records::record;
 use super::report::{BaselineLine, BenchReport, LatencyPercentiles};
-use crate::failure::{Failure, Outcome};
-use crate::node::Node;
+use crate::error::{BenchError, Outcome};
 use frames::{HEAD, ID};
 use link::BareLink;
 use node::NodeKind;
@@ -58,9 +58,38 @@ impl MachineProbe {
     };
 }
 
+/// A bare client or server on the network, with the transport options of real ones (BENCH-3).
+struct BareEndpoint {
+    host: Host,
+    transport: Transport,
+}
+
+impl BareEndpoint {
+    fn open(files: &CredentialFiles) -> Outcome<Self> {
+        let clock = Clock::real();
+        let random = Random::real();
+        let tasks = Tasks::new();
+        let credentials = Credentials::load(files, &clock).map_err(failed)?;
+        let options = TransportOptions {
+            connections_per_client_max: usize::MAX,
+            ..TransportOptions::default()
+        };
+        let transport =
+            Transport::bind(options, credentials, clock.clone(), random.clone(), &tasks)
+                .map_err(failed)?;
+        let host = Host {
+            net: Arc::new(transport.clone()),
+            clock,
+            random,
+            tasks,
+        };
+        Ok(Self { host, transport })
+    }
+}
+
 /// Running bare servers and their clients; dropping it stops them.
 pub(super) struct BareServers {
-    clients: Vec<Node>,
+    clients: Vec<BareEndpoint>,
     echo: Peer,
     units: Vec<Peer>,
     _children: Vec<Child>,
@@ -91,7 +120,8 @@ impl BareServers {
             .tempdir_in(dir)
             .map_err(failed)?;
         let certs = folder.path();
-        milonga_certs::create_authority(certs, &Clock::real(), &Random::real(), DAYS, false)?;
+        milonga_certs::create_authority(certs, &Clock::real(), &Random::real(), DAYS, false)
+            .map_err(failed)?;
         let mut children = vec![];
         let mut peers = vec![];
         let kinds = std::iter::once(NodeKind::Echo).chain((0..units).map(|_| NodeKind::Write));
@@ -102,7 +132,7 @@ impl BareServers {
             children.push(child);
             peers.push(Peer {
                 name: Some(server_name(&name)),
-                address: address.parse()?,
+                address: address.parse().map_err(failed)?,
                 kind: None,
             });
         }
@@ -111,7 +141,7 @@ impl BareServers {
         let units = peers.split_off(1);
         Ok(Self {
             clients: (0..clients)
-                .map(|_| Node::open(&files, None))
+                .map(|_| BareEndpoint::open(&files))
                 .collect::<Outcome<_>>()?,
             echo: peers.remove(0),
             units,
@@ -156,7 +186,7 @@ impl BareServers {
     /// number in the first answer, as a position.
     async fn connect(
         &self,
-        client: &Node,
+        client: &BareEndpoint,
         probe: MachineProbe,
         concurrency: u32,
     ) -> Result<Vec<Arc<BareLink>>, String> {
@@ -182,14 +212,15 @@ impl BareServers {
     }
 }
 
-fn failed(why: impl std::fmt::Display) -> Failure {
-    Failure::failed(format!(
-        "the baseline: {why}; try --dir with a writable folder, or --baseline false"
-    ))
+fn failed(why: impl std::fmt::Display) -> BenchError {
+    BenchError::Baseline(why.to_string())
 }
 
-/// Measures everything, with a line per result.
-pub(super) async fn table(args: &BaselineArgs) -> Outcome<BenchReport> {
+/// Measures this machine without a cluster: round trips, syncs, and the bare path of an append.
+///
+/// # Errors
+/// [`BenchError`], if nothing could be measured.
+pub async fn baseline(args: &BaselineArgs) -> Outcome<BenchReport> {
     let bare = BareServers::start(&args.dir, args.replicas as usize, 1).await?;
     let plan = RoundPlan {
         warm_up: args.warm_up,
@@ -250,7 +281,7 @@ fn server_name(name: &str) -> ServerName {
 
 fn issue(certs: &Path, role: Role, name: &str) -> Outcome {
     let member = milonga_certs::ClusterMember::new(role, server_name(name));
-    milonga_certs::issue(certs, &member, &Clock::real(), DAYS, false)?;
+    milonga_certs::issue(certs, &member, &Clock::real(), DAYS, false).map_err(failed)?;
     Ok(())
 }
 

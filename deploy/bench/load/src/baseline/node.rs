@@ -12,13 +12,12 @@ use tokio::io::AsyncReadExt;
 
 use super::disk::PreallocatedFile;
 use super::frames::{BareRequest, FrameSplitter, ID, request_bytes};
-use super::{credential_files, failed};
-use crate::failure::Outcome;
-use crate::node::Node;
+use super::{BareEndpoint, credential_files, failed};
+use crate::error::Outcome;
 
 /// Arguments of a bare server.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct NodeArgs {
+pub struct BareServerArgs {
     /// Reaction to a request.
     #[arg(long, value_enum)]
     kind: NodeKind,
@@ -47,8 +46,11 @@ impl NodeKind {
 }
 
 /// Runs a bare server on the calling thread until stdin closes. It first prints its address.
-pub(crate) async fn node(args: &NodeArgs) -> Outcome {
-    let node = Node::open(&credential_files(&args.dir, &args.name), None)?;
+///
+/// # Errors
+/// If its certificate, its folder or a socket cannot be opened.
+pub async fn serve_bare(args: &BareServerArgs) -> Outcome {
+    let node = BareEndpoint::open(&credential_files(&args.dir, &args.name))?;
     let ring = match args.kind {
         NodeKind::Echo => None,
         NodeKind::Write => {
@@ -59,7 +61,11 @@ pub(crate) async fn node(args: &NodeArgs) -> Outcome {
     let state = BareState { ring, count: 0 };
     let service = Arc::new(BareService(Arc::new(Mutex::new(state))));
     let listen = "127.0.0.1:0".parse().expect("it is an address");
-    let handle = node.transport.serve_bytes(&listen, service).await?;
+    let handle = node
+        .transport
+        .serve_bytes(&listen, service)
+        .await
+        .map_err(failed)?;
     writeln!(std::io::stdout(), "{}", handle.local_address()).map_err(failed)?;
     // The parent writes nothing and holds the other end until it exits.
     let _ = tokio::io::stdin().read(&mut [0]).await;
