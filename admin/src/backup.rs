@@ -14,7 +14,8 @@
 //!   trimmed them. A cluster's id does not prove that: wiped or restored servers may keep their
 //!   certificates.
 
-pub(crate) mod offline;
+pub mod offline;
+mod outcome;
 pub(crate) mod stored;
 
 use std::fs;
@@ -26,16 +27,20 @@ use milonga_client::{
 };
 use milonga_host::Random;
 use milonga_host::fs::FsDisk;
-use milonga_logunit::storage::{CommitError, SlotContent, Storage, StorageChange};
+use milonga_logunit::storage::{SlotContent, Storage, StorageChange};
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionPolicy;
 use milonga_wire::{ClusterId, EntryHead, Identity, Payload, PositionHolder, ServerName};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Failure, Outcome};
+pub use self::outcome::{
+    BackupError, BackupFileError, BackupNotice, MissingRecords, OfflineBackupError,
+    OfflineBackupNotice, OpenBackupError,
+};
+use crate::Observer;
 use crate::history::format_seconds;
-use crate::output::{json, notice};
+use crate::mirror::incomplete_objects;
 
 const SUMMARY: &str = "backup.json";
 const NEXT_SUMMARY: &str = "backup.json.new";
@@ -46,22 +51,25 @@ const FILE_BYTES: u64 = 16 << 20;
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_ENTRIES: usize = 16_384;
 
-/// Receives the number of positions done and their total.
-pub(crate) type BackupProgress<'a> = &'a (dyn Fn(u64, u64) + Send + Sync);
-
+/// The description of a finished backup, as `backup.json` holds it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BackupSummary {
-    pub(crate) cluster: ClusterId,
-    pub(crate) identity: Identity,
-    pub(crate) from: u64,
+pub struct BackupSummary {
+    /// The cluster that was backed up.
+    pub cluster: ClusterId,
+    /// The identity of the backup's store, which ties this summary to its records.
+    pub identity: Identity,
+    /// First position in the backup.
+    pub from: u64,
     /// First position above the backup; everything acknowledged before it started lies below.
-    pub(crate) end: u64,
+    pub end: u64,
     /// Lowest position to restore up to: below it, objects would lack trimmed records.
-    pub(crate) restorable_from: u64,
-    pub(crate) taken: String,
+    pub restorable_from: u64,
+    /// The time at which the backup finished, as in RFC 3339, or `unknown`.
+    pub taken: String,
+    /// The names of streams that the layout servers knew.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) stream_names: Vec<String>,
+    pub stream_names: Vec<String>,
     /// Streams with records below `from`. The store learns them only once it is trimmed, and
     /// nothing shows if a copy lacks that file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -69,56 +77,53 @@ pub(crate) struct BackupSummary {
 }
 
 impl BackupSummary {
-    fn read(dir: &Path) -> Outcome<Option<Self>> {
+    fn read(dir: &Path) -> Result<Option<Self>, BackupFileError> {
         let path = dir.join(SUMMARY);
         match milonga_host::fs::read_regular(&path) {
-            Ok(text) => {
-                let read = serde_json::from_str(&text);
-                read.map(Some).map_err(|why| {
-                    Failure::damage(format!("{why}; take a new backup")).about(path.display())
-                })
-            }
+            Ok(text) => serde_json::from_str(&text)
+                .map(Some)
+                .map_err(|why| BackupFileError::DamagedSummary(path, why)),
             Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(why) => Err(Failure::file(&path, why)),
+            Err(why) => Err(BackupFileError::io(&path, why)),
         }
     }
 
     /// Replaces the file, atomically and durably.
-    fn write(&self, dir: &Path) -> Outcome {
+    fn write(&self, dir: &Path) -> Result<(), BackupFileError> {
         let (next, path) = (dir.join(NEXT_SUMMARY), dir.join(SUMMARY));
         // A FIFO would block the write.
         if fs::metadata(&next).is_ok_and(|found| !found.is_file()) {
-            return Err(Failure::failed("not a regular file; remove it").about(next.display()));
+            return Err(BackupFileError::NotRegular(next));
         }
-        let written = fs::write(&next, json(self) + "\n");
+        let text = serde_json::to_string(self).expect("a summary has no maps");
+        let written = fs::write(&next, text + "\n");
         let written = written.and_then(|()| fs::File::open(&next)?.sync_all());
-        written.map_err(|why| Failure::file(&next, why))?;
+        written.map_err(|why| BackupFileError::io(&next, why))?;
         let renamed = fs::rename(&next, &path).and_then(|()| fs::File::open(dir)?.sync_all());
-        renamed.map_err(|why| Failure::file(&path, why))
+        renamed.map_err(|why| BackupFileError::io(&path, why))
     }
 }
 
 /// Treatment of the records of an earlier backup.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct BackupOptions {
-    /// Deletes the records that the log has trimmed from the backup, too. Without this, a regular
-    /// backup keeps growing, and is refused once the log is trimmed beyond its end. After
-    /// a deletion, `restore --to` cannot go back before this backup.
-    #[arg(long)]
-    drop_trimmed: bool,
-    /// Reads all records of the earlier backup, and copies damaged ones again. Without this, only
-    /// its newest file is read.
-    #[arg(long)]
-    verify: bool,
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupOptions {
+    /// Deletes the records that the log has trimmed from the backup, too.
+    pub drop_trimmed: bool,
+    /// Reads all records of the earlier backup, not only its newest file, and copies damaged ones
+    /// again.
+    pub verify: bool,
 }
 
 /// Backs up the log into `dir`, which is empty or holds an earlier backup of this log.
-pub(crate) async fn take(
+///
+/// # Errors
+/// [`BackupError`].
+pub async fn take(
     log: &Log,
     dir: &Path,
     options: BackupOptions,
-    progress: BackupProgress<'_>,
-) -> Outcome<BackupSummary> {
+    observer: &Observer<'_, BackupNotice>,
+) -> Result<BackupSummary, BackupError> {
     let mut before = BackupSummary::read(dir)?;
     if before.is_none() {
         check_directory(dir)?;
@@ -129,7 +134,9 @@ pub(crate) async fn take(
         .as_ref()
         .is_none_or(|it| it.identity != store.identity())
     {
-        before = recover_summary(log, dir, &store).await?.or(before);
+        before = recover_summary(log, dir, &store, observer)
+            .await?
+            .or(before);
     }
     let drops_trimmed = options.drop_trimmed;
     let replaces = drops_trimmed && before.is_some();
@@ -144,7 +151,7 @@ pub(crate) async fn take(
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
         if trimmed > Position::FIRST {
-            check_mirror(log, replaces).await?;
+            check_mirror(log, replaces, observer).await?;
         }
         let end = log.end().await?.counter;
         check_same_log(log, dir, &mut store, end).await?;
@@ -153,11 +160,8 @@ pub(crate) async fn take(
         if !holds_all(&store, Span::new(complete_to, lost_to)) {
             // After a trim by mistake, it is the only copy.
             if complete_to > from && !drops_trimmed {
-                let text = format!(
-                    "the log was trimmed to position {lost_to}, beyond the end {complete_to} of the backup in {}, which was kept; back up into an empty directory, or replace it with --drop-trimmed",
-                    dir.display()
-                );
-                return Err(Failure::conflict(text));
+                let gap = Span::new(complete_to, lost_to);
+                return Err(BackupError::TrimmedBeyond(dir.to_owned(), gap));
             }
             (from, complete_to, restorable_from) = (lost_to, lost_to, end.0);
         }
@@ -167,19 +171,17 @@ pub(crate) async fn take(
         // Repair only after this check: the log may end below the backup, and reads above its end
         // would wait.
         let stored = Span::new(from, store.durable().end.max(from));
-        repair_backup(log, dir, &mut store, stored, progress).await?;
+        repair_backup(log, dir, &mut store, stored, observer).await?;
         let new = Span::new(stored.end, end);
-        if copy(log, &mut store, new, progress).await? {
+        if copy(log, &mut store, new, observer).await? {
             break end;
         }
     };
     let mut trimmed_streams = vec![];
     if from > Position::FIRST {
-        trimmed_streams = control::streams_below(log, from).await.map_err(|why| {
-            Failure::unavailable(format!(
-                "{why}; a backup of a trimmed log needs all listed units; start or remove it, as `milonga cluster status` says"
-            ))
-        })?;
+        trimmed_streams = control::streams_below(log, from)
+            .await
+            .map_err(BackupError::TrimmedStreams)?;
     }
     let summary = BackupSummary {
         cluster,
@@ -191,7 +193,7 @@ pub(crate) async fn take(
         stream_names: control::stream_names(log).await.into_values().collect(),
         trimmed_streams,
     };
-    publish(dir, &mut store, summary)
+    Ok(publish(dir, &mut store, summary)?)
 }
 
 /// Writes the summary of a finished backup again, which has lost it or has another one's. Otherwise
@@ -200,7 +202,8 @@ async fn recover_summary(
     log: &Log,
     dir: &Path,
     store: &UnitStore,
-) -> Outcome<Option<BackupSummary>> {
+    observer: &Observer<'_, BackupNotice>,
+) -> Result<Option<BackupSummary>, BackupFileError> {
     let (from, end) = (store.durable().trimmed.0, store.durable().watermark.0);
     if end <= from {
         return Ok(None);
@@ -216,27 +219,23 @@ async fn recover_summary(
         trimmed_streams: vec![],
     };
     summary.write(dir)?;
-    notice(format_args!(
-        "{SUMMARY} was missing or of another backup, and is written again for positions {from}..{end}"
-    ));
+    let span = Span::new(Position(from), Position(end));
+    observer.notify(BackupNotice::SummaryRecovered(span));
     Ok(Some(summary))
 }
 
 /// Compares the last record of `store`, and its last position, with the log that ends at `end`
 /// (BACKUP-2).
-async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Position) -> Outcome {
-    let refused = |why: String| {
-        Err(Failure::conflict(format!(
-            "the backup in {} {why}; expected a backup of this log; keep it, and back up into an empty directory",
-            dir.display()
-        )))
-    };
+async fn check_same_log(
+    log: &Log,
+    dir: &Path,
+    store: &mut UnitStore,
+    end: Position,
+) -> Result<(), BackupError> {
     let mut rest = Span::new(store.durable().trimmed, store.durable().end);
     if rest.end > end {
-        let above = rest.end;
-        return refused(format!(
-            "ends at position {above}, above the end {end} of the log"
-        ));
+        let above = Span::new(end, rest.end);
+        return Err(BackupError::AboveEnd(dir.to_owned(), above));
     }
     let (mut last_record, mut last_junk) = (None, None);
     while !rest.is_empty() {
@@ -259,7 +258,7 @@ async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Posit
             _ => false,
         };
         if differs {
-            return refused(format!("differs from the log at position {position}"));
+            return Err(BackupError::OtherEntry(dir.to_owned(), position));
         }
     }
     Ok(())
@@ -267,37 +266,32 @@ async fn check_same_log(log: &Log, dir: &Path, store: &mut UnitStore, end: Posit
 
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records
 /// (MIRROR-3).
-async fn check_mirror(log: &Log, replaces: bool) -> Outcome {
-    let is_mirror = log.newest_layout().await?.layout.settings.is_mirror();
+async fn check_mirror(
+    log: &Log,
+    replaces: bool,
+    observer: &Observer<'_, BackupNotice>,
+) -> Result<(), BackupError> {
+    if !log.newest_layout().await?.layout.settings.is_mirror() {
+        return Ok(());
+    }
     let has_lost = async || {
         RetentionPolicy::of(&Objects::new(log))
             .has_lost_objects()
             .await
     };
     // Twice: an object that is removed or trimmed during a check looks lost.
-    if is_mirror && has_lost().await? && has_lost().await? {
-        let text = "the mirror lacks snapshots of objects, so they could not be restored; repeat the backup once it has caught up, or back up its source";
-        return Err(Failure::unavailable(text));
+    if has_lost().await? && has_lost().await? {
+        return Err(BackupError::MirrorLacksSnapshots);
+    }
+    let incomplete = incomplete_objects(log).await;
+    for object in &incomplete {
+        observer.notify(BackupNotice::IncompleteObject(object.clone()));
     }
     // After a forced trim of the source this lasts, so other backups go on.
-    if is_mirror && name_incomplete_objects(log).await && replaces {
-        let text = "the earlier backup may have what the mirror lacks; repeat the backup without --drop-trimmed, or into an empty directory";
-        return Err(Failure::unavailable(text));
+    if replaces && !incomplete.is_empty() {
+        return Err(BackupError::MirrorLacksRecords);
     }
     Ok(())
-}
-
-/// Names the objects of a mirror whose snapshots refer to records that it lacks. Returns true if
-/// there are any.
-pub(crate) async fn name_incomplete_objects(mirror: &Log) -> bool {
-    let policy = RetentionPolicy::of(&Objects::new(mirror));
-    let names = policy.find_incomplete().await.unwrap_or_default();
-    for name in &names {
-        notice(format_args!(
-            "object {name} may lack old values or records: the mirror has not caught up, or a trim was forced"
-        ));
-    }
-    !names.is_empty()
 }
 
 /// Makes the records that `summary` names the backup, and deletes those below them (BACKUP-1).
@@ -305,15 +299,14 @@ fn publish(
     dir: &Path,
     store: &mut UnitStore,
     mut summary: BackupSummary,
-) -> Outcome<BackupSummary> {
+) -> Result<BackupSummary, BackupFileError> {
     let from = Position(summary.from);
     let is_trimmed = from > store.durable().trimmed;
     if is_trimmed {
         summary.write(dir)?;
         commit(store, &[StorageChange::Trim(from)])?;
     }
-    let learnt = store.learn_streams(&summary.trimmed_streams, true);
-    learnt.map_err(commit_failure)?;
+    store.learn_streams(&summary.trimmed_streams, true)?;
     commit(store, &[StorageChange::Watermark(Position(summary.end))])?;
     summary.write(dir)?;
     // Each step frees a file.
@@ -334,49 +327,42 @@ fn holds_all(store: &UnitStore, mut span: Span) -> bool {
 }
 
 /// Refuses a directory with other content.
-fn check_directory(dir: &Path) -> Outcome {
+fn check_directory(dir: &Path) -> Result<(), BackupError> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(why) if why.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(why) => return Err(Failure::file(dir, why)),
+        Err(why) => return Err(BackupFileError::io(dir, why).into()),
     };
     for entry in entries {
-        let name = entry.map_err(|why| Failure::file(dir, why))?.file_name();
+        let name = entry
+            .map_err(|why| BackupFileError::io(dir, why))?
+            .file_name();
         if name != STORE && name != NEXT_SUMMARY && name != "lost+found" {
-            let text = format!(
-                "{} contains `{}`; expected an empty directory, or an earlier backup of this cluster",
-                dir.display(),
-                name.to_string_lossy()
-            );
-            return Err(Failure::conflict(text));
+            return Err(BackupError::ForeignFile(dir.to_owned(), name));
         }
     }
     Ok(())
 }
 
-fn open_store(dir: &Path, cluster: ClusterId, random: &Random) -> Outcome<UnitStore> {
+fn open_store(
+    dir: &Path,
+    cluster: ClusterId,
+    random: &Random,
+) -> Result<UnitStore, BackupFileError> {
     let path = dir.join(STORE);
-    let disk = FsDisk::at(&path).map_err(|why| Failure::file(&path, why))?;
-    let name: ServerName = "backup".parse()?;
+    let disk = FsDisk::at(&path).map_err(|why| BackupFileError::io(&path, why))?;
+    let name: ServerName = "backup".parse().expect("letters make a valid name");
     let options = StoreOptions {
         file_bytes: FILE_BYTES,
         reserve_files: 1,
         ..StoreOptions::new(cluster, name)
     };
-    let store = UnitStore::open(Arc::new(disk), options, random);
-    store.map_err(|error| Failure::from(error).about(path.display()))
+    UnitStore::open(Arc::new(disk), options, random)
+        .map_err(|why| BackupFileError::Store(path, why))
 }
 
-fn commit_failure(error: CommitError) -> Failure {
-    let what = match error {
-        CommitError::Full => "the disk is full; free some space and repeat the backup",
-        CommitError::Failed(_) => "the backup cannot be written; check its disk",
-    };
-    Failure::failed(format!("{what} ({error})"))
-}
-
-fn commit(store: &mut UnitStore, changes: &[StorageChange]) -> Outcome {
-    store.commit(changes).map_err(commit_failure)?;
+fn commit(store: &mut UnitStore, changes: &[StorageChange]) -> Result<(), BackupFileError> {
+    store.commit(changes)?;
     store.housekeep();
     Ok(())
 }
@@ -387,19 +373,14 @@ async fn repair_backup(
     dir: &Path,
     store: &mut UnitStore,
     mut rest: Span,
-    progress: BackupProgress<'_>,
-) -> Outcome {
+    observer: &Observer<'_, BackupNotice>,
+) -> Result<(), BackupError> {
     while !rest.is_empty() {
         let (slot, run) = store.run(rest);
         rest.start = run.end;
         let is_lacking = matches!(slot, SlotContent::Absent | SlotContent::Damaged);
-        if is_lacking && !copy(log, store, run, progress).await? {
-            let text = format!(
-                "{}: positions {run} of the earlier backup are damaged, and already trimmed from the log; use an empty directory, and keep this one: `--to {}` restores the part below",
-                dir.display(),
-                run.start
-            );
-            return Err(Failure::damage(text));
+        if is_lacking && !copy(log, store, run, observer).await? {
+            return Err(BackupError::Irreparable(dir.to_owned(), run));
         }
     }
     Ok(())
@@ -410,8 +391,8 @@ async fn copy(
     log: &Log,
     store: &mut UnitStore,
     Span { start, end }: Span,
-    progress: BackupProgress<'_>,
-) -> Outcome<bool> {
+    observer: &Observer<'_, BackupNotice>,
+) -> Result<bool, BackupError> {
     let mut follower = log.follow(start);
     let mut batch = PendingBatch::default();
     while follower.position() < end {
@@ -440,15 +421,12 @@ async fn copy(
                 return Ok(false);
             }
             EntryKind::Unwritten | EntryKind::Unknown => {
-                let text = format!(
-                    "no log unit can read position {position}; try `milonga cluster repair`, or `milonga cluster declare-lost`"
-                );
-                return Err(Failure::damage(text));
+                return Err(BackupError::Unreadable(position));
             }
         }
         if batch.is_full() {
             batch.commit(store)?;
-            progress(position.next().since(start), end.since(start));
+            (observer.progress)(position.next().since(start), end.since(start));
         }
     }
     batch.commit(store)?;
@@ -485,7 +463,7 @@ impl PendingBatch {
         self.bytes >= BATCH_BYTES || self.changes.len() >= BATCH_ENTRIES
     }
 
-    fn commit(&mut self, store: &mut UnitStore) -> Outcome {
+    fn commit(&mut self, store: &mut UnitStore) -> Result<(), BackupFileError> {
         commit(store, &std::mem::take(self).changes)
     }
 }

@@ -1,11 +1,13 @@
 //! The caretaker: a control client that keeps the cluster healthy. It runs beside a layout server,
-//! on a thread of its own.
+//! in the binary and in the simulator alike.
 //!
 //! It checks the cluster twice a second, and at once when a client suspects a server. It starts a
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
 //! the sequencer to the region of most clients. It exports the cluster's status as metrics. Several
 //! caretakers may act at once: each step is idempotent, and random pauses usually let one be first.
+
+mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -16,16 +18,14 @@ use futures_util::FutureExt;
 use metrics::{describe_gauge, gauge};
 use milonga_client::control::{CheckOutcome, ClusterWatchdog, replace_slow_units};
 use milonga_client::{Log, Options};
-use milonga_host::{Clock, CredentialFiles, Moment};
+use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
-use milonga_wire::{Address, HealthReport, Position, Role, ServerName, Span};
+use milonga_wire::{HealthReport, Position, Role, ServerName, Span};
 use tokio::sync::watch;
 
-use crate::failure::{Failure, Outcome};
-use crate::node::Node;
-use crate::placement::SequencerPlacement;
+use self::placement::SequencerPlacement;
 use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, MetricValues};
 use crate::status::{ClusterHealth, ClusterStatus};
 
@@ -39,14 +39,25 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 const RESOLVED_MAX: u64 = 65_536;
 
 /// Tells `cluster status` of a caretaker's own problems.
-pub(crate) struct CaretakerHealth {
-    pub(crate) metrics: watch::Sender<MetricValues>,
+pub struct CaretakerHealth {
+    /// Receives the problems after each check. The layout server passes them on.
+    pub metrics: watch::Sender<MetricValues>,
     /// Its layout server. While that does not vote, as before `cluster init`, no layout is
     /// expected.
-    pub(crate) server: Weak<LayoutService>,
+    pub server: Weak<LayoutService>,
+    /// The caretaker's certificate, if its network uses one.
+    pub credentials: Option<Credentials>,
 }
 
-pub(crate) struct Caretaker {
+/// A client with this role may not change layouts, so it cannot be a caretaker.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "`caretaker-cert` is a {0} certificate; issue one with `milonga certs issue --role control`"
+)]
+pub struct CaretakerRoleError(pub Role);
+
+/// Keeps a cluster healthy for as long as [`Caretaker::run`] is polled.
+pub struct Caretaker {
     log: Log,
     reports: Arc<ReportList>,
     watchdog: ClusterWatchdog,
@@ -54,63 +65,50 @@ pub(crate) struct Caretaker {
     health: CaretakerHealth,
     /// Time of the last read of the layout, or of the last excuse.
     last_read: Moment,
-    /// Keeps the network connection open.
-    node: Node,
 }
 
 impl Caretaker {
-    /// Creates a caretaker with the certificate of `node`. It takes a removed unit back after
-    /// `return_after`, or after the default time.
-    pub(crate) fn new(
-        node: Node,
-        files: CredentialFiles,
-        layout_servers: Vec<Address>,
+    /// Creates a caretaker that acts through `log`, on the `reports` of its layout server.
+    ///
+    /// # Errors
+    /// [`CaretakerRoleError`] unless `log` has the control role, or a higher one.
+    pub fn new(
+        log: &Log,
         reports: Arc<ReportList>,
         health: CaretakerHealth,
-        return_after: Option<Duration>,
-    ) -> Outcome<Self> {
-        let role = node.caller.role;
+    ) -> Result<Self, CaretakerRoleError> {
+        let role = log.caller().role;
         if role.is_server() || role < Role::Control {
-            return Err(Failure::failed(format!(
-                "`caretaker-cert` is a {role} certificate; issue one with `milonga certs issue --role control`"
-            )));
+            return Err(CaretakerRoleError(role));
         }
-        node.reload_certificates(files);
         // Terms are started by the periodic check, not by errors while holes are filled.
-        let usual = Options::default();
-        let options = Options {
+        let log = log.with_options(Options {
             reconfigure: false,
-            return_after: return_after.unwrap_or(usual.return_after),
-            ..usual
-        };
-        let log = Log::new(
-            node.host.clone(),
-            node.caller.clone(),
-            layout_servers,
-            options,
-        );
+            ..log.options().clone()
+        });
         Ok(Self {
             watchdog: ClusterWatchdog::new(&log),
+            last_read: log.host().clock.now(),
             log,
             reports,
             placement: SequencerPlacement::default(),
             health,
-            last_read: node.host.clock.now(),
-            node,
         })
     }
 
-    /// Supervises the cluster and trims the log for as long as the layout server runs.
-    pub(crate) async fn run(mut self) {
-        let (log, clock) = (self.log.clone(), self.log.host().clock.clone());
-        let retention = async || RetentionTask::new(&Objects::new(&log)).run().await;
-        tokio::join!(
-            biased;
-            restart_after_panic(&clock, async || self.supervise().await),
-            restart_after_panic(&clock, async || replace_slow_units(&log).await),
-            restart_after_panic(&clock, retention),
-            restart_after_panic(&clock, async || export_status(&log).await)
-        );
+    /// Supervises the cluster and trims the log until the future is dropped.
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let log = self.log.clone();
+            let clock = &log.host().clock;
+            tokio::join!(
+                biased;
+                restart_after_panic(clock, self, |caretaker| Box::pin(caretaker.supervise())),
+                restart_after_panic(clock, log.clone(), |log| Box::pin(replace_slow_units(log))),
+                restart_after_panic(clock, log.clone(), |log| Box::pin(run_retention(log))),
+                restart_after_panic(clock, log.clone(), |log| Box::pin(export_status(log)))
+            );
+        })
     }
 
     async fn supervise(&mut self) {
@@ -146,8 +144,12 @@ impl Caretaker {
             self.last_read = now;
         }
         let failing = Some(now.since(self.last_read));
+        let credentials = self.health.credentials.as_ref();
         self.health.metrics.send_replace(vec![
-            (CARETAKER_ENDS_IN, self.node.credentials.expires_soon()),
+            (
+                CARETAKER_ENDS_IN,
+                credentials.and_then(Credentials::expires_soon),
+            ),
             (
                 CARETAKER_FAILS_FOR,
                 failing.filter(|it| *it >= REPORTED_AFTER),
@@ -186,6 +188,11 @@ fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerN
     (suspects, holes)
 }
 
+/// Writes due snapshots, ends leases that are not renewed, and trims.
+async fn run_retention(log: &Log) {
+    RetentionTask::new(&Objects::new(log)).run().await;
+}
+
 /// Exports what `cluster status` prints, so that alerts and the command agree.
 async fn export_status(log: &Log) {
     const AVAILABLE: &str = "milonga_cluster_available";
@@ -212,8 +219,16 @@ async fn export_status(log: &Log) {
 
 /// Runs `work` again after each panic. Ending the process instead would cost the quorum of the
 /// layout servers if all caretakers met the same bug.
-async fn restart_after_panic(clock: &Clock, mut work: impl AsyncFnMut()) {
-    while AssertUnwindSafe(work()).catch_unwind().await.is_err() {
+async fn restart_after_panic<S>(
+    clock: &Clock,
+    mut state: S,
+    work: fn(&mut S) -> BoxFuture<'_, ()>,
+) {
+    while AssertUnwindSafe(work(&mut state))
+        .catch_unwind()
+        .await
+        .is_err()
+    {
         tracing::error!(again_in = ?RESTART_PAUSE, "the caretaker panicked; please report this bug");
         clock.sleep(RESTART_PAUSE).await;
     }
@@ -228,9 +243,11 @@ mod tests {
     async fn work_that_panics_is_restarted() {
         let mut starts = 0;
 
-        restart_after_panic(&Clock::real(), async || {
-            starts += 1;
-            assert!(starts > 2, "a bug");
+        restart_after_panic(&Clock::real(), &mut starts, |starts| {
+            Box::pin(async {
+                **starts += 1;
+                assert!(**starts > 2, "a bug");
+            })
         })
         .await;
 

@@ -10,19 +10,24 @@ use serde::Serialize;
 /// Concurrent requests: one after the other, a long history would take as many round trips.
 const AT_ONCE: usize = 64;
 
+/// The origin of one decided layout.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct PastLayout {
-    pub(crate) term: u64,
+pub struct PastLayout {
+    /// The term that the layout began.
+    pub term: u64,
     /// Time of the decision, by the proposer's clock.
-    pub(crate) time: String,
-    pub(crate) by: String,
-    pub(crate) why: String,
-    pub(crate) change: String,
+    pub time: String,
+    /// Name of the client that proposed it.
+    pub by: String,
+    /// The proposer's reason, for people.
+    pub why: String,
+    /// The difference from the layout before it, for people.
+    pub change: String,
 }
 
 /// Lists the layouts from term `from` to `newest`, oldest first, without those that no layout
 /// server returns.
-pub(crate) async fn list_layouts(log: &Log, newest: &Layout, from: u64) -> Vec<PastLayout> {
+pub async fn list_layouts(log: &Log, newest: &Layout, from: u64) -> Vec<PastLayout> {
     let terms = stream::iter((from..newest.term.0).map(Term));
     let asked = terms.map(|term| async move {
         let past = log.layout_of(term).await?;
@@ -33,11 +38,13 @@ pub(crate) async fn list_layouts(log: &Log, newest: &Layout, from: u64) -> Vec<P
     past.into_iter().chain([newest]).flatten().collect()
 }
 
-pub(crate) fn format_seconds(at_ms: u64) -> String {
+/// Formats milliseconds since 1970 as in RFC 3339, in whole seconds.
+pub fn format_seconds(at_ms: u64) -> String {
     humantime::format_rfc3339_seconds(printable(at_ms)).to_string()
 }
 
-pub(crate) fn format_millis(at_ms: u64) -> String {
+/// Formats milliseconds since 1970 as in RFC 3339.
+pub fn format_millis(at_ms: u64) -> String {
     humantime::format_rfc3339_millis(printable(at_ms)).to_string()
 }
 

@@ -1,4 +1,8 @@
-//! The mirror process: it copies, compares, trims, and reports its lag.
+//! Mirrors: second clusters that hold a copy of a log. [`MirrorProcess`] copies, compares, trims,
+//! and reports its lag; [`promote`] lets the mirror take over.
+
+mod cursors;
+mod promotion;
 
 use std::time::Duration;
 
@@ -9,7 +13,11 @@ use milonga_host::sync::atomic::{AtomicU64, Ordering};
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Objects};
 
-use crate::failure::{Failure, Outcome};
+use self::cursors::cursor_of;
+pub use self::cursors::is_mirror_cursor;
+pub(crate) use self::cursors::remove_mirror_cursors;
+pub(crate) use self::promotion::incomplete_objects;
+pub use self::promotion::{IncompleteObject, Promotion, PromotionError, PromotionNotice, promote};
 
 /// Pause after a retryable error.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -20,49 +28,23 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 const OWN_RECORDS: u64 = 8;
 /// Highest rate at which copied records are compared with the source.
 const COMPARED_BYTES_PER_SECOND: u64 = 8 << 20;
-/// The name of a mirror's cursor: this prefix, and this many digits of its cluster's id.
-const CURSOR_PREFIX: &str = "mirror-";
-const CURSOR_DIGITS: usize = 8;
 
-/// Name of the cursor that a mirror has in its source: retention keeps uncopied records.
-pub(crate) fn cursor_of(mirror: &Log) -> String {
-    let mut name = format!("{CURSOR_PREFIX}{}", mirror.caller().cluster);
-    name.truncate(CURSOR_PREFIX.len() + CURSOR_DIGITS);
-    name
+/// The reason why a mirror process can copy nothing at present. It keeps trying.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum MirrorNotReady {
+    /// The source has handed over to a mirror, and has no newer records.
+    #[error("the source: {0}")]
+    SourceHandedOver(Unavailable),
+    /// The end of the source cannot be read.
+    #[error("the source is unreachable: {0}")]
+    Source(Unavailable),
+    /// The end of the mirror cannot be read.
+    #[error("the mirror is unreachable: {0}")]
+    Mirror(Unavailable),
 }
 
-pub(crate) fn is_mirror_cursor(name: &str) -> bool {
-    let is_id = |id: &str| id.len() == CURSOR_DIGITS && id.bytes().all(|it| it.is_ascii_hexdigit());
-    name.strip_prefix(CURSOR_PREFIX).is_some_and(is_id)
-}
-
-/// Names of the cursors of mirrors that came with the positions below `end`, and have not moved
-/// since.
-pub(crate) async fn copied_mirror_cursors(
-    cursors: &Cursors,
-    end: Position,
-) -> Outcome<Vec<String>> {
-    let all = cursors.all().await?.into_iter();
-    let copied = all.filter(|(name, cursor)| is_mirror_cursor(name) && cursor.version < end);
-    Ok(copied.map(|(name, _)| name).collect())
-}
-
-/// Removes the cursors of mirrors from a log that is restored up to `end`. They follow the
-/// original, so their cursors would never move here, and block retention.
-pub(crate) async fn remove_mirror_cursors(restored: &Log, end: Position) {
-    let cursors = Cursors::of(&Objects::new(restored));
-    let removed = async {
-        for name in copied_mirror_cursors(&cursors, end).await? {
-            cursors.remove(&name, CursorCondition::Always).await?;
-        }
-        Outcome::Ok(())
-    };
-    if let Err(why) = removed.await {
-        tracing::warn!(%why, "cursors of mirrors may block retention; see `milonga cursor list`");
-    }
-}
-
-pub(crate) struct MirrorProcess {
+/// Keeps a mirror up to date with its source, and exports its lag as metrics.
+pub struct MirrorProcess {
     source: Log,
     mirror: Log,
     /// Maximum bytes copied per second.
@@ -72,11 +54,13 @@ pub(crate) struct MirrorProcess {
     /// First position that the source must keep.
     needed: AtomicU64,
     /// Result of the last check that both clusters answer.
-    readiness: Mutex<Result<(), String>>,
+    readiness: Mutex<Result<(), MirrorNotReady>>,
 }
 
 impl MirrorProcess {
-    pub(crate) fn new(source: Log, mirror: Log, bytes_per_second: Option<u64>) -> Self {
+    /// Creates a process that copies at most `bytes_per_second`. The client of the mirror needs the
+    /// control role.
+    pub fn new(source: Log, mirror: Log, bytes_per_second: Option<u64>) -> Self {
         Self {
             source,
             mirror: mirror.with_outdated_reads(),
@@ -88,7 +72,10 @@ impl MirrorProcess {
     }
 
     /// Copies for as long as it is polled, or until an operator is needed.
-    pub(crate) async fn run(&self, copier: MirrorCopier) -> Outcome {
+    ///
+    /// # Errors
+    /// The first [`MirrorError`] that a retry would not change.
+    pub async fn run(&self, copier: MirrorCopier) -> Result<(), MirrorError> {
         self.note(&copier);
         let failure = tokio::select! {
             biased;
@@ -101,8 +88,11 @@ impl MirrorProcess {
         Err(failure)
     }
 
-    /// The reason why nothing can be copied, if there is one.
-    pub(crate) fn readiness(&self) -> Result<(), String> {
+    /// The result of the last check that both clusters answer.
+    ///
+    /// # Errors
+    /// [`MirrorNotReady`] if nothing can be copied.
+    pub fn readiness(&self) -> Result<(), MirrorNotReady> {
         self.readiness.lock().clone()
     }
 
@@ -110,9 +100,11 @@ impl MirrorProcess {
         loop {
             let ends = tokio::join!(self.source.end(), self.mirror.end());
             *self.readiness.lock() = match ends {
-                (Err(why @ Unavailable::HandedOver(_)), _) => Err(format!("the source: {why}")),
-                (Err(why), _) => Err(format!("the source is unreachable: {why}")),
-                (_, Err(why)) => Err(format!("the mirror is unreachable: {why}")),
+                (Err(why @ Unavailable::HandedOver(_)), _) => {
+                    Err(MirrorNotReady::SourceHandedOver(why))
+                }
+                (Err(why), _) => Err(MirrorNotReady::Source(why)),
+                (_, Err(why)) => Err(MirrorNotReady::Mirror(why)),
                 (Ok(_), Ok(_)) => Ok(()),
             };
             self.mirror.host().clock.sleep(LAG_INTERVAL).await;
@@ -128,7 +120,7 @@ impl MirrorProcess {
         Position(self.copied.load(Ordering::Relaxed))
     }
 
-    async fn copy(&self, mut copier: MirrorCopier) -> Failure {
+    async fn copy(&self, mut copier: MirrorCopier) -> MirrorError {
         loop {
             match copier.copy().await {
                 Ok(entries) => {
@@ -148,7 +140,7 @@ impl MirrorProcess {
 
     /// Compares everything that the mirror holds with the source, from the beginning.
     #[allow(clippy::cast_precision_loss)]
-    async fn compare(&self) -> Failure {
+    async fn compare(&self) -> MirrorError {
         let from = loop {
             match self.mirror.trimmed().await {
                 Ok(trimmed) => break trimmed,
@@ -190,9 +182,9 @@ impl MirrorProcess {
         }
     }
 
-    async fn pause_or_fail(&self, error: MirrorError) -> Outcome {
+    async fn pause_or_fail(&self, error: MirrorError) -> Result<(), MirrorError> {
         if !error.is_retryable() {
-            return Err(error.into());
+            return Err(error);
         }
         tracing::warn!(%error, "mirroring failed; retrying");
         self.mirror.host().clock.sleep(RETRY_PAUSE).await;
@@ -200,7 +192,7 @@ impl MirrorProcess {
     }
 
     /// Trims the mirror, and moves the cursor in the source.
-    async fn upkeep(&self) -> Failure {
+    async fn upkeep(&self) -> MirrorError {
         let cursors = Cursors::of(&Objects::new(&self.source));
         let name = cursor_of(&self.mirror);
         let mut moved: Option<Position> = None;

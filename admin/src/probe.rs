@@ -8,7 +8,7 @@ use milonga_host::join_all;
 use milonga_wire::{Layout, ServerEntry, ServerKind, ServerName};
 
 /// Metric of servers whose certificate expires soon: the remaining seconds.
-pub(crate) const CERTIFICATE_ENDS_IN: &str = "certificate-ends-in-s";
+pub const CERTIFICATE_ENDS_IN: &str = "certificate-ends-in-s";
 /// The same for the caretaker of a layout server.
 pub(crate) const CARETAKER_ENDS_IN: &str = "caretaker-certificate-ends-in-s";
 /// Metric of a layout server whose caretaker cannot read the layout any more: the seconds since it
@@ -16,13 +16,13 @@ pub(crate) const CARETAKER_ENDS_IN: &str = "caretaker-certificate-ends-in-s";
 pub(crate) const CARETAKER_FAILS_FOR: &str = "caretaker-fails-for-s";
 
 /// Those metrics, with their values if they apply.
-pub(crate) type MetricValues = Vec<(&'static str, Option<Duration>)>;
+pub type MetricValues = Vec<(&'static str, Option<Duration>)>;
 
 /// Counters of servers since their start, by server name.
-pub(crate) type ServerMetrics = BTreeMap<ServerName, BTreeMap<String, u64>>;
+pub type ServerMetrics = BTreeMap<ServerName, BTreeMap<String, u64>>;
 
 /// All servers in `layout`, with their kinds.
-pub(crate) fn servers_of(layout: &Layout) -> impl Iterator<Item = (&ServerEntry, ServerKind)> {
+pub fn servers_of(layout: &Layout) -> impl Iterator<Item = (&ServerEntry, ServerKind)> {
     control::listed_servers(layout).filter(|(server, _)| !control::is_placeholder(server))
 }
 

@@ -6,17 +6,16 @@ use std::fmt;
 use std::time::Duration;
 
 use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
-use milonga_client::{Log, control};
-use milonga_frontend_server::registry::FrontEndRow;
+use milonga_client::{Log, Position, Unavailable, control};
+use milonga_objects::{Objects, RetentionPolicy};
 use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, Spread};
 use serde::Serialize;
 
-pub(crate) use self::issues::{ClusterIssue, crowded_chains, missing_copies};
+pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
 use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
     shared_places, stale_layouts, unemptied_unit, unissued_writes, wrong_clocks,
 };
-use crate::failure::Outcome;
 use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.
@@ -33,7 +32,7 @@ const OUTAGES: [&str; 5] = [
 /// The summary of all issues.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ClusterHealth {
+pub enum ClusterHealth {
     /// There is no issue.
     Ok,
     /// There are issues, but the log is in service.
@@ -49,74 +48,108 @@ impl fmt::Display for ClusterHealth {
     }
 }
 
+/// The state of a cluster at one moment. A value is `None` if it could not be read.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct ClusterStatus {
-    pub(crate) health: ClusterHealth,
-    pub(crate) term: Option<u64>,
-    pub(crate) end: Option<u64>,
-    pub(crate) watermark: Option<u64>,
-    pub(crate) trimmed: Option<u64>,
-    /// Wanted units per chain, and the minimum for appends.
-    pub(crate) replicas: Option<u16>,
-    pub(crate) min_replicas: Option<u16>,
+pub struct ClusterStatus {
+    /// The summary of `issues`.
+    pub health: ClusterHealth,
+    /// The term of the newest layout.
+    pub term: Option<u64>,
+    /// The confirmed end of the log.
+    pub end: Option<u64>,
+    /// Everything below this position is on every replica of its chain.
+    pub watermark: Option<u64>,
+    /// The first position that is not trimmed.
+    pub trimmed: Option<u64>,
+    /// Wanted units per chain.
+    pub replicas: Option<u16>,
+    /// Units that a chain needs to acknowledge appends.
+    pub min_replicas: Option<u16>,
     /// The regions and zones that each chain must cover, if more than one.
-    pub(crate) spread: Option<String>,
+    pub spread: Option<String>,
     /// The cluster copies another one, and takes no appends.
-    pub(crate) mirror: bool,
-    pub(crate) layout_servers: Vec<ServerRow>,
-    pub(crate) sequencer: Option<ServerRow>,
-    pub(crate) standbys: Vec<ServerRow>,
-    pub(crate) segments: Vec<SegmentRow>,
-    pub(crate) units: Vec<ServerRow>,
-    pub(crate) spares: Vec<ServerRow>,
-    pub(crate) removed: Vec<RemovedUnit>,
-    pub(crate) lost: Vec<[u64; 2]>,
-    /// For clients of etcd and Kafka.
-    pub(crate) front_ends: Vec<FrontEndRow>,
-    pub(crate) issues: Vec<ClusterIssue>,
+    pub mirror: bool,
+    /// The servers that vote on layouts.
+    pub layout_servers: Vec<ServerRow>,
+    /// The sequencer of this term.
+    pub sequencer: Option<ServerRow>,
+    /// The sequencers that can take over.
+    pub standbys: Vec<ServerRow>,
+    /// The ranges of the log with their chains, oldest first.
+    pub segments: Vec<SegmentRow>,
+    /// The log units that are in a chain.
+    pub units: Vec<ServerRow>,
+    /// The log units that can replace a failed one.
+    pub spares: Vec<ServerRow>,
+    /// The log units that were taken out of their chains.
+    pub removed: Vec<RemovedUnit>,
+    /// Start and end of each range that was declared lost.
+    pub lost: Vec<[u64; 2]>,
+    /// Everything that is wrong, with its fix.
+    pub issues: Vec<ClusterIssue>,
     /// Possible improvements; nothing is wrong.
-    pub(crate) advice: Vec<ClusterIssue>,
+    pub advice: Vec<ClusterIssue>,
+    /// The counters of all servers that answered.
     #[serde(skip)]
-    pub(crate) metrics: ServerMetrics,
+    pub metrics: ServerMetrics,
 }
 
+/// A server of the layout, as it describes itself.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct ServerRow {
-    pub(crate) name: String,
-    pub(crate) address: String,
-    pub(crate) state: String,
-    pub(crate) term: Option<u64>,
-    pub(crate) highest: Option<u64>,
-    pub(crate) bytes: Option<u64>,
-    pub(crate) busy_per_mille: Option<u32>,
+pub struct ServerRow {
+    /// Its name in the layout.
+    pub name: String,
+    /// Its address in the layout.
+    pub address: String,
+    /// Its state, such as `serving`, or `silent` if it does not answer.
+    pub state: String,
+    /// The highest term that it knows.
+    pub term: Option<u64>,
+    /// The highest position that it holds or has issued.
+    pub highest: Option<u64>,
+    /// The size of a log unit's data.
+    pub bytes: Option<u64>,
+    /// The share of the last ten seconds in which a log unit's disk was busy.
+    pub busy_per_mille: Option<u32>,
 }
 
 /// A removed unit that may come back. The cluster works without it, so it is not an issue.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct RemovedUnit {
-    pub(crate) name: String,
-    pub(crate) address: String,
-    pub(crate) state: String,
-    pub(crate) text: String,
-    pub(crate) fix: String,
+pub struct RemovedUnit {
+    /// Its name in the layout.
+    pub name: String,
+    /// Its last known address.
+    pub address: String,
+    /// Its state, or `silent` if it does not answer.
+    pub state: String,
+    /// Its condition, as a sentence that continues its name.
+    pub text: String,
+    /// The steps that bring it back.
+    pub fix: String,
 }
 
+/// A range of the log, and the chains that store it.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct SegmentRow {
-    pub(crate) start: u64,
-    pub(crate) end: Option<u64>,
-    pub(crate) stripe_width: u32,
-    pub(crate) chains: Vec<Vec<String>>,
+pub struct SegmentRow {
+    /// Its first position.
+    pub start: u64,
+    /// The first position above it; `None` for the open segment, which takes appends.
+    pub end: Option<u64>,
+    /// Consecutive positions that go to one chain.
+    pub stripe_width: u32,
+    /// The names of each chain's units, head first.
+    pub chains: Vec<Vec<String>>,
 }
 
 impl SegmentRow {
     /// The units of each chain, head first.
-    pub(crate) fn chain_names(&self) -> String {
+    pub fn chain_names(&self) -> String {
         let chains: Vec<String> = self.chains.iter().map(|chain| chain.join(" > ")).collect();
         chains.join("   ")
     }
 
-    pub(crate) fn range(&self) -> String {
+    /// The positions as `start..end`, or `start..` for the open segment.
+    pub fn range(&self) -> String {
         let end = self.end.map_or(String::new(), |end| end.to_string());
         format!("{}..{end}", self.start)
     }
@@ -129,13 +162,17 @@ impl fmt::Display for SegmentRow {
 }
 
 impl ClusterStatus {
-    pub(crate) async fn of(log: &Log) -> Outcome<Self> {
+    /// Reads the newest layout, and asks all its servers. Silent servers are issues, not errors.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the layout servers refuse this client, or contradict each other.
+    pub async fn of(log: &Log) -> Result<Self, Unavailable> {
         let decided = match log.newest_layout().await {
             Ok(decided) => decided,
-            Err(milonga_client::Unavailable::Deadline(_, last)) => {
+            Err(Unavailable::Deadline(_, last)) => {
                 return Ok(Self::unreadable(last));
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         };
         let layout = &decided.layout;
         let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
@@ -213,7 +250,6 @@ impl ClusterStatus {
                 .iter()
                 .map(|lost| [lost.start.0, lost.end.0])
                 .collect(),
-            front_ends: vec![],
             issues,
             advice: chain_limit(layout, &probe)
                 .into_iter()
@@ -226,8 +262,24 @@ impl ClusterStatus {
         })
     }
 
+    /// Advice if trims are far behind the retention; a mirror follows those of its source.
+    /// It replays objects, so [`ClusterStatus::of`] leaves it out.
+    pub async fn blocked_trim(&self, objects: &Objects) -> Option<ClusterIssue> {
+        let trimmed = Position(self.trimmed.filter(|_| !self.mirror)?);
+        let due = RetentionPolicy::of(objects)
+            .find_overdue(trimmed)
+            .await
+            .ok()??;
+        Some(ClusterIssue {
+            code: "trim-blocked",
+            subject: "the log".to_owned(),
+            text: format!("is trimmed to {trimmed}, but its retention releases all below {due}"),
+            fix: "`milonga log retention` shows what needs those records".to_owned(),
+        })
+    }
+
     /// The status without a readable layout.
-    pub(crate) fn unreadable(why: String) -> Self {
+    pub fn unreadable(why: String) -> Self {
         let (text, fix) = match why.strip_prefix("the layout servers answer at") {
             Some(at) => (
                 format!("answer at{at}"),
@@ -352,7 +404,8 @@ fn state(probed: &ProbedServer) -> String {
     }
 }
 
-pub(crate) fn segments(layout: &Layout) -> Vec<SegmentRow> {
+/// The segments of `layout`, oldest first.
+pub fn segments(layout: &Layout) -> Vec<SegmentRow> {
     let names = |chain| {
         let units = layout.units_of(chain);
         units.map(|unit| unit.name.to_string()).collect()

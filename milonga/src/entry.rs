@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use milonga_admin::history::format_millis;
 use milonga_client::{Entry, EntryKind, Log};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};
-use crate::history::format_millis;
 
 /// Streams in which the objects keep their own state.
 pub(crate) const INTERNAL_STREAMS: [&str; 4] =

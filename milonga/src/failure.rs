@@ -6,6 +6,10 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use milonga_admin::backup::{BackupError, BackupFileError, OfflineBackupError, OpenBackupError};
+use milonga_admin::mirror::PromotionError;
+use milonga_admin::restore::RestoreBackupError;
+use milonga_admin::stopped_cluster::StoppedClusterError;
 use milonga_client::control::{
     ChangeError, ChangeRequestError, InitError, MirrorError, PlanError, ReappendError, RepairError,
     ResetError, RestoreError,
@@ -312,6 +316,37 @@ convert! {
             | Superseded,
         Damage: Diverged | Unreadable,
     }
+    PromotionError wraps Unavailable | Handover {
+        Conflict: NotMirror,
+    }
+    BackupFileError {
+        Failed: Io | NotRegular | Store | Commit,
+        Damage: DamagedSummary,
+    }
+    BackupError wraps File | Unavailable | Play {
+        Conflict: ForeignFile | TrimmedBeyond | AboveEnd | OtherEntry,
+        Unavailable: TrimmedStreams | MirrorLacksSnapshots | MirrorLacksRecords,
+        Damage: Irreparable | Unreadable,
+    }
+    OfflineBackupError wraps File {
+        Conflict: NotEmpty | NotCreated | DifferentRecords,
+        NotFound: NoListedUnit,
+        Damage: Missing,
+    }
+    OpenBackupError wraps File {
+        NotFound: Unfinished | OutOfRange,
+        Damage: OtherSummary | Incomplete,
+    }
+    RestoreBackupError wraps Copy | Update | Append {
+        Conflict: SameCluster,
+    }
+    StoppedClusterError {
+        Failed: Io | UnitStore | LayoutStore,
+        Usage: NoUnit,
+        Conflict: NotOneCluster,
+        NotFound: NotFound,
+        Damage: DamagedIdentity,
+    }
     RepairError wraps Change | Unit as "not repaired" {
         Failed: WrongRole,
         NotFound: NotListed,
@@ -374,6 +409,7 @@ macro_rules! refused {
 }
 
 refused!(
+    milonga_admin::caretaker::CaretakerRoleError,
     milonga_client::ConfigError,
     milonga_client::ConnectError,
     milonga_certs::IssueError,

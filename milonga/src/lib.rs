@@ -13,8 +13,6 @@
 //! ```
 
 mod authority_mask;
-mod backup;
-mod caretaker;
 pub mod cli;
 mod client_listener;
 mod client_thread;
@@ -24,20 +22,14 @@ mod dev;
 mod entry;
 mod etcd;
 mod failure;
-mod history;
 mod kafka;
 mod local_path;
 mod log_api;
-mod mirror;
 mod node;
 mod output;
-mod placement;
-mod probe;
-mod restore;
+mod restore_with_topics;
 mod serve;
 mod size;
-mod status;
-mod stopped_cluster;
 mod tls_listener;
 mod watch;
 

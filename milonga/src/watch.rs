@@ -5,8 +5,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use milonga_admin::history::{self, PastLayout};
+use milonga_admin::probe::ServerMetrics;
+use milonga_admin::status::ClusterStatus;
 use milonga_client::Log;
-use milonga_frontend_server::registry::FrontEndList;
+use milonga_frontend_server::registry::{FrontEndList, FrontEndRow};
 use milonga_host::Moment;
 use milonga_objects::{Cursors, Objects};
 use serde::Serialize;
@@ -14,9 +17,6 @@ use tokio::sync::watch;
 
 use crate::connect::ClusterAccess;
 use crate::failure::Outcome;
-use crate::history::{self, PastLayout};
-use crate::probe::ServerMetrics;
-use crate::status::ClusterStatus;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Deadline for the layout servers: the loss of their quorum must show soon.
@@ -32,6 +32,8 @@ pub(crate) struct ClusterView {
     pub(crate) at_ms: u64,
     #[serde(flatten)]
     pub(crate) status: ClusterStatus,
+    /// The front ends that serve clients of etcd and Kafka.
+    pub(crate) front_ends: Vec<FrontEndRow>,
     /// Positions issued per second, oldest first.
     pub(crate) appends: VecDeque<u64>,
     /// Reads answered per second, oldest first.
@@ -144,9 +146,10 @@ impl Watcher {
         let disks = disk_usages(&counted.by_server);
         let mut streams = counted.by_server.values();
         let streams = streams.find_map(|metrics| metrics.get("streams").copied());
-        if status.end.is_some() {
-            status.front_ends = self.front_ends.read().await;
-        }
+        let front_ends = match status.end {
+            Some(_) => self.front_ends.read().await,
+            None => vec![],
+        };
         let cursors = self.cursors.all().await.unwrap_or_default();
         let cursors = cursors.into_iter().map(|(name, cursor)| CursorLag {
             name,
@@ -175,6 +178,7 @@ impl Watcher {
             hole: self.hole(&status, now),
             history: self.history.clone(),
             status,
+            front_ends,
         }
     }
 

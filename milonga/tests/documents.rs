@@ -112,8 +112,8 @@ fn failures_and_their_fixes() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/failures.md");
     let page = std::fs::read_to_string(page).unwrap();
     let status = concat!(
-        include_str!("../src/status.rs"),
-        include_str!("../src/status/issues.rs")
+        include_str!("../../admin/src/status.rs"),
+        include_str!("../../admin/src/status/issues.rs")
     );
     let codes = status.split("issue(").skip(1).filter_map(|call| {
         let code = call.trim_start().strip_prefix('"')?;

@@ -29,7 +29,19 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("wire", &[]),
     // For certificates in tests.
     ("host", &["milonga-certs", "milonga-wire"]),
-    ("certs", &["milonga-host", "milonga-wire"]),
+    ("admin/certs", &["milonga-host", "milonga-wire"]),
+    // Without the front ends, since the simulator builds it.
+    (
+        "admin",
+        &[
+            "milonga-client",
+            "milonga-host",
+            "milonga-layout",
+            "milonga-logunit",
+            "milonga-objects",
+            "milonga-wire",
+        ],
+    ),
     ("sequencer", &["milonga-host", "milonga-wire"]),
     ("logunit", &["milonga-host", "milonga-wire"]),
     ("layout", &["milonga-host", "milonga-wire"]),
@@ -69,6 +81,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         "milonga",
         &[
             "milonga-bench",
+            "milonga-admin",
             "milonga-certs",
             "milonga-client",
             "milonga-etcd",
@@ -86,6 +99,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "tests",
         &[
+            "milonga-admin",
             "milonga-certs",
             "milonga-client",
             "milonga-host",
@@ -904,6 +918,7 @@ fn libraries_have_the_same_features_whatever_is_selected() {
     // Without `wire`, whose few libraries are built in seconds.
     for package in [
         "milonga",
+        "milonga-admin",
         "milonga-certs",
         "milonga-client",
         "milonga-etcd",

@@ -20,14 +20,14 @@ use milonga_logunit::storage::{SlotContent, Storage};
 use milonga_logunit::store::view::StoreView;
 use milonga_wire::{Chain, EntryHead, Identity, Payload};
 
-use super::{BackupProgress, BackupSummary, PendingBatch, STORE, open_store, publish};
-use crate::failure::{Failure, Outcome};
+use super::{
+    BackupSummary, MissingRecords, OfflineBackupError, OfflineBackupNotice, PendingBatch, STORE,
+    open_store, publish,
+};
+use crate::Observer;
 use crate::history::format_seconds;
-use crate::output::notice;
 use crate::stopped_cluster::StoppedCluster;
 
-/// Missing spans that a message lists.
-const SHOWN_MAX: usize = 8;
 /// Positions that are searched for a unit's newest record.
 const SEARCHED_MAX: usize = 1 << 16;
 /// Time within which the units of all chains have their last records, if they stop together under
@@ -36,31 +36,26 @@ const RECENT_MS: u64 = 10_000;
 
 /// Writes a backup of `stopped` into the empty `dir`. With `loses_data`, positions that may have
 /// had an acknowledged record, and that no directory holds, become junk.
-pub(crate) fn take(
+///
+/// # Errors
+/// [`OfflineBackupError`].
+pub fn take(
     mut stopped: StoppedCluster,
     dir: &Path,
     loses_data: bool,
-    progress: BackupProgress<'_>,
-) -> Outcome<BackupSummary> {
+    observer: &Observer<'_, OfflineBackupNotice>,
+) -> Result<BackupSummary, OfflineBackupError> {
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
     if entries.any(|entry| entry.file_name() != "lost+found" && entry.file_name() != STORE) {
-        return Err(Failure::conflict(format!(
-            "{} is not empty; a backup from directories needs an empty one",
-            dir.display()
-        )));
+        return Err(OfflineBackupError::NotEmpty(dir.to_owned()));
     }
-    stopped.choose_units()?;
+    stopped.choose_units(observer)?;
     // Only the run that creates the store may delete it.
     let (store, mut builder) = (dir.join(STORE), DirBuilder::new());
     let created = builder.mode(0o700).recursive(true).create(dir);
     let created = created.and_then(|()| builder.recursive(false).create(&store));
-    created.map_err(|why| {
-        Failure::conflict(format!(
-            "{why}; expected an empty directory that no other backup uses"
-        ))
-        .about(store.display())
-    })?;
-    let taken = stopped.copy_to(dir, loses_data, progress);
+    created.map_err(|why| OfflineBackupError::NotCreated(store.clone(), why))?;
+    let taken = stopped.copy_to(dir, loses_data, observer);
     if taken.is_err() {
         // The next attempt needs an empty directory.
         let _ = fs::remove_dir_all(store);
@@ -70,13 +65,14 @@ pub(crate) fn take(
 
 impl StoppedCluster {
     /// Keeps the layout if no unit has seen a later term, and then only the units that it lists.
-    fn choose_units(&mut self) -> Outcome {
+    fn choose_units(
+        &mut self,
+        observer: &Observer<'_, OfflineBackupNotice>,
+    ) -> Result<(), OfflineBackupError> {
         let term = self.units.iter().map(|unit| unit.term).max();
         self.layout.take_if(|layout| Some(layout.term) < term);
         let Some(layout) = &self.layout else {
-            notice(
-                "warning: no directory has the units' last layout; if a whole chain is left out, its newest records are missing unnoticed",
-            );
+            observer.notify(OfflineBackupNotice::NoLayout);
             return Ok(());
         };
         for unit in self
@@ -84,16 +80,11 @@ impl StoppedCluster {
             .extract_if(.., |unit| layout.unit(unit.identity).is_none())
         {
             if unit.end > Position::FIRST {
-                notice(format_args!(
-                    "{} is left out: the layout of term {} does not list it",
-                    unit.name, layout.term
-                ));
+                observer.notify(OfflineBackupNotice::UnlistedUnit(unit.name, layout.term));
             }
         }
         if self.units.is_empty() {
-            return Err(Failure::not_found(
-                "the layout lists none of these units; add those that it lists, or leave out the layout servers",
-            ));
+            return Err(OfflineBackupError::NoListedUnit);
         }
         Ok(())
     }
@@ -102,41 +93,33 @@ impl StoppedCluster {
         &mut self,
         dir: &Path,
         loses_data: bool,
-        progress: BackupProgress<'_>,
-    ) -> Outcome<BackupSummary> {
+        observer: &Observer<'_, OfflineBackupNotice>,
+    ) -> Result<BackupSummary, OfflineBackupError> {
         let highest =
             |of: fn(&StoreView) -> Position| self.units.iter().map(of).max().unwrap_or_default();
         let open = self.layout.as_ref().map(|it| it.open_segment().start);
         let end = highest(|unit| unit.end).max(open.unwrap_or_default());
         let all = Span::new(highest(|unit| unit.trimmed), end);
-        let give_up = |what: String| {
+        let give_up = |what: MissingRecords| {
             if loses_data {
-                notice(format_args!("given up: {what}"));
+                observer.notify(OfflineBackupNotice::GivenUp(what));
                 return Ok(());
             }
-            Err(Failure::damage(format!(
-                "missing: {what}; add directories of log units and layout servers, or give that up with --force-lose-data"
-            )))
+            Err(OfflineBackupError::Missing(what))
         };
         if let Some(layout) = &self.layout {
             let chains = layout.open_segment().chains.iter();
             for chain in chains.filter(|chain| self.whole_units(chain).next().is_none()) {
-                let units: Vec<_> = layout.units_of(chain).map(|it| it.name.as_str()).collect();
-                give_up(format!(
-                    "the newest records of {}, of which no complete directory is given",
-                    units.join(", ")
-                ))?;
+                let units = layout.units_of(chain).map(|it| it.name.to_string());
+                give_up(MissingRecords::OfChain(units.collect()))?;
             }
         } else if let Some(unit) = self.units.iter().find(|unit| unit.lacks) {
-            give_up(format!(
-                "records of {}, whose directory is incomplete",
-                unit.name
-            ))?;
+            give_up(MissingRecords::OfUnit(unit.name.clone()))?;
         }
         let cluster = self.units[0].cluster;
         let mut store = open_store(dir, cluster, &Random::real())?;
         let (mut batch, mut missing) = (PendingBatch::default(), Vec::<Span>::new());
-        let recent = self.report_times();
+        let recent = self.report_times(observer);
         for position in all.positions() {
             match self.entry_at(position)? {
                 Some(Some((head, payload))) => batch.push_record(head, payload),
@@ -149,21 +132,12 @@ impl StoppedCluster {
             }
             if batch.is_full() {
                 batch.commit(&mut store)?;
-                progress(position.since(all.start), all.len());
+                (observer.progress)(position.since(all.start), all.len());
             }
         }
         batch.commit(&mut store)?;
         if !missing.is_empty() {
-            let count: u64 = missing.iter().map(|span| span.len()).sum();
-            let first: Vec<_> = missing
-                .iter()
-                .take(SHOWN_MAX)
-                .map(Span::to_string)
-                .collect();
-            give_up(format!(
-                "{count} positions that may have had records, first {}",
-                first.join(", ")
-            ))?;
+            give_up(MissingRecords::At(missing))?;
         }
         let summary = BackupSummary {
             cluster,
@@ -179,12 +153,12 @@ impl StoppedCluster {
             stream_names: self.stream_names.iter().cloned().collect(),
             trimmed_streams: self.streams_below(all.start),
         };
-        publish(dir, &mut store, summary)
+        Ok(publish(dir, &mut store, summary)?)
     }
 
-    /// Prints the time of each unit's newest record: no directory proves that it is not an older
+    /// Reports the time of each unit's newest record: no directory proves that it is not an older
     /// one. Returns the units whose time is close to the newest of all.
-    fn report_times(&mut self) -> BTreeSet<Identity> {
+    fn report_times(&mut self, observer: &Observer<'_, OfflineBackupNotice>) -> BTreeSet<Identity> {
         let mut times = BTreeMap::new();
         for unit in &mut self.units {
             let last = (unit.trimmed.0..unit.end.0).rev().take(SEARCHED_MAX);
@@ -194,21 +168,14 @@ impl StoppedCluster {
             else {
                 continue;
             };
-            let torn = if unit.synced {
-                ""
-            } else {
-                "; a later write is torn or damaged"
-            };
-            notice(format_args!(
-                "the newest record of {} is of {}{torn}",
-                unit.name,
-                format_seconds(time)
-            ));
+            observer.notify(OfflineBackupNotice::NewestRecord {
+                unit: unit.name.clone(),
+                time_ms: time,
+                is_torn: !unit.synced,
+            });
             times.insert(unit.identity, time);
         }
-        notice(
-            "warning: later records are missing if those are older copies, or if their machines were down or cut off before the others were lost",
-        );
+        observer.notify(OfflineBackupNotice::MayBeOutdated);
         let newest = times.values().copied().max().unwrap_or_default();
         times.retain(|_, time| newest - *time <= RECENT_MS);
         times.into_keys().collect()
@@ -217,7 +184,10 @@ impl StoppedCluster {
     /// The entry of the highest term, with `None` for junk. `None` if no unit can read one, or only
     /// units that were removed before another one lost its entry.
     #[expect(clippy::option_option, reason = "junk is an entry")]
-    fn entry_at(&mut self, position: Position) -> Outcome<Option<Option<(EntryHead, Payload)>>> {
+    fn entry_at(
+        &mut self,
+        position: Position,
+    ) -> Result<Option<Option<(EntryHead, Payload)>>, OfflineBackupError> {
         let mut entries: BTreeMap<Term, Option<(EntryHead, Payload)>> = BTreeMap::new();
         let (mut held_in, mut lost_in) = (None, None);
         for unit in &mut self.units {
@@ -227,10 +197,8 @@ impl StoppedCluster {
                 let (term, stamp) = (head.term, head.stamp);
                 let other = entries.insert(term, Some((head, payload))).flatten();
                 if other.is_some_and(|(other, _)| other.stamp != stamp) {
-                    return Err(Failure::conflict(format!(
-                        "{} and another unit hold different records at position {position}, of one term; leave out the directories of another log",
-                        unit.name
-                    )));
+                    let name = unit.name.clone();
+                    return Err(OfflineBackupError::DifferentRecords(name, position));
                 }
             } else {
                 if unit.lacks || unit.run(Span::one(position)).0 == SlotContent::Damaged {
@@ -329,7 +297,7 @@ mod tests {
         });
         let mut stopped = StoppedCluster::open(&dirs.collect::<Vec<PathBuf>>()).unwrap();
         if listed > 0 {
-            let layout = crate::placement::tests::layout(&[], &["s"], &["a", "b"][..listed], &[]);
+            let layout = crate::testing::layout(&[], &["s"], &["a", "b"][..listed], &[]);
             for (unit, listed) in stopped.units.iter_mut().zip(&layout.units) {
                 unit.identity = listed.identity;
             }
@@ -349,7 +317,7 @@ mod tests {
             stopped(home.path(), units, listed),
             home.path().join("backup"),
         );
-        let summary = take(stopped, &dir, loses_data, &|_, _| ()).map_err(|error| {
+        let summary = take(stopped, &dir, loses_data, &Observer::silent()).map_err(|error| {
             assert!(!dir.join(STORE).exists(), "it can be repeated");
             error.to_string()
         })?;
@@ -391,7 +359,12 @@ mod tests {
         stopped.units[0].lacks = true;
 
         assert_eq!(stopped.entry_at(Position(1)).unwrap(), None);
-        let refused = take(stopped, &home.path().join("backup"), false, &|_, _| ());
+        let refused = take(
+            stopped,
+            &home.path().join("backup"),
+            false,
+            &Observer::silent(),
+        );
         assert!(refused.unwrap_err().to_string().contains("is incomplete"));
     }
 
@@ -406,7 +379,7 @@ mod tests {
                 1,
             );
 
-            let recent = stopped.report_times();
+            let recent = stopped.report_times(&Observer::silent());
 
             assert_eq!(stopped.is_hole(Position(1), &recent), is_hole);
         }
@@ -420,7 +393,7 @@ mod tests {
         let dir = home.path().join("backup");
         let _other = open_store(&dir, ClusterId([9; 16]), &Random::real()).unwrap();
 
-        take(stopped, &dir, false, &|_, _| ()).unwrap_err();
+        take(stopped, &dir, false, &Observer::silent()).unwrap_err();
 
         assert!(dir.join(STORE).exists());
     }

@@ -9,8 +9,7 @@ use milonga_logunit::storage::SlotContent;
 use milonga_logunit::store::view::StoreView;
 use milonga_wire::Identity;
 
-use super::{BATCH_BYTES, BATCH_ENTRIES, BackupSummary, STORE};
-use crate::failure::{Failure, Outcome};
+use super::{BATCH_BYTES, BATCH_ENTRIES, BackupFileError, BackupSummary, OpenBackupError, STORE};
 
 /// A complete backup, opened to be restored.
 pub(crate) struct StoredBackup {
@@ -22,18 +21,14 @@ pub(crate) struct StoredBackup {
 }
 
 impl StoredBackup {
-    pub(crate) fn open(dir: &Path) -> Outcome<Self> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, OpenBackupError> {
         let Some(summary) = BackupSummary::read(dir)? else {
-            let text = format!(
-                "there is no finished backup in {}; repeat `milonga cluster backup` with this directory",
-                dir.display()
-            );
-            return Err(Failure::not_found(text));
+            return Err(OpenBackupError::Unfinished(dir.to_owned()));
         };
         let path = dir.join(STORE);
-        let disk = FsDisk::read_only(&path).map_err(|why| Failure::file(&path, why))?;
+        let disk = FsDisk::read_only(&path).map_err(|why| BackupFileError::io(&path, why))?;
         let view =
-            StoreView::open(&disk).map_err(|error| Failure::from(error).about(path.display()))?;
+            StoreView::open(&disk).map_err(|why| BackupFileError::Store(path.clone(), why))?;
         let saved = Self {
             summary,
             path,
@@ -41,13 +36,13 @@ impl StoredBackup {
             _disk: disk,
         };
         if saved.summary.identity != saved.view.identity {
-            return Err(saved.damaged("summary and data belong to different backups"));
+            return Err(OpenBackupError::OtherSummary(saved.path));
         }
         Ok(saved)
     }
 
     /// Checks that every position up to `end` is present and readable.
-    fn check(&mut self, end: Position) -> Outcome {
+    fn check(&mut self, end: Position) -> Result<(), OpenBackupError> {
         let BackupSummary {
             from,
             restorable_from,
@@ -63,30 +58,22 @@ impl StoredBackup {
                     Some(run.start)
                 }
             };
-            if let Some(start) = missing {
-                let before = if start.0 > restorable_from {
-                    format!(" (`--to {start}` restores the part below)")
-                } else {
-                    String::new()
-                };
-                return Err(self.damaged(&format!(
-                    "the backup is cut short or damaged: position {start} is missing, of {from}..{end}{before}"
-                )));
+            if let Some(position) = missing {
+                return Err(OpenBackupError::Incomplete {
+                    path: self.path.clone(),
+                    position,
+                    wanted: Span::new(Position(from), end),
+                    is_restorable_below: position.0 > restorable_from,
+                });
             }
             rest.start = run.end;
         }
         Ok(())
     }
 
-    fn damaged(&self, why: &str) -> Failure {
-        let text =
-            format!("{why}; copy the whole directory again, or repeat the backup with --verify");
-        Failure::damage(text).about(self.path.display())
-    }
-
     /// The end of the restored log: `wanted`, or that of the backup. Everything below has been
     /// checked.
-    pub(crate) fn end(&mut self, wanted: Option<u64>) -> Outcome<Position> {
+    pub(crate) fn end(&mut self, wanted: Option<u64>) -> Result<Position, OpenBackupError> {
         let BackupSummary {
             restorable_from,
             end,
@@ -97,10 +84,11 @@ impl StoredBackup {
             self.check(Position(wanted))?;
             return Ok(Position(wanted));
         }
-        let text = format!(
-            "cannot restore up to position {wanted}; expected one from {restorable_from} to {end}"
-        );
-        Err(Failure::not_found(text))
+        Err(OpenBackupError::OutOfRange {
+            wanted,
+            lowest: restorable_from,
+            highest: end,
+        })
     }
 }
 

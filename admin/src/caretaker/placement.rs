@@ -102,53 +102,9 @@ fn nearer_standby<'a>(
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use milonga_wire::{
-        Chain, ClusterId, ClusterSettings, Identity, Incarnation, LayoutOrigin, Position, Segment,
-    };
-
+mod tests {
     use super::*;
-
-    fn server(name: &str) -> ServerEntry {
-        let number = name.bytes().fold(0, u8::wrapping_add);
-        ServerEntry {
-            name: name.parse().unwrap(),
-            address: "127.0.0.1:1".parse().unwrap(),
-            identity: Identity([number; 16]),
-            incarnation: Incarnation(1),
-        }
-    }
-
-    /// A layout with one chain.
-    pub(crate) fn layout(
-        layout_servers: &[&str],
-        sequencers: &[&str],
-        units: &[&str],
-        spares: &[&str],
-    ) -> Layout {
-        let servers = |names: &[&str]| names.iter().copied().map(server).collect::<Vec<_>>();
-        let units = servers(units);
-        let chain = Chain::new(units.iter().map(|unit| unit.identity).collect());
-        Layout {
-            cluster: ClusterId([9; 16]),
-            term: Term(1),
-            layout_servers: servers(layout_servers),
-            sequencer: server(sequencers[0]),
-            standbys: servers(&sequencers[1..]),
-            segments: vec![Segment {
-                start: Position::FIRST,
-                end: None,
-                stripe_width: 1,
-                chains: vec![chain],
-            }],
-            settings: ClusterSettings::new(units.len() as u16),
-            units,
-            spares: servers(spares),
-            lost: vec![],
-            removed: vec![],
-            origin: LayoutOrigin::default(),
-        }
-    }
+    use crate::testing::layout;
 
     #[test]
     fn the_sequencer_moves_only_to_a_region_with_a_standby_and_most_of_the_load() {

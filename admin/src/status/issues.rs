@@ -20,12 +20,17 @@ use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, CERTIFICATE_ENDS_IN, 
 /// receiving.
 const CHAIN_BUSY_MIN: u32 = 700;
 
+/// A problem of the cluster, or a possible improvement.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct ClusterIssue {
-    pub(crate) code: &'static str,
-    pub(crate) subject: String,
-    pub(crate) text: String,
-    pub(crate) fix: String,
+pub struct ClusterIssue {
+    /// The stable name of this kind of issue, for scripts and alerts.
+    pub code: &'static str,
+    /// The server, chain or other part that has the issue.
+    pub subject: String,
+    /// The problem, as a sentence that continues `subject`.
+    pub text: String,
+    /// The steps that end it.
+    pub fix: String,
 }
 
 impl fmt::Display for ClusterIssue {
@@ -507,7 +512,7 @@ pub(super) fn lost_positions(found: &[Span], probe: &ClusterProbe) -> Option<Clu
 }
 
 /// Everything that is under-replicated.
-pub(crate) fn missing_copies(layout: &Layout) -> Vec<ClusterIssue> {
+pub fn missing_copies(layout: &Layout) -> Vec<ClusterIssue> {
     let mut found = short_chains(layout);
     found.extend(short_ranges(layout));
     found
@@ -584,7 +589,7 @@ fn short_chains(layout: &Layout) -> Vec<ClusterIssue> {
 }
 
 /// Chains that violate the spread rule.
-pub(crate) fn crowded_chains(layout: &Layout) -> Vec<ClusterIssue> {
+pub fn crowded_chains(layout: &Layout) -> Vec<ClusterIssue> {
     let text = format!("does not cover `{}`", layout.settings.spread);
     let chains = layout.badly_spread_chains().into_iter();
     let issues = chains.map(|number| {
@@ -843,7 +848,7 @@ mod tests {
 
     #[test]
     fn shared_places_are_reported_with_a_fix() {
-        let mut layout = crate::placement::tests::layout(
+        let mut layout = crate::testing::layout(
             &["l1@eu", "l2@eu", "l3@us"],
             &["s1@eu", "s2@us"],
             &["u1@eu", "u2@eu"],
@@ -872,7 +877,7 @@ mod tests {
             (["[::1]"; 3], None),
             (["localhost"; 3], None),
         ] {
-            let mut layout = crate::placement::tests::layout(&[], &["s"], &["a", "b", "c"], &[]);
+            let mut layout = crate::testing::layout(&[], &["s"], &["a", "b", "c"], &[]);
             for (port, (unit, host)) in layout.units.iter_mut().zip(hosts).enumerate() {
                 unit.address = format!("{host}:{port}").parse().unwrap();
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use indicatif::BinaryBytes;
+use milonga_admin::status::{crowded_chains, segments};
 use milonga_client::Log;
 use milonga_client::control::{self, ChangePreview, ChangeRequest};
 use milonga_wire::{Layout, Position, ServerEntry, Span};
@@ -12,7 +13,6 @@ use milonga_wire::{Layout, Position, ServerEntry, Span};
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed, progress, table};
-use crate::status::{crowded_chains, segments};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DEFAULT_REASON: &str = "requested on the command line";
@@ -534,7 +534,7 @@ fn with_end(end: Option<u64>, request: ChangeRequest) -> ChangeRequest {
 async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> Outcome<Layout> {
     let decided = control::apply_request(log, request, &options.why).await?;
     if matches!(request, ChangeRequest::Heal) {
-        return match crate::status::missing_copies(&decided.layout).first() {
+        return match milonga_admin::status::missing_copies(&decided.layout).first() {
             None => Ok(decided.layout.clone()),
             Some(issue) => Err(Failure::conflict(format!(
                 "still under-replicated: {issue}"
@@ -553,7 +553,7 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
     }
     control::heal_all(log, &options.why).await?;
     let layout = log.newest_layout().await?.layout.clone();
-    if let Some(issue) = crate::status::missing_copies(&layout).first() {
+    if let Some(issue) = milonga_admin::status::missing_copies(&layout).first() {
         notice(format_args!("warning: still under-replicated: {issue}"));
     }
     Ok(layout)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use milonga_admin::history;
 use milonga_client::control::{self, InitError, relocate};
 use milonga_objects::is_bound_to_position;
 use milonga_wire::Address;
@@ -12,7 +13,6 @@ use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use super::{backup, latency, mirror, status, verify};
 use crate::failure::{Failure, Outcome};
-use crate::history;
 use crate::output::{counted, notice, printed};
 
 /// Timeout of the request for an existing layout, and the pause before the next attempt.

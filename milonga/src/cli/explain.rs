@@ -1,6 +1,8 @@
 //! `milonga explain`: causes of terms, junk, aborts and server states, from the cluster's records.
 
 use clap::Subcommand;
+use milonga_admin::history::{self, format_millis, format_seconds};
+use milonga_admin::status::{ClusterStatus, segments};
 use milonga_client::{EntryKind, Log, control};
 use milonga_objects::{AbortReason, ObjectPart, Objects, TransactionOutcome};
 use milonga_wire::{Layout, Position, ServerName, Term, TokenHolder};
@@ -8,9 +10,7 @@ use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::history::{self, format_millis, format_seconds};
 use crate::output::counted;
-use crate::status::{ClusterStatus, segments};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ExplainCommand {

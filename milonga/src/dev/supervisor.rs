@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use milonga_admin::restore::PendingRestore;
 use milonga_client::control::ClusterProbe;
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
@@ -21,7 +22,7 @@ use super::thread::ServerThread;
 use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, or_dash};
-use crate::restore::PendingRestore;
+use crate::restore_with_topics::restore_with_topics;
 use crate::serve::ServerRole;
 
 /// Time until the cluster accepts appends.
@@ -190,7 +191,9 @@ impl DevSupervisor {
         if !self.plan.initialised {
             let genesis = self.plan.genesis();
             match &mut self.backup {
-                Some(restore) => drop(restore.run(log, &genesis, &|_, _| {}).await?),
+                Some(restore) => {
+                    drop(restore_with_topics(restore, log, &genesis, &|_, _| {}).await?)
+                }
                 None => drop(control::init(log, &genesis).await?),
             }
             // Unlock the backup.

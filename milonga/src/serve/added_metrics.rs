@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use milonga_admin::probe::MetricValues;
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Responder, Service};
 use milonga_wire::{Caller, Reply, Request as Wanted};
-
-use crate::probe::MetricValues;
 
 pub(super) struct AddedMetrics<F> {
     pub(super) service: Arc<dyn Service>,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
+use milonga_client::{Log, Options};
 use milonga_host::SettingsReader;
 use milonga_host::fs::FsDisk;
 use milonga_layout::{LayoutConfig, LayoutService, ReportList};
@@ -11,7 +13,6 @@ use super::added_metrics::AddedMetrics;
 use super::admin::local_check;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use super::settings::{CaretakerConfig, DirectorySetting, ServerConfig};
-use crate::caretaker::{Caretaker, CaretakerHealth};
 use crate::client_thread::ClientThread;
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
@@ -30,7 +31,11 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let service = LayoutService::start(&node.host, Arc::new(disk), cluster, &config)
         .map_err(|error| Failure::from(error).about(dir.display()))?;
     let ((metrics, seen), server) = (watch::channel(vec![]), Arc::downgrade(&service));
-    let health = CaretakerHealth { metrics, server };
+    let health = CaretakerHealth {
+        metrics,
+        server,
+        credentials: None,
+    };
     let caretaker = start_caretaker(&settings, caretaker, service.reports(), health)?;
     let (asked, ending) = (Arc::clone(&service), Arc::clone(&service));
     Ok(ServiceParts {
@@ -66,12 +71,20 @@ fn start_caretaker(
         [] => vec![server.listen.clone()],
         several => several.to_vec(),
     };
-    let return_after = Some(caretaker.return_after);
     let thread = ClientThread::start("caretaker", move || {
         let node = Node::open(&files, None)?;
-        let transport = node.transport.clone();
-        let caretaker = Caretaker::new(node, files, layout, reports, health, return_after)?;
-        Ok((transport, caretaker.run()))
+        node.reload_certificates(files);
+        let options = Options {
+            reconfigure: false,
+            return_after: caretaker.return_after,
+            ..Options::default()
+        };
+        let log = Log::new(node.host, node.caller, layout, options);
+        let health = CaretakerHealth {
+            credentials: Some(node.credentials),
+            ..health
+        };
+        Ok((node.transport, Caretaker::new(&log, reports, health)?.run()))
     })?;
     Ok(Some(thread))
 }

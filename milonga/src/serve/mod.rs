@@ -19,13 +19,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_admin::probe::CERTIFICATE_ENDS_IN;
 use milonga_host::quic::ServerHandle;
 use milonga_host::{BoxFuture, DiskThread, Runtime, SettingsReader, Shutdown};
 use milonga_wire::ServerName;
 
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
-use crate::probe::CERTIFICATE_ENDS_IN;
 use added_metrics::AddedMetrics;
 use audit::AuditedService;
 pub(crate) use parts::ServerRole;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
+use milonga_admin::mirror::is_mirror_cursor;
 use milonga_client::agreed_time;
 use milonga_host::clock::millis;
 use milonga_objects::cursors::CursorsState;
@@ -19,7 +20,6 @@ use crate::cli::context::CommandContext;
 use crate::cli::cursor::is_feed_cursor;
 use crate::etcd::with_keyspaces;
 use crate::failure::{Failure, Outcome};
-use crate::mirror::is_mirror_cursor;
 use crate::output::{notice, printed};
 use crate::size::{parse_size, parse_size_with_unit};
 
