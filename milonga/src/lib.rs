@@ -17,7 +17,6 @@ pub mod cli;
 mod client_listener;
 mod client_thread;
 mod connect;
-mod dashboard;
 mod dev;
 mod entry;
 mod etcd;
@@ -31,7 +30,6 @@ mod restore_with_topics;
 mod serve;
 mod size;
 mod tls_listener;
-mod watch;
 
 pub use dev::{DevBuilder, DevCluster};
 pub use failure::{Failure, FailureKind};

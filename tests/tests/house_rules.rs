@@ -29,6 +29,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("wire", &[]),
     // For certificates in tests.
     ("host", &["milonga-certs", "milonga-wire"]),
+    (
+        "admin/dashboard",
+        &[
+            "milonga-admin",
+            "milonga-client",
+            "milonga-frontend-server",
+            "milonga-host",
+            "milonga-objects",
+        ],
+    ),
     ("admin/certs", &["milonga-host", "milonga-wire"]),
     // Without the front ends, since the simulator builds it.
     (
@@ -84,6 +94,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-admin",
             "milonga-certs",
             "milonga-client",
+            "milonga-dashboard",
             "milonga-etcd",
             "milonga-frontend-server",
             "milonga-host",

@@ -3,6 +3,8 @@
 //! One watcher observes the cluster every second for all viewers; a slow viewer skips observations.
 //! Plain HTTP and read-only; all files are in the binary.
 
+mod watcher;
+
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use futures_util::stream;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
+pub use self::watcher::{ClusterView, Watcher};
+
 /// Most pages open at a time.
 const VIEWERS_MAX: usize = 1_000;
 /// Only own scripts and styles, none inline, and no framing.
@@ -25,7 +29,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The newest observation, as JSON.
-pub(crate) type DashboardViews = watch::Receiver<Arc<str>>;
+pub type DashboardViews = watch::Receiver<Arc<str>>;
 
 #[derive(Clone)]
 struct DashboardState {
@@ -39,7 +43,7 @@ struct DashboardState {
 ///
 /// # Errors
 /// I/O errors of the listener.
-pub(crate) async fn serve(listener: TcpListener, views: DashboardViews) -> std::io::Result<()> {
+pub async fn serve(listener: TcpListener, views: DashboardViews) -> std::io::Result<()> {
     let shared = DashboardState {
         views,
         viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),
@@ -98,7 +102,7 @@ async fn guard(State(shared): State<DashboardState>, request: Request, next: Nex
 }
 
 /// Tells whether `host`, as sent by a browser, is an address or `localhost`.
-pub(crate) fn is_this_machine(host: &str) -> bool {
+pub fn is_this_machine(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     name == "localhost"
         || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()

@@ -15,53 +15,49 @@ use milonga_objects::{Cursors, Objects};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::connect::ClusterAccess;
-use crate::failure::Outcome;
-
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Deadline for the layout servers: the loss of their quorum must show soon.
-const DEADLINE: Duration = Duration::from_secs(2);
 /// Observations with remembered rates.
 const SAMPLES_MAX: usize = 120;
 const TERMS: u64 = 50;
 /// Age from which an unwritten position counts as a hole, not as an append in flight.
 const HOLE_AGE_MIN: Duration = Duration::from_secs(5);
 
+/// One observation of a cluster. The page reads it as JSON.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct ClusterView {
-    pub(crate) at_ms: u64,
+pub struct ClusterView {
+    at_ms: u64,
     #[serde(flatten)]
-    pub(crate) status: ClusterStatus,
+    status: ClusterStatus,
     /// The front ends that serve clients of etcd and Kafka.
-    pub(crate) front_ends: Vec<FrontEndRow>,
+    front_ends: Vec<FrontEndRow>,
     /// Positions issued per second, oldest first.
-    pub(crate) appends: VecDeque<u64>,
+    appends: VecDeque<u64>,
     /// Reads answered per second, oldest first.
-    pub(crate) reads: VecDeque<u64>,
+    reads: VecDeque<u64>,
     /// Rates of each server since the previous observation.
-    pub(crate) paces: BTreeMap<String, ServerRate>,
+    paces: BTreeMap<String, ServerRate>,
     /// Commit latency (p99) and free space of each unit that reports them.
-    pub(crate) disks: BTreeMap<String, DiskUsage>,
+    disks: BTreeMap<String, DiskUsage>,
     /// Streams known to the sequencer.
-    pub(crate) streams: Option<u64>,
+    streams: Option<u64>,
     /// Positions of readers with a cursor.
-    pub(crate) cursors: Vec<CursorLag>,
+    cursors: Vec<CursorLag>,
     /// A hole that holds back the watermark.
-    pub(crate) hole: Option<OldHole>,
+    hole: Option<OldHole>,
     /// Newest terms, latest first.
-    pub(crate) history: Vec<PastLayout>,
+    history: Vec<PastLayout>,
 }
 
 /// Disk metrics of a unit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-pub(crate) struct DiskUsage {
+struct DiskUsage {
     p99_us: Option<u64>,
     free_bytes: Option<u64>,
 }
 
 /// A cursor and its distance from the end.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub(crate) struct CursorLag {
+struct CursorLag {
     name: String,
     position: u64,
     behind: u64,
@@ -69,20 +65,20 @@ pub(crate) struct CursorLag {
 
 /// Operations of a server per second, and their duration.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
-pub(crate) struct ServerRate {
+struct ServerRate {
     /// Durable entries (log unit), or issued batches (sequencer).
-    pub(crate) writes: u64,
-    pub(crate) reads: u64,
+    writes: u64,
+    reads: u64,
     /// Mean microseconds of a commit (log unit) or of a confirmation of the end (sequencer); `None`
     /// without any.
-    pub(crate) mean_us: Option<u64>,
+    mean_us: Option<u64>,
 }
 
 /// An unwritten position below the end, older than any append in flight.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-pub(crate) struct OldHole {
-    pub(crate) position: u64,
-    pub(crate) seconds: u64,
+struct OldHole {
+    position: u64,
+    seconds: u64,
 }
 
 struct ClusterCounters {
@@ -91,7 +87,8 @@ struct ClusterCounters {
     by_server: ServerMetrics,
 }
 
-pub(crate) struct Watcher {
+/// Observes a cluster, and remembers its recent rates and terms.
+pub struct Watcher {
     log: Log,
     cursors: Cursors,
     front_ends: FrontEndList,
@@ -104,10 +101,11 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub(crate) fn new(cluster: &ClusterAccess) -> Outcome<Self> {
-        let log = cluster.connect_passive(Some(DEADLINE))?;
+    /// Creates a watcher that reads through `log`. That client should repair nothing, and have a
+    /// short deadline: an outage shows only after it.
+    pub fn new(log: Log) -> Self {
         let objects = Objects::new(&log);
-        Ok(Self {
+        Self {
             cursors: Cursors::of(&objects),
             front_ends: FrontEndList::new(&objects),
             log,
@@ -116,22 +114,19 @@ impl Watcher {
             appends: VecDeque::new(),
             reads: VecDeque::new(),
             history: vec![],
-        })
+        }
     }
 
     /// Observes every second while it is polled, and sends the result to `newest`.
-    pub(crate) async fn run<T>(
-        mut self,
-        newest: &watch::Sender<T>,
-        shown: impl Fn(ClusterView) -> T,
-    ) {
+    pub async fn run<T>(mut self, newest: &watch::Sender<T>, shown: impl Fn(ClusterView) -> T) {
         loop {
             self.log.host().clock.sleep(INTERVAL).await;
             newest.send_replace(shown(self.observe().await));
         }
     }
 
-    pub(crate) async fn observe(&mut self) -> ClusterView {
+    /// Asks all servers once. Failures become issues in the view.
+    pub async fn observe(&mut self) -> ClusterView {
         let clock = self.log.host().clock.clone();
         let fetched = ClusterStatus::of(&self.log).await;
         let mut status =
