@@ -1,0 +1,264 @@
+//! Change feeds: topics with the changes of a map, or of keys of etcd's API.
+//!
+//! The front end that owns such a topic copies the changes into it. Another one may do so at the
+//! same time: the partitions take each change once.
+//!
+//! - KAFKA-7 A change feed has every change of its source once, in their order. Each partition
+//!   knows the last one, and all learn of new ones by the same record. The source keeps changes
+//!   until then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::future::try_join_all;
+use milonga_objects::cursors::CursorCondition;
+use milonga_objects::{Cursors, Writes};
+use milonga_wire::Position;
+use tokio_util::sync::CancellationToken;
+
+use crate::protocol::batch::{TopicRecord, of_records};
+use crate::protocol::error::KafkaError;
+use crate::service::change_sources::ChangeStream;
+use crate::service::frontend::{Frontend, FrontendState};
+use crate::service::outbox::partition_of;
+use crate::service::partition_handle::PartitionHandle;
+use crate::state::catalog::{Topic, object_of};
+use crate::state::partition::{ChangeId, Partition, PartitionUpdate};
+use crate::state::settings::CHANGES;
+
+/// Pause after a failure, and longest wait for the source of a new topic.
+const PAUSE: Duration = Duration::from_secs(2);
+/// A failure that repeats is logged as a warning, and again after this many.
+const FAILURES_PER_WARNING: u64 = 30;
+/// Bytes that are copied at a time.
+const BYTES_MAX: usize = 512 << 10;
+/// Bytes of the largest change that fits into a record of the log together with its change ids.
+const CHANGE_BYTES_MAX: usize = 1_000_000;
+
+impl Frontend {
+    /// Runs the feeds of the topics that this front end owns.
+    pub(crate) fn update_feeds(&self) {
+        let fed: BTreeMap<(String, Position), (Topic, String)> = self.read_stale(|catalog| {
+            let topics = catalog.topics.iter().filter_map(|(name, topic)| {
+                let source = topic.settings.get(CHANGES)?.clone();
+                Some(((name.clone(), topic.created), (topic.clone(), source)))
+            });
+            topics.collect()
+        });
+        let mut running = self.shared.feeds.lock();
+        let is_own = |(name, _): &(String, Position)| {
+            self.owner_of(&format!("feed/{name}")).0 == self.broker_id()
+        };
+        running.retain(|name, _| fed.contains_key(name) && is_own(name));
+        for (key, (topic, source)) in fed {
+            if running.contains_key(&key) || !is_own(&key) {
+                continue;
+            }
+            let ended = CancellationToken::new();
+            let name = key.0.clone();
+            running.insert(key, ended.clone().drop_guard());
+            let (front, host) = (Arc::downgrade(&self.shared), self.log().host().clone());
+            self.log().host().tasks.spawn(async move {
+                let feeds = async {
+                    let (mut last, mut failures) = (String::new(), 0);
+                    while let Err(why) = feed(&front, &name, &topic, &source).await {
+                        failures = if why == last { failures + 1 } else { 1 };
+                        if failures % FAILURES_PER_WARNING == 2 {
+                            tracing::warn!(name, why, "a change feed keeps failing");
+                        } else {
+                            tracing::info!(name, why, "a change feed failed; retrying");
+                        }
+                        last = why;
+                        host.clock.sleep(host.random.jittered(PAUSE)).await;
+                    }
+                };
+                ended.run_until_cancelled(feeds).await;
+            });
+        }
+    }
+
+    /// Has the source of a new topic keep its changes (KAFKA-7): the feed starts a moment later.
+    pub(crate) async fn keep_changes(&self, name: &str, source: &str) {
+        let open = async {
+            let first = self.partition(name, 0).await;
+            let first = first.map_err(|error| format!("{error:?}"))?;
+            self.open_source(name, &first, source, None).await
+        };
+        // Sources do that first. Loading a large one is left to the feed.
+        if let Ok(Err(why)) = self.log().host().clock.within(PAUSE, open).await {
+            tracing::info!(name, why, "changes may be kept only once the feed runs");
+        }
+    }
+
+    /// Opens the source of a topic, whose last change is `known`. Changes are kept for as long as
+    /// its `first` partition exists.
+    async fn open_source(
+        &self,
+        name: &str,
+        first: &PartitionHandle,
+        source: &str,
+        known: Option<u64>,
+    ) -> Result<ChangeStream, String> {
+        let (options, (kind, source)) = (
+            &self.shared.options,
+            source.split_once(':').unwrap_or_default(),
+        );
+        let open = options.sources.iter().find(|(known, _)| *known == kind);
+        let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
+        let object = object_of(&options.name, name, 0, first.created);
+        open(
+            first.view.objects().clone(),
+            source.to_owned(),
+            object,
+            known,
+        )
+        .await
+    }
+
+    /// Removes cursors that keep the log for deleted topics.
+    pub(crate) async fn remove_cursors(&self) -> Result<(), KafkaError> {
+        let cursors = Cursors::of(self.shared.catalog.objects());
+        let all = cursors.all().await?;
+        let front_ends = &self.shared.options.name;
+        // Read after the cursors: a topic is older than its cursor.
+        let in_use = self.read(|catalog| {
+            let topics = catalog.topics.iter();
+            let fed = topics.filter(|(_, topic)| topic.settings.contains_key(CHANGES));
+            let objects = fed.map(|(name, topic)| object_of(front_ends, name, 0, topic.created));
+            objects.collect::<BTreeSet<_>>()
+        });
+        let in_use = in_use.await?;
+        for (name, cursor) in all {
+            let own = name.strip_prefix(front_ends.as_str());
+            let own = own.and_then(|own| own.strip_prefix('/')?.split_once('/'));
+            if own.is_some_and(|(_, partition)| partition.starts_with("0@"))
+                && !in_use.contains(&name)
+            {
+                let expect = CursorCondition::Version(cursor.version);
+                cursors.remove(&name, expect).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Empties the value of a change that is too large, or even its key. A header counts the omitted
+/// bytes.
+fn shorten(mut record: TopicRecord) -> TopicRecord {
+    let whole = record.bytes();
+    if whole > CHANGE_BYTES_MAX {
+        record.value = record.value.map(|_| Bytes::new());
+    }
+    if record.bytes() > CHANGE_BYTES_MAX {
+        record.key = record.key.map(|_| Bytes::new());
+    }
+    let omitted = whole - record.bytes();
+    if omitted > 0 {
+        let omitted = omitted.to_string().into();
+        record.headers.push(("omitted-bytes".to_owned(), omitted));
+    }
+    record
+}
+
+/// The last change that each partition has learnt of.
+async fn last_changes(partitions: &[Arc<PartitionHandle>]) -> Result<Vec<ChangeId>, KafkaError> {
+    let all = partitions.iter().map(|it| it.view.read(Partition::fed));
+    Ok(try_join_all(all).await?)
+}
+
+/// Returns the last change that a topic has got. A partition that was lost and started over skips
+/// to there, or it would ignore all later ones.
+async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<ChangeId, KafkaError> {
+    let all = last_changes(partitions).await?;
+    let upto = all.iter().copied().max().unwrap_or_default();
+    for (partition, after) in partitions.iter().zip(all) {
+        if after < upto {
+            // No effect if it only seemed behind, since another front end feeds it.
+            let batch = None;
+            let skip = PartitionUpdate::Feed { after, upto, batch };
+            partition.view.update(&skip).await?.1?;
+        }
+    }
+    Ok(upto)
+}
+
+/// Copies changes into a topic until its front end stops.
+async fn feed(
+    front: &Weak<FrontendState>,
+    name: &str,
+    topic: &Topic,
+    source: &str,
+) -> Result<(), String> {
+    let failed = |error: KafkaError| format!("{error:?}");
+    let Some(opening) = front.upgrade().map(Frontend::own) else {
+        return Ok(());
+    };
+    let mut partitions = vec![];
+    for number in 0..topic.partitions {
+        let partition = opening.partition(name, number).await.map_err(failed)?;
+        if partition.created != topic.created {
+            return Err("the topic was recreated".to_owned());
+        }
+        partitions.push(partition);
+    }
+    let first = partitions.first().ok_or("the topic has no partition")?;
+    let objects = first.view.objects();
+    let fed = first.view.read(Partition::fed).await;
+    let fed = fed.map_err(|error| error.to_string())?;
+    let known = Some(fed.at).filter(|_| fed != ChangeId::default());
+    let mut changes = opening.open_source(name, first, source, known).await?;
+    drop(opening);
+    let mut fed = align(&partitions).await.map_err(failed)?;
+    let mut last = ChangeId::default();
+    while let Some(next) = changes.try_next().await? {
+        let numbered = next.into_iter().map(|(at, record)| {
+            last = last.next(at);
+            (last, shorten(record))
+        });
+        let new: Vec<_> = numbered.filter(|(id, _)| *id > fed).collect();
+        let mut next = new.into_iter().peekable();
+        let now_ms = objects.log().host().clock.wall_ms().cast_signed();
+        while next.peek().is_some() {
+            let (mut bytes, mut upto) = (0, fed);
+            let mut records: BTreeMap<usize, Vec<TopicRecord>> = BTreeMap::new();
+            while let Some((id, record)) = next.next_if(|(_, record)| {
+                bytes += record.bytes();
+                bytes <= BYTES_MAX || records.is_empty()
+            }) {
+                let partition = partition_of(&record, partitions.len());
+                let record = TopicRecord {
+                    time_ms: now_ms,
+                    ..record
+                };
+                records.entry(partition).or_default().push(record);
+                upto = id;
+            }
+            let mut writes = Writes::new();
+            for (number, partition) in partitions.iter().enumerate() {
+                let update = PartitionUpdate::Feed {
+                    after: fed,
+                    upto,
+                    batch: records.get(&number).map(|records| of_records(records)),
+                };
+                writes.update(&partition.view, &update);
+            }
+            if partitions.iter().any(|it| it.view.is_removed()) {
+                return Err("a partition was removed".to_owned());
+            }
+            let written = objects.append(writes).await;
+            written.map_err(|error| error.to_string())?;
+            let now = last_changes(&partitions).await;
+            if front.strong_count() == 0 {
+                return Ok(());
+            }
+            if now.map_err(failed)?.iter().any(|now| *now != upto) {
+                return Err("another front end feeds it".to_owned());
+            }
+            fed = upto;
+        }
+    }
+    Ok(())
+}
