@@ -6,7 +6,7 @@ use milonga_admin::Observer;
 use milonga_admin::restore::PendingRestore;
 use milonga_client::Log;
 use milonga_client::control::Genesis;
-use milonga_kafka::Frontend;
+use milonga_kafka::namespace_admin;
 use milonga_objects::{Objects, OpenError};
 use milonga_wire::DecidedLayout;
 
@@ -26,7 +26,7 @@ pub(crate) async fn restore_with_topics(
     };
     let restored = pending.run(log, genesis, &observer).await?;
     let objects = Objects::new(log);
-    let kafka = Frontend::parts(&objects).await;
+    let kafka = namespace_admin::parts(&objects).await;
     if pending.keeps_all() {
         let kept = Box::pin(keep_old_records(&objects, restored.layout.is_none())).await;
         if let Err(why) = kept {
@@ -49,12 +49,12 @@ pub(crate) async fn restore_with_topics(
 async fn keep_old_records(objects: &Objects, is_repeated: bool) -> Result<(), OpenError> {
     let mut served = vec![];
     if is_repeated {
-        served = Frontend::served_namespaces(objects).await?;
+        served = namespace_admin::served_namespaces(objects).await?;
     }
     for name in &served {
         notice(format_args!(
             "the Kafka namespace `{name}` is in use; its topics keep their `retention.ms`"
         ));
     }
-    Frontend::keep_old_records(objects, &served).await
+    namespace_admin::keep_old_records(objects, &served).await
 }

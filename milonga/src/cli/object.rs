@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use milonga_client::Position;
 use milonga_frontend_server::registry;
-use milonga_kafka::Frontend;
+use milonga_kafka::namespace_admin;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::lock::LockState;
@@ -88,7 +88,7 @@ impl ObjectCommand {
             Self::Remove { ref name } => {
                 check_user_object(&objects, name).await?;
                 check_unused(&objects, name).await?;
-                let mut parts = Frontend::parts(&objects).await?;
+                let mut parts = namespace_admin::parts(&objects).await?;
                 parts.retain(|_, namespace| namespace == name);
                 let parts: Vec<_> = parts.into_keys().collect();
                 let policy = RetentionPolicy::of(&objects);
@@ -98,7 +98,7 @@ impl ObjectCommand {
                     ));
                 }
                 let removed = objects.remove(name).await?;
-                Frontend::remove_parts(&objects, &parts).await?;
+                namespace_admin::remove_parts(&objects, &parts).await?;
                 let Some(removed) = removed else {
                     let rest = if parts.is_empty() {
                         "see `milonga object list`"
@@ -146,7 +146,7 @@ async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
             "`{name}` is an internal object of the cluster; nothing was changed; expected a user object"
         )));
     }
-    if let Some(namespace) = Frontend::parts(objects).await?.get(name)
+    if let Some(namespace) = namespace_admin::parts(objects).await?.get(name)
         && objects.look_up(namespace).await?.is_some()
     {
         return Err(Failure::conflict(format!(
@@ -201,7 +201,7 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
         }
     }
     if listed.kind == MapState::KIND
-        && let Some(topic) = Frontend::feeds_of(objects, &format!("map:{name}"))
+        && let Some(topic) = namespace_admin::feeds_of(objects, &format!("map:{name}"))
             .await?
             .first()
     {

@@ -15,9 +15,9 @@ use crate::protocol::codec;
 use crate::protocol::compression;
 use crate::protocol::error::KafkaError;
 
-const HEADER_BYTES: usize = 61;
+pub(super) const HEADER_BYTES: usize = 61;
 /// Bytes before the checksummed part.
-const UNCHECKED_BYTES: usize = 21;
+pub(super) const UNCHECKED_BYTES: usize = 21;
 /// Bytes that change with the offset of a batch.
 const PLACE_BYTES: usize = 16;
 const VERSION: i8 = 2;
@@ -74,6 +74,10 @@ impl BatchHeader {
         header.count = u32::try_from(fields.get_i32()).ok()?;
         let is_whole = length + 12 == batch.len() && version == VERSION;
         (is_whole && header.count <= header.records).then_some(header)
+    }
+
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.attributes & COMPRESSION != 0
     }
 
     /// True for a control batch: the marker that ends a transaction.
@@ -140,7 +144,7 @@ impl BatchRules {
     /// True if [`BatchRules::prepare`] decompresses `batch`, which may take milliseconds for a few
     /// hundred bytes.
     pub(crate) fn decompresses(self, batch: &[u8]) -> bool {
-        let header = BatchHeader::parse(batch).filter(|it| it.attributes & COMPRESSION != 0);
+        let header = BatchHeader::parse(batch).filter(BatchHeader::is_compressed);
         header.is_some_and(|header| {
             let plausible_ms = header.first_ms.max(self.now_ms - BATCH_AGE_MAX_MS);
             self.limits.needs_records() || header.latest_ms < plausible_ms
@@ -307,7 +311,7 @@ pub(crate) fn retain(batch: &[u8], records: &[KeyedRecord<'_>]) -> Bytes {
 /// compressed batch that is `from`, with the batch's first time.
 pub(crate) fn first_since(batch: &[u8], time_ms: i64, from: u32) -> Option<(u32, i64)> {
     let header = BatchHeader::parse(batch)?;
-    if header.attributes & COMPRESSION != 0 {
+    if header.is_compressed() {
         return Some((from, header.first_ms));
     }
     let records = keyed_records(&header, &batch[HEADER_BYTES..])?;
@@ -403,7 +407,7 @@ fn encode(sent_by: (i64, i16, i32), attributes: i16, records: &[TopicRecord]) ->
 }
 
 /// A batch from its checksummed part.
-fn with_checksum(checked: &[u8]) -> Bytes {
+pub(super) fn with_checksum(checked: &[u8]) -> Bytes {
     let mut batch = vec![0; 8];
     batch.extend((checked.len() as u32 + 9).to_be_bytes());
     batch.extend([0; 4]);

@@ -1,4 +1,4 @@
-//! Primitive types of Kafka's protocol, in the versions before its compact ones. Pure.
+//! Primitive types of Kafka's protocol, in the classic and in the flexible encoding. Pure.
 //!
 //! - KAFKA-1 A length in a request reserves no memory: only bytes that are there do.
 
@@ -6,36 +6,40 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Elements of an array in a request.
 const ELEMENTS_MAX: usize = 1 << 16;
-/// Partitions of all topics of a request, and bytes of a topic's name there, as in Kafka. Each
-/// partition gets a copy of the name.
+/// Partitions of all topics of a request.
 const PARTITIONS_MAX: usize = 1 << 18;
-const TOPIC_BYTES_MAX: usize = 249;
 
 /// A request that does not follow the protocol. Its connection ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("a malformed request: {0}")]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// Partitions by topic, each with its part of a request or response.
-pub(crate) type ByTopic<T> = Vec<(String, Vec<(i32, T)>)>;
-
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
     rest: Bytes,
     /// Lengths are varints, and each structure ends with tagged fields.
-    is_compact: bool,
+    is_flexible: bool,
+    /// The partitions that the request has named so far.
+    partitions: usize,
 }
 
 impl Reader {
     pub(crate) fn new(rest: Bytes) -> Self {
-        let is_compact = false;
-        Self { rest, is_compact }
+        Self {
+            rest,
+            is_flexible: false,
+            partitions: 0,
+        }
     }
 
-    /// Reads the rest in the compact encoding, from the header's tagged fields on.
-    pub(crate) fn set_compact(&mut self) -> Result<(), Malformed> {
-        self.is_compact = true;
-        self.end()
+    /// Chooses the encoding of the rest. Every header begins in the classic one.
+    pub(crate) fn set_flexible(&mut self, is_flexible: bool) {
+        self.is_flexible = is_flexible;
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn into_rest(self) -> Bytes {
+        self.rest
     }
 
     fn take(&mut self, count: usize) -> Result<Bytes, Malformed> {
@@ -72,7 +76,7 @@ impl Reader {
 
     /// A length; `None` stands for a missing value.
     fn length(&mut self, is_text: bool) -> Result<Option<usize>, Malformed> {
-        Ok(if self.is_compact {
+        Ok(if self.is_flexible {
             self.varint()?.checked_sub(1).map(|length| length as usize)
         } else if is_text {
             usize::try_from(self.i16()?).ok()
@@ -122,61 +126,49 @@ impl Reader {
         Ok(self.nullable_array(element)?.unwrap_or_default())
     }
 
-    /// Partitions by topic; `value` follows the number of each.
-    pub(crate) fn topics<T>(
-        &mut self,
-        value: impl Fn(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<ByTopic<T>, Malformed> {
-        let topics = self.nullable_topics(|body| {
-            let value = value(body)?;
-            body.end().map(|()| value)
-        });
-        Ok(topics?.unwrap_or_default())
+    /// Checks that the request may name so many more partitions.
+    pub(crate) fn count_partitions(&mut self, more: usize) -> Result<(), Malformed> {
+        self.partitions += more;
+        if self.partitions > PARTITIONS_MAX {
+            return Err(Malformed("it names more than 262144 partitions"));
+        }
+        Ok(())
     }
 
-    /// Like [`Reader::topics`], but partitions have no tagged fields, and the list may be null.
-    pub(crate) fn nullable_topics<T>(
+    /// The end of a structure: calls `read` with the tag and the value of each tagged field.
+    pub(crate) fn tagged_fields(
         &mut self,
-        value: impl Fn(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<Option<ByTopic<T>>, Malformed> {
-        let mut count = 0;
-        self.nullable_array(|body| {
-            let topic = body.string()?;
-            if topic.len() > TOPIC_BYTES_MAX {
-                return Err(Malformed("the name of a topic has more than 249 bytes"));
+        read: &mut dyn FnMut(u32, &mut Self) -> Result<(), Malformed>,
+    ) -> Result<(), Malformed> {
+        if self.is_flexible {
+            for _ in 0..self.varint()? {
+                let tag = self.varint()?;
+                let length = self.varint()?;
+                let value = self.take(length as usize)?;
+                let behind = std::mem::replace(&mut self.rest, value);
+                read(tag, self)?;
+                self.rest = behind;
             }
-            let partitions = body.array(|body| Ok((body.i32()?, value(body)?)))?;
-            count += partitions.len();
-            if count > PARTITIONS_MAX {
-                return Err(Malformed("it names more than 262144 partitions"));
-            }
-            body.end().map(|()| (topic, partitions))
-        })
+        }
+        Ok(())
     }
 
     /// The end of a structure: skips its tagged fields.
     pub(crate) fn end(&mut self) -> Result<(), Malformed> {
-        if self.is_compact {
-            for _ in 0..self.varint()? {
-                let _name = self.varint()?;
-                let length = self.varint()?;
-                self.take(length as usize)?;
-            }
-        }
-        Ok(())
+        self.tagged_fields(&mut |_, _| Ok(()))
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     to: BytesMut,
-    is_compact: bool,
+    is_flexible: bool,
 }
 
 impl Writer {
-    pub(crate) fn new(is_compact: bool) -> Self {
+    pub(crate) fn new(is_flexible: bool) -> Self {
         let to = BytesMut::new();
-        Self { to, is_compact }
+        Self { to, is_flexible }
     }
 
     pub(crate) fn finish(self) -> Bytes {
@@ -206,7 +198,7 @@ impl Writer {
     /// The length of an array or of bytes. Both come from memory, and are far smaller than 2 GiB.
     #[allow(clippy::cast_possible_wrap)]
     pub(crate) fn count(&mut self, count: usize) {
-        if self.is_compact {
+        if self.is_flexible {
             put_varint(&mut self.to, count as u64 + 1);
         } else {
             self.to.put_i32(count as i32);
@@ -219,7 +211,7 @@ impl Writer {
         while !text.is_char_boundary(end) {
             end -= 1;
         }
-        if self.is_compact {
+        if self.is_flexible {
             put_varint(&mut self.to, end as u64 + 1);
         } else {
             self.to.put_u16(end as u16);
@@ -230,7 +222,7 @@ impl Writer {
     pub(crate) fn nullable_string(&mut self, text: Option<&str>) {
         match text {
             Some(text) => self.string(text),
-            None if self.is_compact => put_varint(&mut self.to, 0),
+            None if self.is_flexible => put_varint(&mut self.to, 0),
             None => self.to.put_i16(-1),
         }
     }
@@ -258,24 +250,29 @@ impl Writer {
         elements.for_each(|one| element(self, one));
     }
 
-    /// Partitions by topic; `value` writes what follows the number of each.
-    pub(crate) fn topics<T>(&mut self, topics: &ByTopic<T>, value: impl Fn(&mut Self, &T)) {
-        self.array(topics, |response, (topic, partitions)| {
-            response.string(topic);
-            response.array(partitions, |response, (partition, found)| {
-                response.i32(*partition);
-                value(response, found);
-                response.end();
-            });
-            response.end();
-        });
+    pub(crate) fn null_array(&mut self) {
+        if self.is_flexible {
+            self.to.put_u8(0);
+        } else {
+            self.to.put_i32(-1);
+        }
+    }
+
+    /// The end of a structure: tags in ascending order, each with its encoded value.
+    pub(crate) fn tagged_fields(&mut self, fields: &[(u32, Bytes)]) {
+        if self.is_flexible {
+            put_varint(&mut self.to, fields.len() as u64);
+            for (tag, value) in fields {
+                put_varint(&mut self.to, (*tag).into());
+                put_varint(&mut self.to, value.len() as u64);
+                self.to.put_slice(value);
+            }
+        }
     }
 
     /// The end of a structure, without tagged fields.
     pub(crate) fn end(&mut self) {
-        if self.is_compact {
-            self.to.put_u8(0);
-        }
+        self.tagged_fields(&[]);
     }
 }
 
@@ -334,21 +331,8 @@ mod tests {
         assert!(reader.i8().is_err());
     }
 
-    /// KAFKA-1. Regression: each partition got a copy of its topic's name, however long.
     #[test]
-    fn the_names_and_partitions_of_a_request_are_limited() {
-        let is_read = |name_bytes: usize, topics: usize| {
-            let topic = ("t".repeat(name_bytes), vec![(0, ()); ELEMENTS_MAX]);
-            let mut writer = Writer::default();
-            writer.topics(&vec![topic; topics], |_, ()| {});
-            Reader::new(writer.finish()).topics(|_| Ok(())).is_ok()
-        };
-        assert!(is_read(249, 4));
-        assert!(!is_read(250, 1) && !is_read(1, 5));
-    }
-
-    #[test]
-    fn the_compact_encoding_is_read_as_written() {
+    fn the_flexible_encoding_is_read_as_written() {
         let mut writer = Writer::new(true);
         writer.end();
         writer.string(&"x".repeat(200));
@@ -359,7 +343,8 @@ mod tests {
         });
         writer.end();
         let mut reader = Reader::new(writer.finish());
-        reader.set_compact().unwrap();
+        reader.set_flexible(true);
+        reader.end().unwrap();
         assert_eq!(reader.string().unwrap().len(), 200);
         assert_eq!(reader.nullable_string().unwrap(), None);
         let element = |reader: &mut Reader| {

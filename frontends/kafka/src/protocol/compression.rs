@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 
 /// Decompressed bytes of one batch. A larger one stays as it is.
-const BYTES_MAX: u64 = 16 << 20;
+pub(super) const BYTES_MAX: u64 = 16 << 20;
 /// Frames of one batch. Clients write one; each takes up to 4 MiB of memory for a while, however
 /// small it is.
 const FRAMES_MAX: usize = 16;
@@ -118,24 +118,36 @@ fn snappy_blocks(mut blocks: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// The records in each form that clients send, with the number of its method. The last one has
+    /// snappy's blocks.
+    pub(crate) fn compress_in_all_ways(records: &[u8]) -> [(u8, Vec<u8>); 5] {
+        let snappy = |part| snap::raw::Encoder::new().compress_vec(part).unwrap();
+        let mut blocks = [SNAPPY_BLOCKS, &[0; 8]].concat();
+        for block in records.chunks(records.len() / 2).map(snappy) {
+            blocks.extend((block.len() as u32).to_be_bytes());
+            blocks.extend(block);
+        }
+        let mut lz4 = lz4_flex::frame::FrameEncoder::new(vec![]);
+        lz4.write_all(records).unwrap();
+        let level = ruzstd::encoding::CompressionLevel::Fastest;
+        [
+            (1, gzip(records)),
+            (2, snappy(records)),
+            (3, lz4.finish().unwrap()),
+            (4, ruzstd::encoding::compress_to_vec(records, level)),
+            (2, blocks),
+        ]
+    }
 
     #[test]
     fn each_method_gives_back_what_was_compressed() {
         let records = b"the same again, the same again, the same again".repeat(50);
-        let snappy = snap::raw::Encoder::new().compress_vec(&records).unwrap();
-        let mut blocks = [SNAPPY_BLOCKS, &[0; 8]].concat();
-        for _ in 0..2 {
-            blocks.extend((snappy.len() as u32).to_be_bytes());
-            blocks.extend(&snappy);
-        }
-        let mut lz4 = lz4_flex::frame::FrameEncoder::new(vec![]);
-        lz4.write_all(&records).unwrap();
-        let level = ruzstd::encoding::CompressionLevel::Fastest;
-        let zstd = ruzstd::encoding::compress_to_vec(&records[..], level);
-        let lz4 = lz4.finish().unwrap();
-        for (method, compressed) in [(1, gzip(&records)), (2, snappy), (3, lz4), (4, zstd)] {
+        let [others @ .., (_, blocks)] = compress_in_all_ways(&records);
+        for (method, compressed) in others {
+            let method = i16::from(method);
             assert!(compressed.len() < records.len());
             assert_eq!(decompress(method, &compressed).as_ref(), Some(&records));
             assert_eq!(decompress(method, b"neither of them"), None);
@@ -147,7 +159,7 @@ mod tests {
                 assert_eq!(decompress(method, &garbage), None, "{method}");
             }
         }
-        assert_eq!(decompress(2, &blocks), Some(records.repeat(2)));
+        assert_eq!(decompress(2, &blocks).as_ref(), Some(&records));
         assert_eq!(decompress(2, &blocks[..blocks.len() - 1]), None);
         assert_eq!(decompress(5, &records), None);
         assert!(is_plausible(2, &blocks) && !is_plausible(5, &records));

@@ -86,6 +86,16 @@ impl From<KafkaError> for AdminError {
     }
 }
 
+impl AdminError {
+    /// The error code of an outcome, 0 for success, and its message.
+    pub(crate) fn code_and_message(outcome: Result<(), Self>) -> (i16, Option<String>) {
+        match outcome {
+            Ok(()) => (0, None),
+            Err(refusal) => (refusal.error.code(), refusal.message),
+        }
+    }
+}
+
 impl KafkaError {
     /// This error with a message.
     pub(crate) fn because(self, message: String) -> AdminError {
@@ -104,10 +114,10 @@ impl KafkaError {
         }
     }
 
-    /// The code of a result for a producer, which knows storage errors from `version` 4.
-    pub(crate) fn produce_code_of<T>(result: &Result<T, Self>, version: i16) -> i16 {
+    /// The code of a result for a producer, which may be too old to know storage errors.
+    pub(crate) fn produce_code_of<T>(result: &Result<T, Self>, knows_storage_errors: bool) -> i16 {
         match result {
-            Err(Self::DiskFull) if version >= 4 => Self::DiskFull as i16,
+            Err(Self::DiskFull) if knows_storage_errors => Self::DiskFull as i16,
             other => Self::code_of(other),
         }
     }

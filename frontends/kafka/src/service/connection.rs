@@ -5,15 +5,20 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use milonga_host::BoxFuture;
 use milonga_host::clock::DeadlineElapsed;
 use milonga_wire::Role;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use crate::protocol::codec::Malformed;
-use crate::service::frontend::Frontend;
-use crate::service::requests::{self, ClientRequest, WriteAnswer};
+use crate::protocol::messages::cluster::ApiVersionsRequest;
+use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
+use crate::service::access::Access;
+use crate::service::options::ChargeClient;
+use crate::service::requests;
+use crate::service::requests::context::RequestContext;
+use crate::service::requests::produce::{WriteAnswer, produce};
+use crate::service::services::Services;
 use crate::state::retries::ConnectionSequences;
 
 /// Bytes of the largest request.
@@ -58,109 +63,131 @@ impl From<Malformed> for ConnectionError {
     }
 }
 
-impl Frontend {
-    /// Serves one client until it ends the connection. `host` is its address, for lists of group
-    /// members.
-    ///
-    /// # Errors
-    /// [`ConnectionError`].
-    pub fn serve<'a, S>(
-        &'a self,
-        stream: S,
-        host: &'a str,
-    ) -> BoxFuture<'a, Result<(), ConnectionError>>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'a,
-    {
-        let (reader, writer) = tokio::io::split(stream);
-        let (reader, writer) = (Box::new(reader), Box::new(writer));
-        Box::pin(self.serve_requests(reader, writer, host))
+/// Serves the client at the address `host` until it ends the connection.
+pub(super) async fn serve_requests(
+    services: &Services,
+    access: &Access,
+    reader: Box<dyn AsyncRead + Send + Unpin + '_>,
+    mut writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
+    host: &str,
+) -> Result<(), ConnectionError> {
+    if !access.may(Role::Reader) {
+        return Err(ConnectionError::ServerCertificate);
     }
-
-    async fn serve_requests(
-        &self,
-        reader: Box<dyn AsyncRead + Send + Unpin + '_>,
-        mut writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
-        host: &str,
-    ) -> Result<(), ConnectionError> {
-        if !self.may(Role::Reader) {
-            return Err(ConnectionError::ServerCertificate);
-        }
-        let bytes_max = if self.may(Role::Writer) {
-            WRITE_BYTES_MAX
-        } else {
-            REQUEST_BYTES_MAX
-        };
-        let codec = LengthDelimitedCodec::builder()
-            .max_frame_length(bytes_max)
-            .new_codec();
-        let mut frames = FramedRead::new(reader, codec);
-        let clock = &self.log().host().clock;
-        let (mut is_librdkafka, period) = (false, self.online_period());
-        let mut outages = self.shared.outages.subscribe();
-        // Answers to writes. Other requests are served one at a time, as clients expect.
-        let (mut writes, mut writing_bytes) = (FuturesOrdered::new(), 0);
-        // Written, but not charged to the client's quota yet.
-        let mut uncharged = 0;
-        let mut sequences = ConnectionSequences::default();
-        loop {
-            let wait = self.charge(host, &mut uncharged);
-            let frame = tokio::select! {
-                biased;
-                Some((bytes, answer)) = writes.next() => {
-                    writing_bytes -= bytes;
-                    clock.within(SEND_MAX, send(&mut writer, answer)).await??;
-                    continue;
-                }
-                // Ends it now: otherwise its next request is dropped, and may not be repeated.
-                _ = outages.changed(), if writes.is_empty() => return Err(ConnectionError::Outage),
-                () = clock.sleep(wait.unwrap_or_default()), if wait.is_some() => continue,
-                frame = clock.within(IDLE_TIMEOUT, frames.next()),
-                    if wait.is_none()
-                        && writes.len() < WRITES_MAX
-                        && writing_bytes < WRITING_BYTES_MAX => frame,
-            };
-            let Ok(Some(frame)) = frame else {
-                return Ok(());
-            };
-            // The request may have waited in the socket while this process was suspended. Without
-            // the log, answers would name this front end as a leader.
-            if period.is_none() || self.online_period() != period {
-                while let Some((_, answer)) = writes.next().await {
-                    clock.within(SEND_MAX, send(&mut writer, answer)).await??;
-                }
-                return Err(ConnectionError::Outage);
-            }
-            let frame = frame?.freeze();
-            let bytes = frame.len();
-            let mut request = ClientRequest::parse(frame, host)?;
-            is_librdkafka |= request.names_librdkafka();
-            request.is_librdkafka = is_librdkafka;
-            if request.is_produce() {
-                // All its batches are queued behind those of earlier requests when this returns.
-                uncharged += bytes as u64;
-                let wait = self.charge(host, &mut uncharged).unwrap_or_default();
-                let answer = self.produce(&mut request, &mut sequences, wait).await?;
-                writing_bytes += bytes;
-                writes.push_back(async move { (bytes, answer.await) });
-                continue;
-            }
-            if bytes > REQUEST_BYTES_MAX {
-                return Err(Malformed("it has more than 16 MiB").into());
-            }
-            while let Some((bytes, answer)) = writes.next().await {
+    let bytes_max = if access.may(Role::Writer) {
+        WRITE_BYTES_MAX
+    } else {
+        REQUEST_BYTES_MAX
+    };
+    let codec = LengthDelimitedCodec::builder()
+        .max_frame_length(bytes_max)
+        .new_codec();
+    let mut frames = FramedRead::new(reader, codec);
+    let clock = services.namespace.clock();
+    let mut is_librdkafka = false;
+    let period = services.follower.online_period();
+    let mut outages = services.follower.watch_outages();
+    // Answers to writes. Other requests are served one at a time, as clients expect.
+    let (mut writes, mut writing_bytes) = (FuturesOrdered::new(), 0);
+    let mut quota = ClientQuota {
+        charge: services.quota.as_ref(),
+        client: access.caller().map_or(host, |caller| caller.name.as_str()),
+        uncharged_bytes: 0,
+    };
+    let mut sequences = ConnectionSequences::default();
+    loop {
+        let wait = quota.charge();
+        let frame = tokio::select! {
+            biased;
+            Some((bytes, answer)) = writes.next() => {
                 writing_bytes -= bytes;
                 clock.within(SEND_MAX, send(&mut writer, answer)).await??;
+                continue;
             }
-            let answer = requests::answer(self, &mut request).await?;
-            // Some requests fall back on this front end's copy if the log cannot be read.
-            self.log()
-                .check_current()
-                .map_err(|_| ConnectionError::Outage)?;
-            clock
-                .within(SEND_MAX, send(&mut writer, Ok(Some(answer))))
-                .await??;
+            // Ends it now: otherwise its next request is dropped, and may not be repeated.
+            _ = outages.changed(), if writes.is_empty() => return Err(ConnectionError::Outage),
+            () = clock.sleep(wait.unwrap_or_default()), if wait.is_some() => continue,
+            frame = clock.within(IDLE_TIMEOUT, frames.next()),
+                if wait.is_none()
+                    && writes.len() < WRITES_MAX
+                    && writing_bytes < WRITING_BYTES_MAX => frame,
+        };
+        let Ok(Some(frame)) = frame else {
+            return Ok(());
+        };
+        // The request may have waited in the socket while this process was suspended. Without
+        // the log, answers would name this front end as a leader.
+        if period.is_none() || services.follower.online_period() != period {
+            while let Some((_, answer)) = writes.next().await {
+                clock.within(SEND_MAX, send(&mut writer, answer)).await??;
+            }
+            return Err(ConnectionError::Outage);
         }
+        let frame = frame?.freeze();
+        let bytes = frame.len();
+        let request = RequestFrame::parse(frame, host)?;
+        let header = request.header;
+        if header.api != ApiKey::Produce && bytes > REQUEST_BYTES_MAX {
+            return Err(Malformed("it has more than 16 MiB").into());
+        }
+        if header.api == ApiKey::ApiVersions
+            && let Ok(hello) = request.decode::<ApiVersionsRequest>()
+        {
+            is_librdkafka |= hello.names_librdkafka();
+        }
+        let context = RequestContext {
+            services,
+            access,
+            client_id: &request.client_id,
+            host,
+            is_librdkafka,
+        };
+        if header.api == ApiKey::Produce {
+            // All its batches are queued behind those of earlier requests when this returns.
+            quota.uncharged_bytes += bytes as u64;
+            let wait = quota.charge().unwrap_or_default();
+            let answer = produce(context, header, request.decode()?, &mut sequences, wait).await;
+            writing_bytes += bytes;
+            writes.push_back(async move { (bytes, answer.await) });
+            continue;
+        }
+        while let Some((bytes, answer)) = writes.next().await {
+            writing_bytes -= bytes;
+            clock.within(SEND_MAX, send(&mut writer, answer)).await??;
+        }
+        let answer = requests::answer(context, &request).await?;
+        // Some requests fall back on this front end's copy if the log cannot be read.
+        services
+            .namespace
+            .log()
+            .check_current()
+            .map_err(|_| ConnectionError::Outage)?;
+        clock
+            .within(SEND_MAX, send(&mut writer, Ok(Some(answer.response))))
+            .await??;
+    }
+}
+
+/// The write quota of the client of a connection.
+struct ClientQuota<'a> {
+    charge: Option<&'a ChargeClient>,
+    /// The name in the client's certificate, or else its address.
+    client: &'a str,
+    uncharged_bytes: u64,
+}
+
+impl ClientQuota<'_> {
+    /// Charges the client for the bytes that it has written. Returns the time that it has to wait
+    /// if it cannot be charged yet.
+    fn charge(&mut self) -> Option<Duration> {
+        let wait = self
+            .charge
+            .filter(|_| self.uncharged_bytes > 0)
+            .and_then(|charge| charge(self.client, self.uncharged_bytes));
+        if wait.is_none() {
+            self.uncharged_bytes = 0;
+        }
+        wait
     }
 }
 
@@ -173,11 +200,15 @@ async fn send(
         tracing::warn!(?error, "records that were sent with acks=0 are refused");
         ConnectionError::Refused(error.code())
     })?;
-    if let Some((correlation, body)) = answer {
+    if let Some(ResponseFrame {
+        correlation_id,
+        rest,
+    }) = answer
+    {
         let mut head = BytesMut::with_capacity(8);
-        head.put_u32(body.len() as u32 + 4);
-        head.put_i32(correlation);
-        let mut whole = bytes::Buf::chain(head, body);
+        head.put_u32(rest.len() as u32 + 4);
+        head.put_i32(correlation_id);
+        let mut whole = bytes::Buf::chain(head, rest);
         writer.write_all_buf(&mut whole).await?;
         writer.flush().await?;
     }

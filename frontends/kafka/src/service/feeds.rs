@@ -14,19 +14,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
+use milonga_host::sync::Mutex;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Writes};
 use milonga_wire::Position;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::protocol::batch::{TopicRecord, of_records};
 use crate::protocol::error::KafkaError;
-use crate::service::change_sources::ChangeStream;
-use crate::service::frontend::{Frontend, FrontendState};
-use crate::service::outbox::partition_of;
+use crate::service::change_sources::{ChangeStream, OpenSource};
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
 use crate::service::partition_handle::PartitionHandle;
-use crate::state::catalog::{Topic, object_of};
+use crate::service::partitions::Partitions;
+use crate::state::catalog::{TopicEntry, object_of};
 use crate::state::partition::{ChangeId, Partition, PartitionUpdate};
+use crate::state::partitioner::partition_of;
 use crate::state::settings::CHANGES;
 
 /// Pause after a failure, and longest wait for the source of a new topic.
@@ -38,20 +41,49 @@ const BYTES_MAX: usize = 512 << 10;
 /// Bytes of the largest change that fits into a record of the log together with its change ids.
 const CHANGE_BYTES_MAX: usize = 1_000_000;
 
-impl Frontend {
+/// The change feeds that this front end runs. They end when this is dropped.
+pub(crate) struct Feeds {
+    namespace: Arc<Namespace>,
+    membership: Arc<Membership>,
+    partitions: Arc<Partitions>,
+    sources: Vec<(&'static str, OpenSource)>,
+    /// The feeds, by the name of their topic and the position that created it.
+    running: Mutex<BTreeMap<(String, Position), DropGuard>>,
+}
+
+impl Feeds {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        membership: Arc<Membership>,
+        partitions: Arc<Partitions>,
+        sources: Vec<(&'static str, OpenSource)>,
+    ) -> Self {
+        Self {
+            namespace,
+            membership,
+            partitions,
+            sources,
+            running: Mutex::default(),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.running.lock().is_empty()
+    }
+
     /// Runs the feeds of the topics that this front end owns.
-    pub(crate) fn update_feeds(&self) {
-        let fed: BTreeMap<(String, Position), (Topic, String)> = self.read_stale(|catalog| {
-            let topics = catalog.topics.iter().filter_map(|(name, topic)| {
-                let source = topic.settings.get(CHANGES)?.clone();
-                Some(((name.clone(), topic.created), (topic.clone(), source)))
+    pub(crate) fn update(self: &Arc<Self>) {
+        let fed: BTreeMap<(String, Position), (TopicEntry, String)> =
+            self.namespace.read_stale(|catalog| {
+                let topics = catalog.topics.iter().filter_map(|(name, topic)| {
+                    let source = topic.settings.get(CHANGES)?.clone();
+                    Some(((name.clone(), topic.created), (topic.clone(), source)))
+                });
+                topics.collect()
             });
-            topics.collect()
-        });
-        let mut running = self.shared.feeds.lock();
-        let is_own = |(name, _): &(String, Position)| {
-            self.owner_of(&format!("feed/{name}")).0 == self.broker_id()
-        };
+        let mut running = self.running.lock();
+        let is_own = |(name, _): &(String, Position)| self.membership.owns(&format!("feed/{name}"));
         running.retain(|name, _| fed.contains_key(name) && is_own(name));
         for (key, (topic, source)) in fed {
             if running.contains_key(&key) || !is_own(&key) {
@@ -60,11 +92,12 @@ impl Frontend {
             let ended = CancellationToken::new();
             let name = key.0.clone();
             running.insert(key, ended.clone().drop_guard());
-            let (front, host) = (Arc::downgrade(&self.shared), self.log().host().clone());
-            self.log().host().tasks.spawn(async move {
+            let owner = Arc::downgrade(self);
+            let host = self.namespace.log().host().clone();
+            self.namespace.log().host().tasks.spawn(async move {
                 let feeds = async {
                     let (mut last, mut failures) = (String::new(), 0);
-                    while let Err(why) = feed(&front, &name, &topic, &source).await {
+                    while let Err(why) = feed(&owner, &name, &topic, &source).await {
                         failures = if why == last { failures + 1 } else { 1 };
                         if failures % FAILURES_PER_WARNING == 2 {
                             tracing::warn!(name, why, "a change feed keeps failing");
@@ -83,12 +116,12 @@ impl Frontend {
     /// Has the source of a new topic keep its changes (KAFKA-7): the feed starts a moment later.
     pub(crate) async fn keep_changes(&self, name: &str, source: &str) {
         let open = async {
-            let first = self.partition(name, 0).await;
+            let first = self.partitions.open(name, 0).await;
             let first = first.map_err(|error| format!("{error:?}"))?;
             self.open_source(name, &first, source, None).await
         };
         // Sources do that first. Loading a large one is left to the feed.
-        if let Ok(Err(why)) = self.log().host().clock.within(PAUSE, open).await {
+        if let Ok(Err(why)) = self.namespace.clock().within(PAUSE, open).await {
             tracing::info!(name, why, "changes may be kept only once the feed runs");
         }
     }
@@ -102,13 +135,10 @@ impl Frontend {
         source: &str,
         known: Option<u64>,
     ) -> Result<ChangeStream, String> {
-        let (options, (kind, source)) = (
-            &self.shared.options,
-            source.split_once(':').unwrap_or_default(),
-        );
-        let open = options.sources.iter().find(|(known, _)| *known == kind);
+        let (kind, source) = source.split_once(':').unwrap_or_default();
+        let open = self.sources.iter().find(|(known, _)| *known == kind);
         let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
-        let object = object_of(&options.name, name, 0, first.created);
+        let object = object_of(&self.namespace.name, name, 0, first.created);
         open(
             first.view.objects().clone(),
             source.to_owned(),
@@ -120,11 +150,11 @@ impl Frontend {
 
     /// Removes cursors that keep the log for deleted topics.
     pub(crate) async fn remove_cursors(&self) -> Result<(), KafkaError> {
-        let cursors = Cursors::of(self.shared.catalog.objects());
+        let cursors = Cursors::of(self.namespace.objects());
         let all = cursors.all().await?;
-        let front_ends = &self.shared.options.name;
+        let front_ends = &self.namespace.name;
         // Read after the cursors: a topic is older than its cursor.
-        let in_use = self.read(|catalog| {
+        let in_use = self.namespace.read(|catalog| {
             let topics = catalog.topics.iter();
             let fed = topics.filter(|(_, topic)| topic.settings.contains_key(CHANGES));
             let objects = fed.map(|(name, topic)| object_of(front_ends, name, 0, topic.created));
@@ -164,41 +194,49 @@ fn shorten(mut record: TopicRecord) -> TopicRecord {
 }
 
 /// The last change that each partition has learnt of.
-async fn last_changes(partitions: &[Arc<PartitionHandle>]) -> Result<Vec<ChangeId>, KafkaError> {
+async fn last_changes(
+    partitions: &[Arc<PartitionHandle>],
+) -> Result<Vec<Option<ChangeId>>, KafkaError> {
     let all = partitions.iter().map(|it| it.view.read(Partition::fed));
     Ok(try_join_all(all).await?)
 }
 
 /// Returns the last change that a topic has got. A partition that was lost and started over skips
 /// to there, or it would ignore all later ones.
-async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<ChangeId, KafkaError> {
+async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<Option<ChangeId>, KafkaError> {
     let all = last_changes(partitions).await?;
-    let upto = all.iter().copied().max().unwrap_or_default();
+    let Some(upto) = all.iter().copied().max().flatten() else {
+        return Ok(None);
+    };
     for (partition, after) in partitions.iter().zip(all) {
-        if after < upto {
+        if after < Some(upto) {
             // No effect if it only seemed behind, since another front end feeds it.
             let batch = None;
             let skip = PartitionUpdate::Feed { after, upto, batch };
             partition.view.update(&skip).await?.1?;
         }
     }
-    Ok(upto)
+    Ok(Some(upto))
 }
 
 /// Copies changes into a topic until its front end stops.
 async fn feed(
-    front: &Weak<FrontendState>,
+    owner: &Weak<Feeds>,
     name: &str,
-    topic: &Topic,
+    topic: &TopicEntry,
     source: &str,
 ) -> Result<(), String> {
     let failed = |error: KafkaError| format!("{error:?}");
-    let Some(opening) = front.upgrade().map(Frontend::own) else {
+    let Some(opening) = owner.upgrade() else {
         return Ok(());
     };
     let mut partitions = vec![];
     for number in 0..topic.partitions {
-        let partition = opening.partition(name, number).await.map_err(failed)?;
+        let partition = opening
+            .partitions
+            .open(name, number)
+            .await
+            .map_err(failed)?;
         if partition.created != topic.created {
             return Err("the topic was recreated".to_owned());
         }
@@ -208,21 +246,22 @@ async fn feed(
     let objects = first.view.objects();
     let fed = first.view.read(Partition::fed).await;
     let fed = fed.map_err(|error| error.to_string())?;
-    let known = Some(fed.at).filter(|_| fed != ChangeId::default());
+    let known = fed.map(|last| last.at);
     let mut changes = opening.open_source(name, first, source, known).await?;
     drop(opening);
     let mut fed = align(&partitions).await.map_err(failed)?;
-    let mut last = ChangeId::default();
+    let mut last = None;
     while let Some(next) = changes.try_next().await? {
         let numbered = next.into_iter().map(|(at, record)| {
-            last = last.next(at);
-            (last, shorten(record))
+            let id = ChangeId::after(last, at);
+            last = Some(id);
+            (id, shorten(record))
         });
-        let new: Vec<_> = numbered.filter(|(id, _)| *id > fed).collect();
+        let new: Vec<_> = numbered.filter(|(id, _)| Some(*id) > fed).collect();
         let mut next = new.into_iter().peekable();
         let now_ms = objects.log().host().clock.wall_ms().cast_signed();
-        while next.peek().is_some() {
-            let (mut bytes, mut upto) = (0, fed);
+        while let Some(&(mut upto, _)) = next.peek() {
+            let mut bytes = 0;
             let mut records: BTreeMap<usize, Vec<TopicRecord>> = BTreeMap::new();
             while let Some((id, record)) = next.next_if(|(_, record)| {
                 bytes += record.bytes();
@@ -251,13 +290,13 @@ async fn feed(
             let written = objects.append(writes).await;
             written.map_err(|error| error.to_string())?;
             let now = last_changes(&partitions).await;
-            if front.strong_count() == 0 {
+            if owner.strong_count() == 0 {
                 return Ok(());
             }
-            if now.map_err(failed)?.iter().any(|now| *now != upto) {
+            if now.map_err(failed)?.iter().any(|now| *now != Some(upto)) {
                 return Err("another front end feeds it".to_owned());
             }
-            fed = upto;
+            fed = Some(upto);
         }
     }
     Ok(())

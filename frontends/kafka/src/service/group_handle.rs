@@ -7,12 +7,12 @@ use milonga_host::{Clock, Moment};
 use tokio::sync::watch;
 
 use crate::state::catalog::SavedGeneration;
-use crate::state::classic_group::Group;
+use crate::state::classic_group::ClassicGroup;
 
 /// A group that this front end coordinates.
 pub(crate) struct GroupHandle {
     clock: Clock,
-    group: Mutex<Group>,
+    group: Mutex<ClassicGroup>,
     pub(crate) changed: watch::Sender<()>,
     /// Another front end coordinates it now.
     pub(crate) is_closed: AtomicBool,
@@ -21,7 +21,7 @@ pub(crate) struct GroupHandle {
 impl GroupHandle {
     pub(crate) fn new(saved: SavedGeneration, clock: &Clock) -> Self {
         Self {
-            group: Mutex::new(Group::restored(saved, clock.now())),
+            group: Mutex::new(ClassicGroup::restored(saved, clock.now())),
             clock: clock.clone(),
             changed: watch::Sender::new(()),
             is_closed: AtomicBool::new(false),
@@ -36,7 +36,7 @@ impl GroupHandle {
 
     /// Handles timeouts, then applies `change`. Wakes waiting clients if the generation or the
     /// state has changed.
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Group, Moment) -> T) -> T {
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut ClassicGroup, Moment) -> T) -> T {
         let now = self.clock.now();
         let mut group = self.group.lock();
         let before = group.progress();

@@ -7,8 +7,10 @@ use milonga_wire::Position;
 use crate::protocol::batch::{TopicRecord, of_records};
 use crate::state::catalog::{Catalog, object_of};
 use crate::state::partition::{Partition, PartitionUpdate};
+use crate::state::partitioner::partition_of;
+use crate::state::producers::SendOrder;
 use crate::state::settings::CHANGES;
-use crate::state::transaction_table::Transactions;
+use crate::state::transaction_table::TransactionTable;
 
 /// A topic that transactions write to. Consumers get its records from any front end.
 ///
@@ -60,7 +62,7 @@ impl Topic {
         topic: &str,
     ) -> Result<Option<Self>, OpenError> {
         // To decide a commit whose front end has died.
-        objects.register::<Transactions>();
+        objects.register::<TransactionTable>();
         let Some(catalog) = objects.find::<Catalog>(front_ends).await? else {
             return Ok(None);
         };
@@ -116,62 +118,13 @@ impl Topic {
         }
         let partition = &self.partitions[partition_of(&record, self.partitions.len())];
         let batch = of_records(&[record]);
-        transaction.update(partition, &PartitionUpdate::Append(batch));
+        transaction.update(
+            partition,
+            &PartitionUpdate::Append {
+                batch,
+                order: SendOrder::Unknown,
+            },
+        );
         Ok(())
-    }
-}
-
-/// The partition, of `count`, that a record belongs to.
-pub(crate) fn partition_of(record: &TopicRecord, count: usize) -> usize {
-    let key = record.key.as_ref().or(record.value.as_ref());
-    let hash = murmur2(key.map_or(&[], |key| key)) & 0x7fff_ffff;
-    hash as usize % count
-}
-
-/// The hash by which Kafka's Java client chooses the partition of a key.
-///
-/// Source: Austin Appleby's `MurmurHash2`, with Kafka's seed.
-pub(crate) fn murmur2(bytes: &[u8]) -> u32 {
-    const SEED: u32 = 0x9747_b28c;
-    const FACTOR: u32 = 0x5bd1_e995;
-    let mix = |word: u32| {
-        let word = word.wrapping_mul(FACTOR);
-        (word ^ (word >> 24)).wrapping_mul(FACTOR)
-    };
-    let (words, rest) = bytes.as_chunks::<4>();
-    let mut hash = SEED ^ bytes.len() as u32;
-    for word in words {
-        hash = hash.wrapping_mul(FACTOR) ^ mix(u32::from_le_bytes(*word));
-    }
-    if !rest.is_empty() {
-        let last = (0..).zip(rest);
-        let last = last.fold(0, |all, (at, byte)| all | u32::from(*byte) << (8 * at));
-        hash = (hash ^ last).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);
-    hash ^ (hash >> 15)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Known answers of Kafka's own function.
-    #[test]
-    fn keys_are_hashed_as_by_the_java_client() {
-        let known = [
-            ("21", -973_932_308),
-            ("foobar", -790_332_482),
-            ("a-little-bit-long-string", -985_981_536),
-            ("a-little-bit-longer-string", -1_486_304_829),
-            (
-                "lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8",
-                -58_897_971,
-            ),
-            ("abc", 479_470_107),
-        ];
-        for (key, hash) in known {
-            assert_eq!(murmur2(key.as_bytes()).cast_signed(), hash, "{key}");
-        }
     }
 }

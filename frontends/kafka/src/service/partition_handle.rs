@@ -1,25 +1,22 @@
 //! A partition in use at a front end, and the batches that wait to be written to it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
 use milonga_objects::View;
-use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
+use milonga_wire::limits::SLICE_BYTES_MAX;
 use milonga_wire::{Position, Span};
 use tokio::sync::oneshot;
 
 use crate::protocol::error::KafkaError;
-use crate::state::partition::{Partition, PartitionUpdate};
+use crate::state::partition::{BATCH_BYTES_MAX, BatchEntry, Partition, PartitionUpdate};
 use crate::state::producers::SendOrder;
 
 /// Batches that are written together.
 const BATCHES_MAX: usize = 128;
-/// Bytes of the largest batch. A copy of it needs 32 more, and one that cannot be copied forward
-/// would block all trims.
-pub(crate) const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX - 32;
 /// Bytes that may wait for a partition.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Bounds of the time that a client waits for a write.
@@ -75,10 +72,7 @@ impl PartitionHandle {
         if batch.len() > BATCH_BYTES_MAX {
             return Err(KafkaError::BatchTooLarge);
         }
-        let record = self.view.record(&match order {
-            SendOrder::Oldest => PartitionUpdate::AppendOldest(batch),
-            SendOrder::Unknown => PartitionUpdate::Append(batch),
-        });
+        let record = self.view.record(&PartitionUpdate::Append { batch, order });
         let record = record.map_err(|_| KafkaError::BatchTooLarge)?;
         let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
         let (answer, answered) = oneshot::channel();
@@ -121,5 +115,40 @@ impl PartitionHandle {
         }
         waiting.is_writing = !records.is_empty();
         waiting.is_writing.then_some((records, answers))
+    }
+
+    /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now.
+    pub(crate) async fn stored_batches(
+        &self,
+        found: Vec<(BatchEntry, Option<Bytes>)>,
+    ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
+        let missing = found.iter().filter(|(_, recent)| recent.is_none());
+        let positions: BTreeSet<Position> = missing.map(|(batch, _)| batch.position).collect();
+        let positions: Vec<Position> = positions.into_iter().collect();
+        let mut records = BTreeMap::new();
+        if !positions.is_empty() {
+            let read = self.view.log().read_each(&positions).await;
+            for entry in read.map_err(|_| KafkaError::NotReadable)? {
+                let Some(payload) = entry.payload() else {
+                    break;
+                };
+                let updates = self.view.updates_in(payload);
+                let updates = updates.map_err(|_| KafkaError::NotReadable)?;
+                records.insert(entry.position, updates);
+            }
+        }
+        let stored = found.into_iter().map_while(|(place, recent)| {
+            let update = || {
+                let updates = records.get(&place.position)?;
+                updates.get(usize::from(place.part))
+            };
+            let bytes = recent.or_else(|| update()?.batch(place.latest_ms))?;
+            Some((place, bytes))
+        });
+        let stored: Vec<_> = stored.collect();
+        if stored.is_empty() {
+            return Err(KafkaError::NotReadable);
+        }
+        Ok(stored)
     }
 }

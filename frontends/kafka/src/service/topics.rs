@@ -1,38 +1,53 @@
-//! Topics and their partitions at a front end.
+//! Creates, changes and deletes topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use milonga_host::BoxFuture;
+use milonga_objects::Object;
 use milonga_objects::map::MapState;
-use milonga_objects::{Object, OpenError, PlayError};
-use milonga_wire::Position;
-use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
-use tokio::sync::oneshot;
 
 use crate::protocol::error::{AdminError, KafkaError};
+use crate::service::access::Access;
 use crate::service::change_sources;
-use crate::service::frontend::Frontend;
-use crate::service::partition_handle::{AppendResult, PartitionHandle};
+use crate::service::feeds::Feeds;
+use crate::service::namespace::Namespace;
+use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
 use crate::state::catalog::{
-    Catalog, CatalogUpdate, PARTITIONS_MAX, TOTAL_PARTITIONS_MAX, Topic, check_topic_name, name_of,
+    Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name,
     object_of,
 };
-use crate::state::partition::{BatchEntry, Partition};
-use crate::state::producers::SendOrder;
 use crate::state::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
 
-/// Partitions that are opened, or removed, at the same time.
-pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
-/// Number of neighbouring partitions that a write opens together.
-const BLOCK_PARTITIONS: i32 = 100;
+/// The fate of the settings that a change does not name.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum OtherSettings {
+    Keep,
+    Reset,
+}
 
-impl Frontend {
+/// The administration of topics. It checks a change, and the catalogue decides it.
+pub(crate) struct Topics {
+    namespace: Arc<Namespace>,
+    feeds: Arc<Feeds>,
+    default_partitions: u16,
+}
+
+impl Topics {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        feeds: Arc<Feeds>,
+        default_partitions: u16,
+    ) -> Self {
+        Self {
+            namespace,
+            feeds,
+            default_partitions,
+        }
+    }
+
     /// Creates a topic. `None` gives it the default number of partitions.
-    pub(crate) async fn create_topic(
+    pub(crate) async fn create(
         &self,
         name: &str,
         partitions: Option<i32>,
@@ -45,90 +60,158 @@ impl Frontend {
             partitions,
             settings,
         };
-        self.change(&create).await?;
+        self.namespace.change(&create).await?;
         if let Some(source) = source {
-            self.keep_changes(name, &source).await;
+            self.feeds.keep_changes(name, &source).await;
         }
         Ok(())
     }
 
-    /// Checks the name and settings of a new topic. Returns its number of partitions, and its
-    /// settings as they are stored.
-    pub(crate) async fn check_topic(
+    /// Checks that [`Topics::create`] would succeed.
+    pub(crate) async fn validate_creation(
         &self,
         name: &str,
         partitions: Option<i32>,
         settings: TopicSettings,
-    ) -> Result<(i32, TopicSettings), AdminError> {
-        check_topic_name(name)?;
-        let partitions = partitions.unwrap_or(self.shared.options.partitions.into());
-        if !(1..=PARTITIONS_MAX).contains(&partitions)
-            || settings.contains_key(CHANGES) && partitions > change_sources::PARTITIONS_MAX
+    ) -> Result<(), AdminError> {
+        self.check_topic(name, partitions, settings).await?;
+        if self
+            .namespace
+            .read(|catalog| catalog.topics.contains_key(name))
+            .await?
         {
-            return Err(KafkaError::InvalidPartitions.into());
-        }
-        self.check_total(name, partitions)?;
-        let changes = settings
-            .into_iter()
-            .map(|(name, value)| (name, SettingChange::Set(value)));
-        let settings = apply_changes(TopicSettings::new(), changes, self.log_replicas().await?)?;
-        if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
-            && let Some(listed) = self
-                .objects()
-                .look_up(map)
-                .await
-                .map_err(KafkaError::from)?
-            && listed.kind != MapState::KIND
-        {
-            return Err(refuse(CHANGES, "names an object that is not a map"));
-        }
-        Ok((partitions, settings))
-    }
-
-    /// The number of copies that the log guarantees for each acknowledged record.
-    pub(crate) async fn log_replicas(&self) -> Result<u16, KafkaError> {
-        let decided = self.log().layout().await.map_err(PlayError::from)?;
-        Ok(decided.layout.settings.needed())
-    }
-
-    /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
-    /// exceed the limit together: in the catalogue, it would drop topics that were created without
-    /// it.
-    pub(crate) fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
-        let is_over = |catalog: &Catalog| {
-            let total: i64 = catalog
-                .topics
-                .values()
-                .map(|it| i64::from(it.partitions))
-                .sum();
-            let added = partitions - catalog.topics.get(name).map_or(0, |it| it.partitions);
-            added > 0 && total + i64::from(added) > TOTAL_PARTITIONS_MAX
-        };
-        if self.read_stale(is_over) {
-            return Err(KafkaError::PolicyViolation.because(format!(
-                "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; \
-                 delete some, or use a front end with another --name"
-            )));
+            return Err(KafkaError::TopicExists.into());
         }
         Ok(())
     }
 
-    /// A topic, with every change that was acknowledged before this call.
-    pub(crate) async fn current_topic(&self, name: &str) -> Result<Topic, KafkaError> {
-        let found = self.read(|catalog| catalog.topics.get(name).cloned());
-        found.await?.ok_or(KafkaError::UnknownTopic)
+    /// Creates a topic with the defaults, unless it exists. Returns its number of partitions.
+    pub(crate) async fn create_on_use(&self, name: &str) -> Result<i32, KafkaError> {
+        // The catalogue decides. This spares the log a record for each request of a waiting client.
+        self.namespace
+            .read_stale(|catalog| catalog.check_not_refused(name))?;
+        let checked = self.check_topic(name, None, TopicSettings::new()).await;
+        let (partitions, _) = checked.map_err(|refusal| refusal.error)?;
+        let create = CatalogUpdate::CreateOnUse {
+            name: name.to_owned(),
+            partitions,
+        };
+        match self.namespace.change(&create).await {
+            Ok(_) | Err(KafkaError::TopicExists) => {}
+            Err(error) => return Err(error),
+        }
+        let partitions = self.namespace.topic(name, |topic| topic.partitions);
+        partitions.ok_or(KafkaError::UnknownTopic)
     }
 
-    pub(crate) async fn delete_topic(&self, name: String) -> Result<(), KafkaError> {
-        if !self.may_manage() {
+    /// Tells all front ends that a topic was not created (KAFKA-12). Returns the client's answer:
+    /// the refusal once they know of it.
+    pub(crate) async fn note_refusal(
+        &self,
+        access: &Access,
+        name: &str,
+        refusal: AdminError,
+    ) -> AdminError {
+        // A client that cannot create it on first use must not prevent that for others.
+        let could_create = access.may_write(name) && check_topic_name(name).is_ok();
+        if refusal.error == KafkaError::TopicExists || !could_create {
+            return refusal;
+        }
+        tracing::warn!(
+            topic = name,
+            error = ?refusal.error,
+            why = refusal.message,
+            "a topic was refused, and will not be created on first use"
+        );
+        let name = name.to_owned();
+        match self
+            .namespace
+            .change(&CatalogUpdate::RefuseTopic { name })
+            .await
+        {
+            Ok(_) => refusal,
+            Err(error) => error.into(),
+        }
+    }
+
+    /// Gives a topic more partitions, so many in all.
+    pub(crate) async fn grow(
+        &self,
+        access: &Access,
+        name: String,
+        partitions: i32,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        if !access.may_manage() {
+            return Err(KafkaError::TopicForbidden.into());
+        }
+        if !(1..=PARTITIONS_MAX).contains(&partitions) {
+            return Err(KafkaError::InvalidPartitions.into());
+        }
+        self.check_total(&name, partitions)?;
+        if validate_only {
+            self.namespace
+                .current_topic(&name)
+                .await?
+                .check_growth(partitions)?;
+        } else {
+            self.namespace
+                .change(&CatalogUpdate::AddPartitions { name, partitions })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Changes settings of a topic.
+    pub(crate) async fn configure(
+        &self,
+        topic: &str,
+        mut changes: BTreeMap<String, SettingChange>,
+        others: OtherSettings,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        let before = self.namespace.current_topic(topic).await?.settings;
+        if others == OtherSettings::Reset {
+            for name in before.keys().filter(|name| *name != CHANGES) {
+                changes.entry(name.clone()).or_insert(SettingChange::Reset);
+            }
+        }
+        let after = apply_changes(
+            before.clone(),
+            changes,
+            self.namespace.log_replicas().await?,
+        )?;
+        if after.get(CHANGES) != before.get(CHANGES) {
+            return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
+        }
+        // Only the differences, so that concurrent changes of other settings stay.
+        let settings: BTreeMap<_, _> = before
+            .keys()
+            .chain(after.keys())
+            .filter(|name| before.get(*name) != after.get(*name))
+            .map(|name| (name.clone(), after.get(name).cloned()))
+            .collect();
+        if !validate_only && !settings.is_empty() {
+            let name = topic.to_owned();
+            self.namespace
+                .change(&CatalogUpdate::Configure { name, settings })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a topic with its records and its committed offsets.
+    pub(crate) async fn delete(&self, access: &Access, name: String) -> Result<(), KafkaError> {
+        if !access.may_manage() {
             return Err(KafkaError::TopicForbidden);
         }
-        let topic = self.current_topic(&name).await?;
-        self.change(&CatalogUpdate::DeleteTopic { name: name.clone() })
+        let topic = self.namespace.current_topic(&name).await?;
+        self.namespace
+            .change(&CatalogUpdate::DeleteTopic { name: name.clone() })
             .await?;
-        let objects = self.shared.catalog.objects();
+        let objects = self.namespace.objects();
         let removals = (0..topic.partitions).map(|partition| {
-            let object = object_of(&self.shared.options.name, &name, partition, topic.created);
+            let object = object_of(&self.namespace.name, &name, partition, topic.created);
             async move {
                 if objects.look_up(&object).await?.is_some()
                     && let Err(error) = objects.remove(&object).await
@@ -141,7 +224,7 @@ impl Frontend {
         let removals = stream::iter(removals).buffered(CONCURRENT_PARTITIONS_MAX);
         removals.try_collect::<()>().await?;
         if topic.settings.contains_key(CHANGES)
-            && let Err(error) = self.remove_cursors().await
+            && let Err(error) = self.feeds.remove_cursors().await
         {
             tracing::info!(
                 ?error,
@@ -152,188 +235,83 @@ impl Frontend {
         Ok(())
     }
 
-    /// A partition that is in use at this front end. One that was removed starts over, as it does
-    /// at the other front ends.
-    fn opened(&self, topic: &str, number: i32) -> Option<Arc<PartitionHandle>> {
-        let created = self.topic(topic, |topic| topic.created)?;
-        let open = self
-            .shared
-            .partitions
-            .lock()
-            .get(&(created, number))
-            .cloned();
-        open.filter(|open| !open.view.is_removed())
-    }
-
-    /// Opens a partition, unless it is in use already.
-    pub(crate) async fn partition(
+    /// Returns the partitions among `names` that do not exist.
+    pub(crate) async fn find_unknown(
         &self,
-        topic: &str,
-        number: i32,
-    ) -> Result<Arc<PartitionHandle>, KafkaError> {
-        if let Some(open) = self.opened(topic, number) {
-            return Ok(open);
-        }
+        names: BTreeSet<PartitionName>,
+    ) -> BTreeSet<PartitionName> {
         let find = |catalog: &Catalog| {
-            let found = catalog.topics.get(topic)?;
-            (0..found.partitions)
-                .contains(&number)
-                .then_some(found.created)
-        };
-        let created = match self.read_stale(find) {
-            Some(created) => created,
-            None => self.read(find).await?.ok_or(KafkaError::UnknownTopic)?,
-        };
-        let name = object_of(&self.shared.options.name, topic, number, created);
-        let objects = self.shared.catalog.objects();
-        let view = objects
-            .open::<Partition>(&name)
-            .await
-            .map_err(|error| match error {
-                OpenError::Decide(error) => error.into(),
-                OpenError::Play(error) => error.into(),
-                OpenError::OtherKind { .. } | OpenError::EmptyName | OpenError::TooLong { .. } => {
-                    KafkaError::InvalidTopic
-                }
-            })?;
-        view.sync().await?;
-        let opened = Arc::new(PartitionHandle::new(view, topic, created));
-        let mut partitions = self.shared.partitions.lock();
-        let known = partitions.entry((created, number));
-        let known = known.or_insert_with(|| opened.clone());
-        if known.view.stream() != opened.view.stream() {
-            *known = opened;
-        }
-        Ok(known.clone())
-    }
-
-    /// Opens partitions that a request names, together: each takes a few round trips. Errors show
-    /// later, when a partition is used.
-    pub(crate) fn open_partitions<'a>(
-        &self,
-        names: impl Iterator<Item = (&'a str, i32)>,
-    ) -> BoxFuture<'_, ()> {
-        let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
-        let closed: Vec<_> = closed
-            .map(|(name, number)| (name.to_owned(), number))
-            .collect();
-        Box::pin(async move {
-            let opening = closed.into_iter().map(|(topic, number)| async move {
-                let _ = self.partition(&topic, number).await;
+            let unknown = names.iter().filter(|(topic, partition)| {
+                let topic = catalog.topics.get(topic);
+                topic.is_none_or(|topic| !(0..topic.partitions).contains(partition))
             });
-            let opening = stream::iter(opening).buffered(CONCURRENT_PARTITIONS_MAX);
-            opening.collect::<()>().await;
-        })
+            unknown.cloned().collect::<BTreeSet<_>>()
+        };
+        let unknown = self.namespace.read_stale(find);
+        if unknown.is_empty() {
+            return unknown;
+        }
+        // Another front end may have just created them.
+        self.namespace.read(find).await.unwrap_or_default()
     }
 
-    /// The closed partitions among `names`; once many are open, also their neighbours that this
-    /// front end leads. librdkafka names one partition in each request, and opening thousands in
-    /// turn would take half a minute.
-    pub(crate) fn list_partitions_to_open<'a>(
+    /// Checks the name and settings of a new topic. Returns its number of partitions, and its
+    /// settings as they are stored.
+    async fn check_topic(
         &self,
-        names: impl Iterator<Item = (&'a str, i32)>,
-    ) -> BTreeSet<(&'a str, i32)> {
-        let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
-        let mut all: BTreeSet<_> = closed.collect();
-        // A replay of few streams reads only their records.
-        if all.is_empty() || self.shared.partitions.lock().len() < STREAMS_PER_ENTRY_MAX {
-            return all;
+        name: &str,
+        partitions: Option<i32>,
+        settings: TopicSettings,
+    ) -> Result<(i32, TopicSettings), AdminError> {
+        check_topic_name(name)?;
+        let partitions = partitions.unwrap_or(self.default_partitions.into());
+        if !(1..=PARTITIONS_MAX).contains(&partitions)
+            || settings.contains_key(CHANGES) && partitions > change_sources::PARTITIONS_MAX
+        {
+            return Err(KafkaError::InvalidPartitions.into());
         }
-        let blocks = all
-            .iter()
-            .map(|(topic, number)| (*topic, number / BLOCK_PARTITIONS));
-        for (topic, block) in blocks.collect::<BTreeSet<_>>() {
-            let count = self.topic(topic, |topic| topic.partitions);
-            let numbers = (block * BLOCK_PARTITIONS..count.unwrap_or_default())
-                .take(BLOCK_PARTITIONS as usize);
-            let led = numbers.filter(|number| *number >= 0 && self.leads(topic, *number));
-            all.extend(led.map(|number| (topic, number)));
+        self.check_total(name, partitions)?;
+        let changes = settings
+            .into_iter()
+            .map(|(name, value)| (name, SettingChange::Set(value)));
+        let settings = apply_changes(
+            TopicSettings::new(),
+            changes,
+            self.namespace.log_replicas().await?,
+        )?;
+        if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
+            && let Some(listed) = self
+                .namespace
+                .objects()
+                .look_up(map)
+                .await
+                .map_err(KafkaError::from)?
+            && listed.kind != MapState::KIND
+        {
+            return Err(refuse(CHANGES, "names an object that is not a map"));
         }
-        all
+        Ok((partitions, settings))
     }
 
-    /// True if clients are sent to this front end for the partition.
-    pub(crate) fn leads(&self, topic: &str, number: i32) -> bool {
-        self.owner_of(&name_of(topic, number)).0 == self.broker_id()
-    }
-
-    /// Appends a checked batch after this front end's earlier batches for the partition, unless the
-    /// client's timeout passes first. The answer comes once it is on all replicas.
-    pub(crate) fn append(
-        &self,
-        partition: &Arc<PartitionHandle>,
-        batch: Bytes,
-        order: SendOrder,
-        timeout: Duration,
-    ) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
-        let host = self.log().host();
-        let (answered, begins) = partition.enqueue(batch, order, host.clock.now(), timeout)?;
-        if begins {
-            let (front, partition) = (self.clone(), partition.clone());
-            host.tasks
-                .spawn(async move { front.write_waiting(&partition).await });
+    /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
+    /// exceed the limit together: in the catalogue, it would drop topics that were created without
+    /// it.
+    fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
+        let is_over = |catalog: &Catalog| {
+            let total: i64 = catalog
+                .topics
+                .values()
+                .map(|it| i64::from(it.partitions))
+                .sum();
+            let added = partitions - catalog.topics.get(name).map_or(0, |it| it.partitions);
+            added > 0 && total + i64::from(added) > TOTAL_PARTITIONS_MAX
+        };
+        if self.namespace.read_stale(is_over) {
+            return Err(KafkaError::PolicyViolation.because(format!(
+                "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; \
+                 delete some, or use a front end with another --name"
+            )));
         }
-        Ok(answered)
-    }
-
-    /// Writes the queued batches, one append to the log at a time.
-    async fn write_waiting(&self, partition: &PartitionHandle) {
-        loop {
-            let now = self.log().host().clock.now();
-            let Some((records, answers)) = partition.take_waiting(now) else {
-                return;
-            };
-            let results = partition.view.update_batch(&records).await;
-            // Another front end may have deleted and recreated the topic. This copy of the
-            // catalogue is as new as the partition's.
-            let created = self.topic(&partition.topic, |topic| topic.created);
-            let is_removed = self.is_removed() || partition.view.is_removed();
-            for (answer, result) in answers.into_iter().zip(results) {
-                let result = match result {
-                    Ok(_) if created != Some(partition.created) => Err(KafkaError::UnknownTopic),
-                    Ok(_) if is_removed => Err(KafkaError::NotWritten),
-                    Ok((_, offset)) => offset,
-                    Err(error) => Err(error.into()),
-                };
-                // The client may have disconnected.
-                let _ = answer.send(result);
-            }
-        }
-    }
-
-    /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now.
-    pub(crate) async fn stored_batches(
-        &self,
-        partition: &PartitionHandle,
-        found: Vec<(BatchEntry, Option<Bytes>)>,
-    ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
-        let missing = found.iter().filter(|(_, recent)| recent.is_none());
-        let positions: BTreeSet<Position> = missing.map(|(batch, _)| batch.position).collect();
-        let positions: Vec<Position> = positions.into_iter().collect();
-        let mut records = BTreeMap::new();
-        if !positions.is_empty() {
-            let read = self.log().read_each(&positions).await;
-            for entry in read.map_err(|_| KafkaError::NotReadable)? {
-                let Some(payload) = entry.payload() else {
-                    break;
-                };
-                let updates = partition.view.updates_in(payload);
-                let updates = updates.map_err(|_| KafkaError::NotReadable)?;
-                records.insert(entry.position, updates);
-            }
-        }
-        let stored = found.into_iter().map_while(|(place, recent)| {
-            let update = || {
-                let updates = records.get(&place.position)?;
-                updates.get(usize::from(place.part))
-            };
-            let bytes = recent.or_else(|| update()?.batch(place.latest_ms))?;
-            Some((place, bytes))
-        });
-        let stored: Vec<_> = stored.collect();
-        if stored.is_empty() {
-            return Err(KafkaError::NotReadable);
-        }
-        Ok(stored)
+        Ok(())
     }
 }

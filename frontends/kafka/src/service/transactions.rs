@@ -1,19 +1,26 @@
 //! Transactions of producers at a front end. Any front end may serve any transaction: the log
 //! decides.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::Moment;
+use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, TransactError, View};
 use milonga_wire::{Position, Role};
 
 use crate::protocol::error::KafkaError;
-use crate::service::frontend::Frontend;
-use crate::service::groups::MemberName;
-use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName, Topic};
+use crate::service::access::Access;
+use crate::service::groups::{Groups, MemberName};
+use crate::service::log_follower::LogFollower;
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
+use crate::service::partitions::Partitions;
+use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName, TopicEntry};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::transaction_table::{
-    ProducerName, ProducerTransaction, TransactionUpdate, Transactions, part_of,
+    ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
 };
 
 /// Partitions that one transaction writes to: a record of the log belongs to 64 streams at most.
@@ -44,15 +51,50 @@ impl From<TransactError<Self>> for KafkaError {
     }
 }
 
-impl Frontend {
+/// Begins, extends and ends the transactions of producers, and aborts those that take too long.
+pub(crate) struct Transactions {
+    namespace: Arc<Namespace>,
+    follower: Arc<LogFollower>,
+    membership: Arc<Membership>,
+    partitions: Arc<Partitions>,
+    groups: Arc<Groups>,
+    /// Transactions that have not ended, with the positions at which they began, and when that was
+    /// first seen here.
+    open_transactions: Mutex<BTreeMap<String, (Option<Position>, Moment)>>,
+}
+
+impl Transactions {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        follower: Arc<LogFollower>,
+        membership: Arc<Membership>,
+        partitions: Arc<Partitions>,
+        groups: Arc<Groups>,
+    ) -> Self {
+        Self {
+            namespace,
+            follower,
+            membership,
+            partitions,
+            groups,
+            open_transactions: Mutex::default(),
+        }
+    }
+
+    /// An id for a new producer. It is random, so that no two front ends assign the same one.
+    pub(crate) fn fresh_producer_id(&self) -> i64 {
+        (self.namespace.log().host().random.next() >> 1).cast_signed()
+    }
+
     /// Assigns a producer id and epoch, and aborts the transaction of the previous producer.
     pub(crate) async fn begin_producer(
         &self,
+        access: &Access,
         id: &str,
         timeout_ms: i32,
         expected: Option<ProducerName>,
     ) -> Result<ProducerName, KafkaError> {
-        if !self.may(Role::Writer) {
+        if !access.may(Role::Writer) {
             return Err(KafkaError::ClusterForbidden);
         }
         if id.is_empty() {
@@ -61,11 +103,11 @@ impl Frontend {
         if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
             return Err(KafkaError::InvalidTransactionTimeout);
         }
-        let fresh = (self.log().host().random.next() >> 1).cast_signed();
+        let fresh = self.fresh_producer_id();
         let (arrival, adopted) = (self.arrival(), self.adopted()?);
         loop {
-            let find = |all: &Transactions| all.get(id).cloned();
-            let before = self.shared.transactions.read(find).await?;
+            let find = |all: &TransactionTable| all.get(id).cloned();
+            let before = self.namespace.transactions.read(find).await?;
             self.check_timely(arrival, before.as_ref())?;
             if let (Some(before), Some(_)) = (&before, expected)
                 && Some(before.producer) != expected
@@ -84,7 +126,10 @@ impl Frontend {
                 timeout_ms: timeout_ms.unsigned_abs(),
                 before: expected,
             };
-            if self.end(before.unwrap_or_default(), &begin).await? {
+            if self
+                .write_end(access, before.unwrap_or_default(), &begin)
+                .await?
+            {
                 return Ok(producer);
             }
         }
@@ -93,28 +138,29 @@ impl Frontend {
     /// Adds partitions to the transaction of a producer, which may write to them from then on.
     pub(crate) async fn add_partitions(
         &self,
+        access: &Access,
         id: &str,
         producer: ProducerName,
         added: Vec<PartitionName>,
     ) -> Result<(), KafkaError> {
-        if !added.iter().all(|(topic, _)| self.may_write(topic)) {
+        if !added.iter().all(|(topic, _)| access.may_write(topic)) {
             return Err(KafkaError::TopicForbidden);
         }
         let arrival = self.arrival();
         self.check_cluster(id).await?;
         // Another front end may have created a topic again.
-        self.shared.catalog.sync().await?;
+        self.namespace.catalog.sync().await?;
         let named = added
             .iter()
             .map(|(topic, number)| (topic.as_str(), *number));
-        self.open_partitions(named).await;
+        self.partitions.open_all(named).await;
         let mut partitions = vec![];
         for (topic, number) in &added {
-            partitions.push(self.partition(topic, *number).await?);
+            partitions.push(self.partitions.open(topic, *number).await?);
         }
-        let transactions = &self.shared.transactions;
+        let transactions = &self.namespace.transactions;
         let begun = transactions.objects().transact(|write| {
-            let known = |all: &Transactions| {
+            let known = |all: &TransactionTable| {
                 let entry = all.of(id, producer)?;
                 self.check_timely(arrival, Some(entry))?;
                 let known = &entry.partitions;
@@ -160,10 +206,10 @@ impl Frontend {
             partitions: vec![],
             group: Some((group, offsets)),
         };
-        let transactions = &self.shared.transactions;
+        let transactions = &self.namespace.transactions;
         let added = transactions.objects().transact(|write| {
             let check =
-                |all: &Transactions| self.check_timely(arrival, Some(all.of(id, producer)?));
+                |all: &TransactionTable| self.check_timely(arrival, Some(all.of(id, producer)?));
             write.read_part(transactions, part_of(id), check)??;
             write.update(transactions, &extend);
             Ok(())
@@ -181,20 +227,21 @@ impl Frontend {
         name: MemberName,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
-        let checked = self.check_offsets(&name, &offsets).await?;
+        let checked = self.groups.check_offsets(&name, &offsets).await?;
         let added = self.add_offsets(arrival, id, producer, name.group.clone(), offsets);
         added.await?;
         // Members of a generation that was saved meanwhile may have read the old offsets.
         let saved = |catalog: &Catalog| catalog.generation_of(&name.group);
-        if checked.is_some() && self.read(saved).await? > checked {
+        if checked.is_some() && self.namespace.read(saved).await? > checked {
             return Err(KafkaError::IllegalGeneration);
         }
         Ok(())
     }
 
     /// Commits or aborts the transaction of a producer.
-    pub(crate) async fn end_transaction(
+    pub(crate) async fn end(
         &self,
+        access: &Access,
         id: &str,
         producer: ProducerName,
         committed: bool,
@@ -202,8 +249,8 @@ impl Frontend {
         let (arrival, mut began) = (self.arrival(), None);
         self.check_cluster(id).await?;
         loop {
-            let find = |all: &Transactions| all.of(id, producer).cloned();
-            let found = self.shared.transactions.read(find).await??;
+            let find = |all: &TransactionTable| all.of(id, producer).cloned();
+            let found = self.namespace.transactions.read(find).await??;
             self.check_timely(arrival, Some(&found))?;
             if found.began.is_none() {
                 // The answer to an earlier request may have been lost.
@@ -218,24 +265,38 @@ impl Frontend {
             }
             let id = id.to_owned();
             let end = TransactionUpdate::End { id, committed };
-            if self.end(found, &end).await? {
+            if self.write_end(access, found, &end).await? {
                 return Ok(());
             }
         }
     }
 
+    /// The partitions for which an open transaction is about to change the offset of a group.
+    pub(crate) async fn pending_offsets(
+        &self,
+        group: &str,
+    ) -> Result<BTreeSet<PartitionName>, KafkaError> {
+        let find = |table: &TransactionTable| {
+            table
+                .all()
+                .filter_map(|(_, entry)| entry.offsets.get(group))
+                .flat_map(|offsets| offsets.keys().cloned())
+                .collect()
+        };
+        Ok(self.namespace.transactions.read(find).await?)
+    }
+
     /// The position since which the transactions are this cluster's.
     fn adopted(&self) -> Result<Position, KafkaError> {
-        let adopted = *self.shared.adopted.lock();
-        adopted.ok_or(KafkaError::NotCoordinator)
+        self.membership.adopted().ok_or(KafkaError::NotCoordinator)
     }
 
     /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no
     /// entry, so theirs stay older than the adoption.
     async fn check_cluster(&self, id: &str) -> Result<(), KafkaError> {
         let adopted = self.adopted()?;
-        let is_foreign = |all: &Transactions| all.get(id).map(|it| it.is_older_than(adopted));
-        let transactions = &self.shared.transactions;
+        let is_foreign = |all: &TransactionTable| all.get(id).map(|it| it.is_older_than(adopted));
+        let transactions = &self.namespace.transactions;
         if transactions.read_stale(is_foreign) != Some(false)
             && transactions.read(is_foreign).await? == Some(true)
         {
@@ -247,9 +308,9 @@ impl Frontend {
     /// Notes that a request arrives now.
     pub(crate) fn arrival(&self) -> RequestArrival {
         RequestArrival {
-            at: self.log().host().clock.now(),
-            period: self.online_period(),
-            played: self.shared.transactions.played(),
+            at: self.namespace.clock().now(),
+            period: self.follower.online_period(),
+            played: self.namespace.transactions.played(),
         }
     }
 
@@ -261,8 +322,8 @@ impl Frontend {
         arrival: RequestArrival,
         entry: Option<&ProducerTransaction>,
     ) -> Result<(), KafkaError> {
-        let is_online = arrival.period.is_some() && arrival.period == self.online_period();
-        let is_late = self.log().host().clock.now().since(arrival.at) >= LATE_AFTER
+        let is_online = arrival.period.is_some() && arrival.period == self.follower.online_period();
+        let is_late = self.namespace.clock().now().since(arrival.at) >= LATE_AFTER
             && entry.is_some_and(|entry| !entry.is_older_than(arrival.played));
         (is_online && !is_late)
             .then_some(())
@@ -271,8 +332,9 @@ impl Frontend {
 
     /// Ends a transaction in one record (KAFKA-5): at its producer's request, or because another
     /// producer begins. Returns false if it has changed since `known`.
-    async fn end(
+    async fn write_end(
         &self,
+        access: &Access,
         known: ProducerTransaction,
         update: &TransactionUpdate,
     ) -> Result<bool, KafkaError> {
@@ -285,29 +347,29 @@ impl Frontend {
         };
         let mut partitions = vec![];
         for name in &known.partitions {
-            if !self.may_write(&name.0) {
+            if !access.may_write(&name.0) {
                 return Err(KafkaError::TopicForbidden);
             }
-            match self.partition(&name.0, name.1).await {
+            match self.partitions.open(&name.0, name.1).await {
                 Ok(partition) => partitions.push(partition),
                 // Its topic was deleted meanwhile.
                 Err(KafkaError::UnknownTopic) => {}
                 Err(error) => return Err(error),
             }
         }
-        let (transactions, catalog) = (&self.shared.transactions, &self.shared.catalog);
+        let (transactions, catalog) = (&self.namespace.transactions, &self.namespace.catalog);
         // Their groups would skip the first records of a topic that was deleted and created again.
         // Entries keep only the position of their last change, so an earlier deletion goes
         // unnoticed.
         let mut offsets = known.offsets.clone();
         let _ = catalog.read_local(|catalog| {
-            let is_current = |topic: &Topic| !known.is_older_than(topic.created);
+            let is_current = |topic: &TopicEntry| !known.is_older_than(topic.created);
             for offsets in offsets.values_mut() {
                 offsets.retain(|(topic, _), _| catalog.topics.get(topic).is_some_and(is_current));
             }
         });
         let ended = catalog.objects().transact(|write| {
-            let same = |all: &Transactions| {
+            let same = |all: &TransactionTable| {
                 all.get(update.id())
                     .map_or(known == ProducerTransaction::default(), |now| *now == known)
             };
@@ -350,13 +412,13 @@ impl Frontend {
             return Ok(());
         }
         // In this order: an entry is older than its transactions, and an id never returns to one.
-        let spare_known = |all: &Transactions| {
+        let spare_known = |all: &TransactionTable| {
             for (_, entry) in all.all() {
                 orphans.remove(&entry.producer.id);
             }
         };
-        self.shared.transactions.read(spare_known).await?;
-        if self.is_removed() {
+        self.namespace.transactions.read(spare_known).await?;
+        if self.namespace.is_removed() {
             return Ok(());
         }
         for producer in orphans {
@@ -375,14 +437,15 @@ impl Frontend {
         let Ok(adopted) = self.adopted() else {
             return;
         };
-        let now = self.log().host().clock.now();
-        let open: Vec<(String, ProducerTransaction)> = self.shared.transactions.read_stale(|all| {
-            let open = all.all().filter(|(_, entry)| entry.began.is_some());
-            open.map(|(id, entry)| (id.clone(), entry.clone()))
-                .collect()
-        });
+        let now = self.namespace.clock().now();
+        let open: Vec<(String, ProducerTransaction)> =
+            self.namespace.transactions.read_stale(|all| {
+                let open = all.all().filter(|(_, entry)| entry.began.is_some());
+                open.map(|(id, entry)| (id.clone(), entry.clone()))
+                    .collect()
+            });
         let due: Vec<_> = {
-            let mut seen = self.shared.open_transactions.lock();
+            let mut seen = self.open_transactions.lock();
             seen.retain(|id, _| open.iter().any(|(open, _)| open == id));
             let is_due = |(id, entry): &(String, ProducerTransaction)| {
                 let since = seen.entry(id.clone()).or_insert((entry.began, now));
@@ -394,17 +457,17 @@ impl Frontend {
             open.into_iter().filter(is_due).collect()
         };
         for (id, entry) in due {
-            if self.owner_of(&format!("transaction/{id}")).0 != self.broker_id() {
+            if !self.membership.owns(&format!("transaction/{id}")) {
                 continue;
             }
-            let fresh = (self.log().host().random.next() >> 1).cast_signed();
+            let fresh = self.fresh_producer_id();
             let begin = TransactionUpdate::Begin {
                 id: id.clone(),
                 producer: entry.next_producer(adopted, fresh),
                 timeout_ms: entry.timeout().as_millis() as u32,
                 before: None,
             };
-            let aborted = self.end(entry, &begin).await;
+            let aborted = self.write_end(&Access::Unrestricted, entry, &begin).await;
             tracing::info!(id, ?aborted, "a transaction timed out");
         }
     }

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
-use milonga_wire::Position;
+use milonga_wire::{ClusterId, Position};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::codec::Reader;
 use crate::protocol::error::KafkaError;
+use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::state::settings::CHANGES;
 
 /// Partitions of one topic.
@@ -34,7 +35,7 @@ const REFUSED_MAX: usize = 100_000;
 const STOPPED_LISTED_MAX: usize = 8;
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Topic {
+pub(crate) struct TopicEntry {
     /// Position at which it was created: another topic of that name has another one.
     pub(crate) created: Position,
     pub(crate) partitions: i32,
@@ -42,7 +43,7 @@ pub(crate) struct Topic {
     pub(crate) settings: BTreeMap<String, String>,
 }
 
-impl Topic {
+impl TopicEntry {
     /// Checks that it may be given more partitions, so many in all.
     pub(crate) fn check_growth(&self, partitions: i32) -> Result<(), KafkaError> {
         // A new partition of a change feed would not know the last change fed.
@@ -63,14 +64,14 @@ pub struct BrokerAddress {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Broker {
+pub(crate) struct BrokerEntry {
     pub(crate) address: BrokerAddress,
     /// The process that serves there.
     incarnation: u64,
     /// Position of its last heartbeat; `None` once it has stopped.
     pub(crate) renewed: Option<Position>,
-    /// Position at which it last stopped.
-    ended: Position,
+    /// Position at which it last stopped, if it ever did.
+    ended: Option<Position>,
 }
 
 /// A member of a group, as its coordinator saves it.
@@ -101,11 +102,11 @@ impl SavedMember {
     /// Its protocols, each with the topics that a consumer's metadata begins with.
     pub(crate) fn subscriptions(&self) -> Vec<(&str, Option<BTreeSet<String>>)> {
         let all = self.protocols.iter().map(|(name, metadata)| {
-            let mut metadata = Reader::new(metadata.clone());
-            let topics = metadata
-                .i16()
-                .and_then(|_version| metadata.array(Reader::string));
-            (name.as_str(), topics.ok().map(BTreeSet::from_iter))
+            let subscription = ConsumerSubscription::parse(metadata.clone()).ok();
+            (
+                name.as_str(),
+                subscription.map(|it| BTreeSet::from_iter(it.topics)),
+            )
         });
         all.collect()
     }
@@ -123,15 +124,17 @@ pub(crate) struct SavedGeneration {
     pub(crate) number: i32,
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
-    /// Empty without members, and in an abridged generation: the format has no field for that.
-    pub(crate) leader: String,
+    /// `None` without members.
+    pub(crate) leader: Option<String>,
     pub(crate) members: Vec<SavedMember>,
+    /// True if the subscriptions and assignments of the members were left out.
+    pub(crate) is_abridged: bool,
 }
 
 impl SavedGeneration {
     /// This generation without subscriptions and assignments, for a group too large for one record.
     pub(crate) fn abridged(mut self) -> Self {
-        self.leader.clear();
+        self.is_abridged = true;
         for member in &mut self.members {
             member.assignment.clear();
             for (_, metadata) in &mut member.protocols {
@@ -139,10 +142,6 @@ impl SavedGeneration {
             }
         }
         self
-    }
-
-    pub(crate) fn is_abridged(&self) -> bool {
-        self.leader.is_empty() && !self.members.is_empty()
     }
 }
 
@@ -203,12 +202,6 @@ pub(crate) enum CatalogUpdate {
         from: String,
         to: String,
     },
-    /// Like [`CatalogUpdate::CommitAt`], without its condition. Only found in older logs.
-    Commit {
-        group: String,
-        generation: Option<i32>,
-        offsets: Vec<(PartitionName, CommittedOffset)>,
-    },
     /// Deletes a group without members, unless it was changed at or after a position.
     DeleteGroup {
         group: String,
@@ -221,7 +214,7 @@ pub(crate) enum CatalogUpdate {
     },
     /// Commits offsets of a group, unless the front end `broker` has stopped at or after
     /// `received`. `generation` is `None` for consumers with manual assignment.
-    CommitAt {
+    Commit {
         broker: i32,
         received: Position,
         group: String,
@@ -232,18 +225,52 @@ pub(crate) enum CatalogUpdate {
     RefuseTopic { name: String },
     /// Creates a topic with the default settings, unless it exists or its creation was refused.
     CreateOnUse { name: String, partitions: i32 },
+    /// Makes the namespace this cluster's, unless it is. That stops all front ends and empties all
+    /// groups: in a restored backup or a promoted mirror they are those of another cluster, and
+    /// clients would go on to write there, or commit its offsets here (KAFKA-9).
+    Adopt { cluster: ClusterId },
 }
 
-/// Outcome of an update: the broker id for [`CatalogUpdate::Join`], else 0.
-type CatalogOutcome = Result<i32, KafkaError>;
+/// Outcome of an update that was not refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum CatalogOutcome {
+    Applied,
+    /// The outcome of [`CatalogUpdate::Join`], with the id of the front end.
+    Joined {
+        broker: i32,
+    },
+}
+
+type CatalogResult = Result<CatalogOutcome, KafkaError>;
+
+/// The cluster whose front ends serve a namespace.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+struct OwningCluster {
+    cluster: ClusterId,
+    since: Position,
+}
+
+/// The first item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum CatalogSnapshot {
+    /// Followed by so many topics and refused topics, then by each group with its offsets.
+    V1 {
+        owner: Option<OwningCluster>,
+        brokers: Vec<BrokerEntry>,
+        topics: u64,
+        refused: u64,
+    },
+}
 
 #[derive(Debug, Default, Eq, PartialEq)]
 pub(crate) struct Catalog {
-    pub(crate) topics: BTreeMap<String, Topic>,
+    /// `None` until the first front end starts.
+    owner: Option<OwningCluster>,
+    pub(crate) topics: BTreeMap<String, TopicEntry>,
     /// Topics whose creation was refused, with the position of the last refusal.
     refused: BTreeMap<String, Position>,
     /// All front ends ever registered: an address keeps its broker id.
-    brokers: Vec<Broker>,
+    brokers: Vec<BrokerEntry>,
     pub(crate) groups: BTreeMap<String, SavedGroup>,
 }
 
@@ -257,7 +284,8 @@ impl Catalog {
     /// Front ends that stopped since a position, the latest first.
     pub(crate) fn stopped_brokers(&self, since: Position) -> Vec<(i32, &BrokerAddress)> {
         let all = (0..).zip(&self.brokers);
-        let ended = all.filter(|(_, broker)| broker.renewed.is_none() && broker.ended >= since);
+        let ended =
+            all.filter(|(_, broker)| broker.renewed.is_none() && broker.ended >= Some(since));
         let mut ended: Vec<_> = ended.collect();
         ended.sort_unstable_by_key(|(_, broker)| std::cmp::Reverse(broker.ended));
         ended.truncate(STOPPED_LISTED_MAX);
@@ -270,20 +298,11 @@ impl Catalog {
         self.groups.get(group).map(|group| group.generation.number)
     }
 
-    /// Updates that stop all running front ends, and remove the members of all groups (KAFKA-9).
-    pub(crate) fn removals_of_participants(&self) -> Vec<CatalogUpdate> {
-        let brokers = self.brokers();
-        let brokers = brokers.map(|(broker, _, renewed)| CatalogUpdate::Leave { broker, renewed });
-        let groups = self.used_groups().into_iter().map(|group| {
-            let last = &self.groups[&group].generation;
-            let generation = SavedGeneration {
-                number: last.number.saturating_add(1),
-                protocol_type: last.protocol_type.clone(),
-                ..SavedGeneration::default()
-            };
-            CatalogUpdate::SaveGeneration { group, generation }
-        });
-        brokers.chain(groups).collect()
+    /// The position since which the namespace is this cluster's; `None` if it is not.
+    pub(crate) fn adopted_by(&self, cluster: ClusterId) -> Option<Position> {
+        self.owner
+            .filter(|owner| owner.cluster == cluster)
+            .map(|owner| owner.since)
     }
 
     /// Groups with members.
@@ -309,6 +328,28 @@ impl Catalog {
         Ok(())
     }
 
+    fn adopt(&mut self, at: Position, cluster: ClusterId) {
+        if self.adopted_by(cluster).is_some() {
+            return;
+        }
+        self.owner = Some(OwningCluster { cluster, since: at });
+        for broker in &mut self.brokers {
+            if broker.renewed.take().is_some() {
+                broker.ended = Some(at);
+            }
+        }
+        for group in self.groups.values_mut() {
+            if !group.generation.members.is_empty() {
+                group.generation = SavedGeneration {
+                    number: group.generation.number.saturating_add(1),
+                    protocol_type: group.generation.protocol_type.clone(),
+                    ..SavedGeneration::default()
+                };
+                group.changed = at;
+            }
+        }
+    }
+
     fn create(
         &mut self,
         created: Position,
@@ -319,7 +360,7 @@ impl Catalog {
         if self.topics.contains_key(&name) {
             return Err(KafkaError::TopicExists);
         }
-        let topic = Topic {
+        let topic = TopicEntry {
             created,
             partitions,
             settings,
@@ -339,7 +380,7 @@ impl Catalog {
         }
     }
 
-    fn topic(&mut self, name: &str) -> Result<&mut Topic, KafkaError> {
+    fn topic(&mut self, name: &str) -> Result<&mut TopicEntry, KafkaError> {
         self.topics.get_mut(name).ok_or(KafkaError::UnknownTopic)
     }
 
@@ -349,7 +390,7 @@ impl Catalog {
         address: BrokerAddress,
         incarnation: u64,
         is_start: bool,
-    ) -> CatalogOutcome {
+    ) -> CatalogResult {
         let known = self
             .brokers
             .iter()
@@ -362,20 +403,22 @@ impl Catalog {
         {
             return Err(KafkaError::NotCoordinator);
         }
-        let broker = Broker {
+        let broker = BrokerEntry {
             address,
             incarnation,
             renewed: Some(at),
-            ended: Position::FIRST,
+            ended: None,
         };
         match self.brokers.get_mut(number) {
             Some(known) => {
                 let ended = known.ended;
-                *known = Broker { ended, ..broker };
+                *known = BrokerEntry { ended, ..broker };
             }
             None => self.brokers.push(broker),
         }
-        Ok(i32::try_from(number).unwrap_or(i32::MAX))
+        Ok(CatalogOutcome::Joined {
+            broker: i32::try_from(number).unwrap_or(i32::MAX),
+        })
     }
 
     fn leave(&mut self, at: Position, broker: i32, renewed: Position) {
@@ -383,7 +426,7 @@ impl Catalog {
         let broker = broker.and_then(|number| self.brokers.get_mut(number));
         if let Some(broker) = broker.filter(|broker| broker.renewed == Some(renewed)) {
             broker.renewed = None;
-            broker.ended = at;
+            broker.ended = Some(at);
         }
     }
 
@@ -414,8 +457,8 @@ impl Catalog {
         for member in saved.members.iter_mut().filter(|member| member.id == from) {
             to.clone_into(&mut member.id);
         }
-        if saved.leader == from {
-            to.clone_into(&mut saved.leader);
+        if saved.leader.as_deref() == Some(from) {
+            saved.leader = Some(to.to_owned());
         }
     }
 
@@ -453,15 +496,16 @@ impl Catalog {
 impl Object for Catalog {
     const KIND: &'static str = "kafka";
     type Update = CatalogUpdate;
-    type Outcome = CatalogOutcome;
+    type Outcome = CatalogResult;
 
-    fn apply(&mut self, at: Position, update: CatalogUpdate) -> CatalogOutcome {
+    fn apply(&mut self, at: Position, update: CatalogUpdate) -> CatalogResult {
         match update {
             CatalogUpdate::CreateTopic {
                 name,
                 partitions,
                 settings,
             } => self.create(at, name, partitions, settings)?,
+            CatalogUpdate::Adopt { cluster } => self.adopt(at, cluster),
             CatalogUpdate::RefuseTopic { name } => self.refuse(at, name),
             CatalogUpdate::CreateOnUse { name, partitions } => {
                 self.check_not_refused(&name)?;
@@ -503,11 +547,6 @@ impl Object for Catalog {
                 to,
             } => self.rename(&group, generation, &from, &to),
             CatalogUpdate::Commit {
-                group,
-                generation,
-                offsets,
-            } => self.commit(at, group, generation, offsets)?,
-            CatalogUpdate::CommitAt {
                 broker,
                 received,
                 group,
@@ -515,7 +554,7 @@ impl Object for Catalog {
                 mut offsets,
             } => {
                 let mut all = (0..).zip(&self.brokers);
-                if all.any(|(id, it)| id == broker && it.ended >= received) {
+                if all.any(|(id, it)| id == broker && it.ended >= Some(received)) {
                     return Err(KafkaError::NotCoordinator);
                 }
                 // The group would skip the first records of the next topic with that name.
@@ -532,14 +571,17 @@ impl Object for Catalog {
                 saved.changed = at;
             }
         }
-        Ok(0)
+        Ok(CatalogOutcome::Applied)
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&self.brokers);
-        to.write(&(self.topics.len() as u64));
+        to.write(&CatalogSnapshot::V1 {
+            owner: self.owner,
+            brokers: self.brokers.clone(),
+            topics: self.topics.len() as u64,
+            refused: self.refused.len() as u64,
+        });
         self.topics.iter().for_each(|topic| to.write(&topic));
-        to.write(&(self.refused.len() as u64));
         self.refused.iter().for_each(|topic| to.write(&topic));
         for (name, group) in &self.groups {
             to.write(&(
@@ -553,31 +595,37 @@ impl Object for Catalog {
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let CatalogSnapshot::V1 {
+            owner,
+            brokers,
+            topics,
+            refused,
+        } = from.read_required()?;
         let mut restored = Self {
-            brokers: from.read()?.unwrap_or_default(),
-            ..Self::default()
+            owner,
+            brokers,
+            topics: read_entries(from, topics)?,
+            refused: read_entries(from, refused)?,
+            groups: BTreeMap::new(),
         };
-        for _ in 0..from.read::<u64>()?.unwrap_or_default() {
-            restored.topics.extend(from.read::<(String, Topic)>()?);
-        }
-        for _ in 0..from.read::<u64>()?.unwrap_or_default() {
-            restored.refused.extend(from.read::<(String, Position)>()?);
-        }
         while let Some((name, changed, generation, offsets)) = from.read::<(String, _, _, u64)>()? {
-            let mut group = SavedGroup {
+            let group = SavedGroup {
                 changed,
                 generation,
-                ..SavedGroup::default()
+                offsets: read_entries(from, offsets)?,
             };
-            for _ in 0..offsets {
-                group
-                    .offsets
-                    .extend(from.read::<(PartitionName, CommittedOffset)>()?);
-            }
             restored.groups.insert(name, group);
         }
         Ok(restored)
     }
+}
+
+/// Reads so many items of a snapshot, each a key and its value.
+fn read_entries<K: DeserializeOwned + Ord, V: DeserializeOwned>(
+    from: &mut ImageReader,
+    count: u64,
+) -> Result<BTreeMap<K, V>, ImageError> {
+    (0..count).map(|_| from.read_required()).collect()
 }
 
 /// Name of a partition, unique among all topics.
@@ -606,6 +654,7 @@ pub(crate) fn check_topic_name(name: &str) -> Result<(), KafkaError> {
 
 #[cfg(test)]
 mod tests {
+    use super::CatalogOutcome::{Applied, Joined};
     use super::*;
 
     fn generation(number: i32, members: &[&str]) -> SavedGeneration {
@@ -626,7 +675,7 @@ mod tests {
         }
     }
 
-    fn save(catalog: &mut Catalog, generation: SavedGeneration) -> CatalogOutcome {
+    fn save(catalog: &mut Catalog, generation: SavedGeneration) -> CatalogResult {
         let group = "g".to_owned();
         catalog.apply(
             Position(1),
@@ -634,12 +683,15 @@ mod tests {
         )
     }
 
-    fn commit(catalog: &mut Catalog, generation: Option<i32>, offset: i64) -> CatalogOutcome {
+    fn commit(catalog: &mut Catalog, generation: Option<i32>, offset: i64) -> CatalogResult {
         let committed = CommittedOffset {
             offset,
             metadata: String::new(),
         };
+        let _ = catalog.create(Position(0), "t".to_owned(), 1, BTreeMap::new());
         let update = CatalogUpdate::Commit {
+            broker: 0,
+            received: Position(1),
             group: "g".to_owned(),
             generation,
             offsets: vec![(("t".to_owned(), 0), committed)],
@@ -651,9 +703,9 @@ mod tests {
     #[test]
     fn only_the_newest_generation_counts() {
         let mut catalog = Catalog::default();
-        assert_eq!(commit(&mut catalog, None, 3), Ok(0));
-        assert_eq!(save(&mut catalog, generation(2, &["a"])), Ok(0));
-        assert_eq!(save(&mut catalog, generation(2, &["a"])), Ok(0));
+        assert_eq!(commit(&mut catalog, None, 3), Ok(Applied));
+        assert_eq!(save(&mut catalog, generation(2, &["a"])), Ok(Applied));
+        assert_eq!(save(&mut catalog, generation(2, &["a"])), Ok(Applied));
         assert_eq!(
             save(&mut catalog, generation(2, &["b"])),
             Err(KafkaError::NotCoordinator)
@@ -670,7 +722,7 @@ mod tests {
             commit(&mut catalog, None, 4),
             Err(KafkaError::IllegalGeneration)
         );
-        assert_eq!(commit(&mut catalog, Some(2), -2), Ok(0));
+        assert_eq!(commit(&mut catalog, Some(2), -2), Ok(Applied));
         assert_eq!(catalog.groups["g"].offsets[&("t".to_owned(), 0)].offset, -2);
         let delete = |since| CatalogUpdate::DeleteGroup {
             group: "g".to_owned(),
@@ -686,7 +738,10 @@ mod tests {
             catalog.apply(Position(3), delete(unchanged)),
             Err(KafkaError::NonEmptyGroup)
         );
-        assert_eq!(catalog.apply(Position(4), delete(Some(Position(2)))), Ok(0));
+        assert_eq!(
+            catalog.apply(Position(4), delete(Some(Position(2)))),
+            Ok(Applied)
+        );
     }
 
     #[test]
@@ -701,9 +756,9 @@ mod tests {
             };
             catalog.apply(Position(at), join)
         };
-        assert_eq!(join(&mut catalog, 1, 1), Ok(0));
-        assert_eq!(join(&mut catalog, 2, 2), Ok(1));
-        assert_eq!(join(&mut catalog, 3, 1), Ok(0));
+        assert_eq!(join(&mut catalog, 1, 1), Ok(Joined { broker: 0 }));
+        assert_eq!(join(&mut catalog, 2, 2), Ok(Joined { broker: 1 }));
+        assert_eq!(join(&mut catalog, 3, 1), Ok(Joined { broker: 0 }));
         let leave = |broker, renewed| CatalogUpdate::Leave {
             broker,
             renewed: Position(renewed),
@@ -714,7 +769,7 @@ mod tests {
         assert_eq!(running, [0]);
         let ended = |since| catalog.stopped_brokers(Position(since)).len();
         assert_eq!((ended(5), ended(6)), (1, 0));
-        assert_eq!(join(&mut catalog, 6, 2), Ok(1));
+        assert_eq!(join(&mut catalog, 6, 2), Ok(Joined { broker: 1 }));
 
         // Another process at the same address takes the place of the one before.
         let other = |is_start| CatalogUpdate::Join {
@@ -726,10 +781,35 @@ mod tests {
             is_start,
         };
         assert!(catalog.apply(Position(7), other(false)).is_err());
-        assert_eq!(catalog.apply(Position(8), other(true)), Ok(1));
+        assert_eq!(
+            catalog.apply(Position(8), other(true)),
+            Ok(Joined { broker: 1 })
+        );
         assert_eq!(join(&mut catalog, 9, 2), Err(KafkaError::NotCoordinator));
         catalog.apply(Position(10), leave(1, 8)).unwrap();
-        assert_eq!(join(&mut catalog, 11, 2), Ok(1));
+        assert_eq!(join(&mut catalog, 11, 2), Ok(Joined { broker: 1 }));
+    }
+
+    /// KAFKA-9: front ends that start together each append an adoption.
+    #[test]
+    fn only_an_adoption_by_another_cluster_removes_front_ends_and_members() {
+        let mut catalog = Catalog::default();
+        let [original, copy] = [1, 2].map(|byte| ClusterId([byte; 16]));
+        catalog.adopt(Position(0), original);
+        let address = BrokerAddress {
+            host: "h".to_owned(),
+            port: 1,
+        };
+        catalog.join(Position(1), address, 5, true).unwrap();
+        save(&mut catalog, generation(2, &["a"])).unwrap();
+
+        for (cluster, at, since, left) in [(original, 2, 0, 1), (copy, 3, 3, 0)] {
+            catalog.adopt(Position(at), cluster);
+            assert_eq!(catalog.adopted_by(cluster), Some(Position(since)));
+            assert_eq!(catalog.brokers().count(), left);
+            assert_eq!(catalog.used_groups().len(), left);
+        }
+        assert_eq!(catalog.generation_of("g"), Some(3));
     }
 
     /// O2.
@@ -745,6 +825,7 @@ mod tests {
             incarnation: 5,
             is_start: true,
         };
+        catalog.adopt(Position(0), ClusterId([1; 16]));
         catalog.apply(Position(1), join).unwrap();
         for name in ["t", "u"] {
             let create = CatalogUpdate::CreateTopic {

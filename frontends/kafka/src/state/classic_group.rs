@@ -30,6 +30,30 @@ pub(crate) enum Admission {
     Pending(String),
 }
 
+/// The state of a group, as tools show it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum GroupState {
+    Empty,
+    Stable,
+    PreparingRebalance,
+    CompletingRebalance,
+    /// There is no such group.
+    Dead,
+}
+
+impl GroupState {
+    /// Kafka's name for it.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::Stable => "Stable",
+            Self::PreparingRebalance => "PreparingRebalance",
+            Self::CompletingRebalance => "CompletingRebalance",
+            Self::Dead => "Dead",
+        }
+    }
+}
+
 /// A new generation, as its members learn of it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct JoinAnswer {
@@ -63,11 +87,11 @@ enum Phase {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct ClassicGroup {
     generation: i32,
     protocol_type: String,
     protocol: String,
-    leader: String,
+    leader: Option<String>,
     members: BTreeMap<String, Member>,
     /// Pending members: ids that were assigned and not used yet.
     pending: BTreeMap<String, Moment>,
@@ -78,11 +102,11 @@ pub(crate) struct Group {
     is_unsaved: bool,
 }
 
-impl Group {
+impl ClassicGroup {
     /// The group as its last coordinator saved it. Members get a full session timeout. They
     /// rebalance if their assignments were not saved.
     pub(crate) fn restored(saved: SavedGeneration, now: Moment) -> Self {
-        let is_abridged = saved.is_abridged();
+        let is_abridged = saved.is_abridged;
         let members = saved.members.into_iter().map(|saved| {
             let (id, is_waiting) = (saved.id.clone(), false);
             let heartbeat_at = now;
@@ -124,21 +148,21 @@ impl Group {
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
             members: members.collect(),
+            is_abridged: false,
         }
     }
 
-    /// Kafka's name of the state.
-    pub(crate) fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> GroupState {
         match self.phase {
-            Phase::Stable if self.members.is_empty() => "Empty",
-            Phase::Stable => "Stable",
-            Phase::Preparing { .. } => "PreparingRebalance",
-            Phase::Completing { .. } => "CompletingRebalance",
+            Phase::Stable if self.members.is_empty() => GroupState::Empty,
+            Phase::Stable => GroupState::Stable,
+            Phase::Preparing { .. } => GroupState::PreparingRebalance,
+            Phase::Completing { .. } => GroupState::CompletingRebalance,
         }
     }
 
     /// Changes whenever clients may get an answer that they wait for.
-    pub(crate) fn progress(&self) -> (i32, &'static str) {
+    pub(crate) fn progress(&self) -> (i32, GroupState) {
         (self.generation, self.state())
     }
 
@@ -179,10 +203,10 @@ impl Group {
         let before = self.members.remove(place);
         let has_restarted = replaced.is_some();
         // A leader that rejoins triggers a rebalance, unless it merely restarted.
-        let is_leader = self.leader == id && !has_restarted;
+        let is_leader = self.is_leader(&id) && !has_restarted;
         if let Some(old) = replaced {
-            if self.leader == old {
-                self.leader.clone_from(&id);
+            if self.is_leader(&old) {
+                self.leader = Some(id.clone());
             }
             self.renamed = Some((old, id.clone()));
         }
@@ -213,6 +237,10 @@ impl Group {
         }
         self.tick(now);
         Ok(Admission::Member(id))
+    }
+
+    fn is_leader(&self, id: &str) -> bool {
+        self.leader.as_deref() == Some(id)
     }
 
     /// The id of the member with this `group.instance.id`.
@@ -276,7 +304,9 @@ impl Group {
             self.continue_without(now);
         }
         if matches!(self.phase, Phase::Completing { until } if now >= until) {
-            self.members.remove(&self.leader);
+            if let Some(leader) = &self.leader {
+                self.members.remove(leader);
+            }
             self.continue_without(now);
         }
         let Phase::Preparing { until, is_first } = self.phase else {
@@ -303,8 +333,8 @@ impl Group {
     fn complete_join(&mut self, now: Moment) {
         self.generation += 1;
         self.protocol = self.elect_protocol();
-        if !self.members.contains_key(&self.leader) {
-            self.leader = self.members.keys().next().cloned().unwrap_or_default();
+        if !self.members.keys().any(|id| self.is_leader(id)) {
+            self.leader = self.members.keys().next().cloned();
         }
         self.is_unsaved = self.members.is_empty();
         self.phase = if self.is_unsaved {
@@ -344,7 +374,7 @@ impl Group {
             return None;
         }
         member.is_waiting = false;
-        let members = self.members.values().filter(|_| self.leader == id);
+        let members = self.members.values().filter(|_| self.is_leader(id));
         let members = members.map(|Member { saved, .. }| {
             let metadata = saved.metadata(&self.protocol);
             (saved.id.clone(), saved.instance.clone(), metadata)
@@ -352,7 +382,7 @@ impl Group {
         Some(Ok(JoinAnswer {
             generation: self.generation,
             protocol: self.protocol.clone(),
-            leader: self.leader.clone(),
+            leader: self.leader.clone().unwrap_or_default(),
             members: members.collect(),
         }))
     }
@@ -369,7 +399,7 @@ impl Group {
         if self.phase == Phase::Stable {
             return Ok(None);
         }
-        if self.leader == id {
+        if self.is_leader(id) {
             return Ok(Some(self.saved(assignments.into_iter().collect())));
         }
         if let Some(member) = self.members.get_mut(id) {
@@ -487,7 +517,7 @@ impl Group {
         self.members.is_empty() && self.pending.is_empty() && !self.is_unsaved
     }
 
-    /// The next time at which [`Group::tick`] may have something to do.
+    /// The next time at which [`ClassicGroup::tick`] may have something to do.
     pub(crate) fn deadline(&self) -> Option<Moment> {
         let members = self.members.values().filter(|member| !member.is_waiting);
         let expires = members.map(Member::expires).min();

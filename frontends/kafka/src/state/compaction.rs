@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::protocol::batch::{self, BatchHeader};
-use crate::service::partition_handle::BATCH_BYTES_MAX;
+use crate::state::partition::BATCH_BYTES_MAX;
 
 /// Keys that are remembered at a time: 100 MB. With more, the older batches are read again.
 const KEYS_MAX: usize = 2 << 20;

@@ -10,13 +10,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_wire::limits::ENTRY_BYTES_MAX;
 use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::batch::{self, BatchHeader};
+use crate::protocol::batch;
+use crate::protocol::batch::BatchHeader;
 use crate::protocol::error::KafkaError;
 use crate::state::producers::{ProducerTable, SendOrder};
 
+/// Bytes of the largest batch. A copy of it needs 32 more, and one that cannot be copied forward
+/// would block all trims.
+pub(crate) const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX - 32;
 /// Bytes of the newest batches that stay in memory, for readers at the end.
 const RECENT_BYTES: usize = 256 << 10;
 /// Batches, and their bytes, that are copied forward at a time.
@@ -27,7 +32,7 @@ const BATCHES_PER_ITEM: usize = 4_096;
 
 /// Id of a change, in the order of its source: its position or revision, and its number there,
 /// from 1.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub(crate) struct ChangeId {
     /// A position of the log, or a revision.
     pub(crate) at: u64,
@@ -36,9 +41,11 @@ pub(crate) struct ChangeId {
 }
 
 impl ChangeId {
-    /// The id of the next change, which took place at `at`.
-    pub(crate) fn next(self, at: u64) -> Self {
-        let number = if at == self.at { self.number + 1 } else { 1 };
+    /// The id of the change behind `last`, which took place at `at`.
+    pub(crate) fn after(last: Option<Self>, at: u64) -> Self {
+        let number = last
+            .filter(|last| last.at == at)
+            .map_or(1, |last| last.number + 1);
         Self { at, number }
     }
 }
@@ -47,7 +54,7 @@ impl ChangeId {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum PartitionUpdate {
     /// Appends a checked batch, as its producer sent it.
-    Append(Bytes),
+    Append { batch: Bytes, order: SendOrder },
     /// Removes batches that lie wholly below an offset.
     Trim { below: u64 },
     /// Adds this partition to a producer's transaction.
@@ -60,7 +67,7 @@ pub(crate) enum PartitionUpdate {
     },
     /// Appends changes of a source, if this partition has those up to `after`.
     Feed {
-        after: ChangeId,
+        after: Option<ChangeId>,
         upto: ChangeId,
         batch: Option<Bytes>,
     },
@@ -75,17 +82,13 @@ pub(crate) enum PartitionUpdate {
     Remove { batches: Vec<(u64, Position)> },
     /// A compaction has ended.
     Compacted(CompactionProgress),
-    /// Like [`PartitionUpdate::Append`], for a batch with [`SendOrder::Oldest`].
-    AppendOldest(Bytes),
 }
 
 impl PartitionUpdate {
     /// The batch that it stores, if any. `time_ms` is for the marker of a transaction.
     pub(crate) fn batch(&self, time_ms: i64) -> Option<Bytes> {
         match self {
-            Self::Append(batch) | Self::AppendOldest(batch) | Self::Replace { batch, .. } => {
-                Some(batch.clone())
-            }
+            Self::Append { batch, .. } | Self::Replace { batch, .. } => Some(batch.clone()),
             Self::Feed { batch, .. } => batch.clone(),
             Self::End {
                 producer,
@@ -215,6 +218,20 @@ impl DueCompaction {
 /// Batches, with their bytes if they are in memory, and aborted transactions.
 pub(crate) type BatchesBelow = (Vec<(BatchEntry, Option<Bytes>)>, Vec<AbortedTransaction>);
 
+/// The first item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum PartitionSnapshot {
+    /// Followed by one item with the producers and the open and aborted transactions, then by lists
+    /// of batches. The fields are those of [`Partition`].
+    V1 {
+        start: u64,
+        next: u64,
+        last: Option<(Position, u16)>,
+        fed: Option<ChangeId>,
+        compacted: CompactionProgress,
+    },
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Partition {
     /// The log start offset.
@@ -228,7 +245,7 @@ pub(crate) struct Partition {
     /// In the order of their markers.
     aborted: VecDeque<AbortedTransaction>,
     /// The last change of its source, if it has one.
-    fed: ChangeId,
+    fed: Option<ChangeId>,
     compacted: CompactionProgress,
     /// The last update: its position, and its number there.
     last: Option<(Position, u16)>,
@@ -251,7 +268,7 @@ impl Partition {
         self.batches.iter().map(|it| u64::from(it.bytes)).sum()
     }
 
-    pub(crate) fn fed(&self) -> ChangeId {
+    pub(crate) fn fed(&self) -> Option<ChangeId> {
         self.fed
     }
 
@@ -618,11 +635,8 @@ impl Object for Partition {
         };
         self.last = Some((at, part));
         match update {
-            PartitionUpdate::Append(batch) => {
-                return self.append((at, part), batch, SendOrder::Unknown);
-            }
-            PartitionUpdate::AppendOldest(batch) => {
-                return self.append((at, part), batch, SendOrder::Oldest);
+            PartitionUpdate::Append { batch, order } => {
+                return self.append((at, part), batch, order);
             }
             PartitionUpdate::Trim { below } => return Ok(self.trim(below)),
             PartitionUpdate::Begin { producer, epoch } => {
@@ -636,7 +650,7 @@ impl Object for Partition {
             } => return Ok(self.end((at, part), (producer, epoch), committed)),
             // Unless another front end was first.
             PartitionUpdate::Feed { after, upto, batch } if after == self.fed => {
-                self.fed = upto;
+                self.fed = Some(upto);
                 if let Some(batch) = batch {
                     return self.append((at, part), batch, SendOrder::Unknown);
                 }
@@ -664,7 +678,13 @@ impl Object for Partition {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&(self.start, self.next, self.last, self.fed, self.compacted));
+        to.write(&PartitionSnapshot::V1 {
+            start: self.start,
+            next: self.next,
+            last: self.last,
+            fed: self.fed,
+            compacted: self.compacted,
+        });
         to.write(&(self.producers.states(), &self.open, &self.aborted));
         let batches: Vec<BatchEntry> = self.batches.iter().copied().collect();
         batches
@@ -673,17 +693,25 @@ impl Object for Partition {
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let mut restored = Self::default();
-        if let Some((start, next, last, fed, compacted)) = from.read()? {
-            restored.fed = fed;
-            restored.compacted = compacted;
-            (restored.start, restored.next) = (start, next);
-            restored.last = last;
-        }
-        if let Some((producers, open, aborted)) = from.read()? {
-            restored.producers.restore_states(producers);
-            (restored.open, restored.aborted) = (open, aborted);
-        }
+        let PartitionSnapshot::V1 {
+            start,
+            next,
+            last,
+            fed,
+            compacted,
+        } = from.read_required()?;
+        let (producers, open, aborted) = from.read_required()?;
+        let mut restored = Self {
+            start,
+            next,
+            open,
+            aborted,
+            fed,
+            compacted,
+            last,
+            ..Self::default()
+        };
+        restored.producers.restore_states(producers);
         while let Some(some) = from.read::<Vec<BatchEntry>>()? {
             restored.batches.extend(some);
         }
@@ -705,8 +733,15 @@ mod tests {
 
     const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 
+    fn appending(batch: Bytes) -> PartitionUpdate {
+        PartitionUpdate::Append {
+            batch,
+            order: SendOrder::Unknown,
+        }
+    }
+
     fn append(partition: &mut Partition, at: u64, batch: Bytes) -> Result<u64, KafkaError> {
-        partition.apply(Position(at), PartitionUpdate::Append(batch))
+        partition.apply(Position(at), appending(batch))
     }
 
     fn offsets(partition: &Partition, from: u64, bytes_max: usize) -> Vec<u64> {
@@ -782,7 +817,10 @@ mod tests {
         // KAFKA-10: its batch before this one may have failed.
         let early = append(&mut partition, 1 << 22, sent(1, 2));
         assert_eq!(early, Err(KafkaError::NotWritten));
-        let retry = PartitionUpdate::AppendOldest(sent(1, 1));
+        let retry = PartitionUpdate::Append {
+            batch: sent(1, 1),
+            order: SendOrder::Oldest,
+        };
         partition.apply(Position(1 << 22), retry).unwrap();
         let begin = PartitionUpdate::Begin {
             producer: 1 << 40,
@@ -829,8 +867,8 @@ mod tests {
         };
         let mut apply = |update| partition.apply(Position(1), update).unwrap();
         apply(begin(0));
-        assert_eq!(apply(PartitionUpdate::Append(sent(0, 0))), 0);
-        assert_eq!(apply(PartitionUpdate::Append(batch(PLAIN, 0, &["b"]))), 1);
+        assert_eq!(apply(appending(sent(0, 0))), 0);
+        assert_eq!(apply(appending(batch(PLAIN, 0, &["b"]))), 1);
         assert_eq!(
             (partition.last_stable_offset(), partition.bounds().1),
             (0, 2)
@@ -860,8 +898,8 @@ mod tests {
         let (producer, epoch) = (7, 0);
         let mut apply = |update| partition.apply(Position(1), update).unwrap();
         apply(PartitionUpdate::Begin { producer, epoch });
-        apply(PartitionUpdate::Append(transactional((7, 0, 0), &["a"])));
-        apply(PartitionUpdate::Append(batch(PLAIN, 0, &["b"])));
+        apply(appending(transactional((7, 0, 0), &["a"])));
+        apply(appending(batch(PLAIN, 0, &["b"])));
         apply(PartitionUpdate::Trim { below: 1 });
         assert_eq!(
             (partition.last_stable_offset(), partition.bounds()),
@@ -979,11 +1017,13 @@ mod tests {
             batch: Some(batch(PLAIN, 0, &["a"])),
         };
         let mut apply = |update| partition.apply(Position(1), update).unwrap();
-        apply(feed(ChangeId::default(), id(5)));
-        apply(feed(ChangeId::default(), id(7)));
+        apply(feed(None, id(5)));
+        apply(feed(None, id(7)));
         assert_eq!(partition.bounds(), (0, 1));
-        partition.apply(Position(2), feed(id(5), id(7))).unwrap();
-        assert_eq!((partition.bounds(), partition.fed()), ((0, 2), id(7)));
+        partition
+            .apply(Position(2), feed(Some(id(5)), id(7)))
+            .unwrap();
+        assert_eq!((partition.bounds(), partition.fed()), ((0, 2), Some(id(7))));
     }
 
     #[test]

@@ -24,7 +24,7 @@ const DUPLICATES_KNOWN: usize = 5;
 pub(crate) const PRODUCERS_MAX: usize = 10_000;
 
 /// Place of a batch among the unacknowledged batches of its producer.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SendOrder {
     /// The producer has gone back to this batch, so it will send no earlier one.
     Oldest,

@@ -129,11 +129,18 @@ impl TransactionUpdate {
     }
 }
 
+/// The first item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum TransactionsSnapshot {
+    /// Followed by each transactional id with its entry.
+    V1,
+}
+
 /// All transactions, by transactional id.
 #[derive(Debug, Default, Eq, PartialEq)]
-pub(crate) struct Transactions(BTreeMap<String, ProducerTransaction>);
+pub(crate) struct TransactionTable(BTreeMap<String, ProducerTransaction>);
 
-impl Transactions {
+impl TransactionTable {
     pub(crate) fn get(&self, id: &str) -> Option<&ProducerTransaction> {
         self.0.get(id)
     }
@@ -158,7 +165,7 @@ impl Transactions {
     }
 }
 
-impl Object for Transactions {
+impl Object for TransactionTable {
     const KIND: &'static str = "kafka-transactions";
     type Update = TransactionUpdate;
     type Outcome = Result<(), KafkaError>;
@@ -221,10 +228,12 @@ impl Object for Transactions {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&TransactionsSnapshot::V1);
         self.0.iter().for_each(|entry| to.write(&entry));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let TransactionsSnapshot::V1 = from.read_required()?;
         from.read_rest().map(Self)
     }
 
@@ -278,7 +287,7 @@ mod tests {
     /// KAFKA-6.
     #[test]
     fn a_replaced_producer_cannot_go_on() {
-        let mut all = Transactions::default();
+        let mut all = TransactionTable::default();
         let mut apply = |at, update| all.apply(Position(at), update);
         assert_eq!(apply(1, extend(FIRST, 0)), Err(KafkaError::UnknownProducer));
         apply(2, begin(FIRST)).unwrap();
@@ -308,15 +317,15 @@ mod tests {
     /// O2, and the version that ends of transactions depend on.
     #[test]
     fn entries_have_versions_and_survive_a_snapshot() {
-        let mut all = Transactions::default();
+        let mut all = TransactionTable::default();
         all.apply(Position(2), begin(FIRST)).unwrap();
-        let seen = |all: &Transactions| all.seen(&part_of("t"));
+        let seen = |all: &TransactionTable| all.seen(&part_of("t"));
         let before = seen(&all);
         all.apply(Position(3), extend(FIRST, 0)).unwrap();
         assert_ne!(seen(&all), before);
         let mut image = ImageWriter::default();
         all.snapshot(&mut image);
-        let restored = Transactions::restore(&mut ImageReader::new(image.finish().0)).unwrap();
+        let restored = TransactionTable::restore(&mut ImageReader::new(image.finish().0)).unwrap();
         assert_eq!(restored, all);
         let end = TransactionUpdate::End {
             id: "t".to_owned(),

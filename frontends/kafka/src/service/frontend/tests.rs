@@ -1,25 +1,44 @@
 //! Front ends on a cluster in memory: what one does, the others know.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use milonga_client::control::{ChangeRequest, MirrorCopier, apply_request, promote};
 use milonga_client::{Log, Options};
+use milonga_host::sync::Mutex;
 use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
-use milonga_wire::{Role, Span};
+use milonga_wire::{Position, Role, Span};
 use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
 use crate::protocol::batch::tests::{batch, transactional, values};
 use crate::protocol::batch::{BatchHeader, TopicRecord, of_records};
+use crate::protocol::codec::Malformed;
 use crate::protocol::codec::{Reader, Writer};
+use crate::protocol::error::KafkaError;
+use crate::protocol::request::{ApiKey, RequestFrame};
+use crate::service::change_sources::open_map;
+use crate::service::cleaner::Cleaner;
+use crate::service::groups::Groups;
 use crate::service::groups::MemberName;
+use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
+use crate::service::namespace_admin;
+use crate::service::options::ChargeClient;
 use crate::service::outbox::Topic;
-use crate::service::requests::{self, ApiKey, ClientRequest};
+use crate::service::partitions::Partitions;
+use crate::service::requests::{self, context::RequestContext};
+use crate::service::response_budget::RESPONSE_BUDGET_BYTES;
+use crate::service::topics::Topics;
+use crate::service::transactions::Transactions;
+use crate::state::catalog::{BrokerAddress, CatalogUpdate};
 use crate::state::catalog::{CommittedOffset, SavedMember, name_of, object_of};
+use crate::state::classic_group::GroupState;
 use crate::state::producers::SendOrder;
 
 mod histories;
@@ -30,6 +49,61 @@ mod settings;
 
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 const SECOND: Duration = Duration::from_secs(1);
+
+const ANYONE: &Access = &Access::Unrestricted;
+
+/// Gives tests a short way to each service.
+macro_rules! services {
+    ($($name:ident: $type:ty),*) => {
+        impl Frontend {
+            $(fn $name(&self) -> &$type { &self.services.$name })*
+        }
+    };
+}
+services! {
+    namespace: Namespace, follower: LogFollower, membership: Membership, partitions: Partitions,
+    topics: Topics, groups: Groups, transactions: Transactions, cleaner: Cleaner
+}
+
+impl Frontend {
+    fn log(&self) -> &Log {
+        self.namespace().log()
+    }
+}
+
+/// Partitions by topic, each with its number. These tests write requests and read responses field
+/// by field, and so do not depend on the declarations of the messages.
+type RawTopics<T> = Vec<(String, Vec<(i32, T)>)>;
+
+impl Writer {
+    fn topics<T>(&mut self, topics: &RawTopics<T>, value: impl Fn(&mut Self, &T)) {
+        self.array(topics, |to, (topic, partitions)| {
+            to.string(topic);
+            to.array(partitions, |to, (number, entry)| {
+                to.i32(*number);
+                value(to, entry);
+                to.end();
+            });
+            to.end();
+        });
+    }
+}
+
+impl Reader {
+    fn topics<T>(
+        &mut self,
+        value: impl Fn(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<RawTopics<T>, Malformed> {
+        let partition = |from: &mut Self| {
+            let entry = (from.i32()?, value(from)?);
+            from.end().map(|()| entry)
+        };
+        self.array(|from| {
+            let topic = (from.string()?, from.array(partition)?);
+            from.end().map(|()| topic)
+        })
+    }
+}
 
 fn connect(cluster: &Cluster) -> Log {
     connect_as(cluster, Role::Writer)
@@ -59,38 +133,49 @@ async fn front_end(cluster: &Cluster, port: u16) -> Frontend {
 }
 
 async fn write(front: &Frontend, topic: &str, batch: Bytes) -> Result<u64, KafkaError> {
-    let partition = front.partition(topic, 0).await?;
-    let written = front.append(&partition, batch, SendOrder::Unknown, SECOND * 30)?;
+    let partition = front.partitions().open(topic, 0).await?;
+    let written = front
+        .partitions()
+        .append(&partition, batch, SendOrder::Unknown, SECOND * 30)?;
     written.await.unwrap()
 }
 
 async fn bounds(front: &Frontend, topic: &str) -> (u64, u64) {
-    let partition = front.partition(topic, 0).await.unwrap();
+    let partition = front.partitions().open(topic, 0).await.unwrap();
     partition.view.read(Partition::bounds).await.unwrap()
 }
 
 /// Sends a request. Returns the response behind its throttle time.
-async fn call(front: &Frontend, api: ApiKey, version: i16, body: Writer) -> Reader {
+async fn call(front: &Frontend, api: ApiKey, version: i16, mut body: Writer) -> Reader {
+    let is_flexible = api.is_flexible(version);
     let mut head = Writer::default();
     head.i16(api as i16);
     head.i16(version);
     head.i32(0);
     head.nullable_string(None);
-    if api.is_compact(version) {
+    if is_flexible {
         head.i8(0);
     }
+    body.end();
     let frame = [head.finish(), body.finish()].concat();
-    let mut request = ClientRequest::parse(frame.into(), "h").unwrap();
-    let mut response = Reader::new(requests::answer(front, &mut request).await.unwrap().1);
-    if api.is_compact(version) {
-        response.set_compact().unwrap();
-    }
+    let request = RequestFrame::parse(frame.into(), "h").unwrap();
+    let context = RequestContext {
+        services: &front.services,
+        access: &front.access,
+        client_id: "",
+        host: "h",
+        is_librdkafka: false,
+    };
+    let answer = requests::answer(context, &request).await.unwrap();
+    let mut response = Reader::new(answer.response.rest);
+    response.set_flexible(is_flexible);
+    response.end().unwrap();
     response.i32().unwrap();
     response
 }
 
 async fn create(front: &Frontend, topic: &str) {
-    let created = front.create_topic(topic, None, BTreeMap::new()).await;
+    let created = front.topics().create(topic, None, BTreeMap::new()).await;
     created.unwrap();
 }
 
@@ -125,11 +210,15 @@ async fn join_with(front: &Frontend, subscription: Bytes) -> (String, i32) {
     let mut member_without_id = joining("");
     member_without_id.protocols[0].1 = subscription;
     let (id, joined) = front
-        .join_group("g", member_without_id, "consumer".to_owned(), false)
+        .groups()
+        .join("g", member_without_id, "consumer".to_owned(), false)
         .await;
     let generation = joined.unwrap().generation;
     let assignments = vec![(id.clone(), Bytes::from_static(b"all"))];
-    let assigned = front.sync_group(member(&id, generation), assignments).await;
+    let assigned = front
+        .groups()
+        .sync(member(&id, generation), assignments)
+        .await;
     assert_eq!(assigned.unwrap(), "all");
     (id, generation)
 }
@@ -145,7 +234,7 @@ async fn front_ends_agree_on_offsets_and_topics() {
     assert_eq!((sent(&one).await, sent(&other).await), (Ok(0), Ok(2)));
     assert_eq!(bounds(&one, "t").await, (0, 4));
 
-    one.delete_topic("t".to_owned()).await.unwrap();
+    one.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
     create(&one, "t").await;
     assert_eq!(sent(&other).await, Err(KafkaError::UnknownTopic));
     assert_eq!(sent(&other).await, Ok(0));
@@ -164,7 +253,7 @@ async fn a_full_disk_is_a_storage_error_for_producers_that_know_it() {
     let refused = sent().await;
     cluster.full("u-00", false);
 
-    let codes = [3, 4].map(|version| KafkaError::produce_code_of(&refused, version));
+    let codes = [false, true].map(|knows| KafkaError::produce_code_of(&refused, knows));
     assert_eq!(codes, [6, 56]);
     assert_eq!(KafkaError::group_code_of(&refused), 15);
     assert_eq!(sent().await, Ok(1));
@@ -179,7 +268,7 @@ async fn a_removed_partition_begins_again_at_all_front_ends() {
     let sent = || write(&one, "t", batch(PLAIN, 0, &["a"]));
     assert_eq!(sent().await, Ok(0));
 
-    let created = one.topic("t", |topic| topic.created).unwrap();
+    let created = one.namespace().topic("t", |topic| topic.created).unwrap();
     let name = object_of("kafka", "t", 0, created);
     other.objects().remove(&name).await.unwrap().unwrap();
 
@@ -203,7 +292,7 @@ async fn a_front_end_with_a_removed_catalogue_changes_nothing() {
     create(&new, "t").await;
     assert_eq!(sent(&new).await, Ok(0));
 
-    let _ = old.clean_up_at(0).await;
+    let _ = old.cleaner().clean_up_at(0).await;
 
     assert_eq!(bounds(&front_end(&cluster, 3).await, "t").await, (0, 1));
     assert_eq!(sent(&old).await, Err(KafkaError::NotWritten));
@@ -226,7 +315,7 @@ async fn a_partition_begins_above_what_a_forced_trim_deleted() {
         .trim(between)
         .await
         .unwrap();
-    front.clean_up_at(0).await.unwrap();
+    front.cleaner().clean_up_at(0).await.unwrap();
 
     assert_eq!(bounds(&front, "t").await, (2, 4));
 }
@@ -238,19 +327,30 @@ async fn consumers_skip_batches_that_were_declared_lost() {
     let cluster = Cluster::new(1, 1, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
-    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
-    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    let producer = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
+    let added =
+        front
+            .transactions()
+            .add_partitions(ANYONE, "p", producer, vec![("t".to_owned(), 0)]);
     added.await.unwrap();
     let aborted = transactional((producer.id, producer.epoch, 0), &["a"]);
     write(&front, "t", aborted).await.unwrap();
-    front.end_transaction("p", producer, false).await.unwrap();
+    front
+        .transactions()
+        .end(ANYONE, "p", producer, false)
+        .await
+        .unwrap();
     for values in [&["kept"][..], &["lost", "too"]] {
         write(&front, "t", batch(PLAIN, 0, values)).await.unwrap();
     }
     let all = |partition: &Partition| partition.batches_from(0, u64::MAX, usize::MAX).unwrap();
-    let view = front.partition("t", 0).await.unwrap().view.clone();
+    let view = front.partitions().open("t", 0).await.unwrap().view.clone();
     view.snapshot().await.unwrap();
-    front.shared.transactions.snapshot().await.unwrap();
+    front.namespace().transactions.snapshot().await.unwrap();
     let positions: Vec<_> = view
         .read_stale(all)
         .iter()
@@ -265,10 +365,10 @@ async fn consumers_skip_batches_that_were_declared_lost() {
     }
 
     let front = front_end(&cluster, 1).await;
-    front.clean_up_at(0).await.unwrap();
+    front.cleaner().clean_up_at(0).await.unwrap();
 
-    let partition = front.partition("t", 0).await.unwrap();
-    let stored = front.stored_batches(&partition, partition.view.read_stale(all));
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    let stored = partition.stored_batches(partition.view.read_stale(all));
     let headers = stored.await.unwrap().into_iter().map(|(place, batch)| {
         let header = BatchHeader::parse(&batch).unwrap();
         (place.offset, header.records, header.is_control())
@@ -287,11 +387,15 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
     let topics = ["t", "u", "v", "w"];
     for topic in topics {
         create(&one, topic).await;
-        let leads = one.owner_of(&name_of(topic, 0)).0 == one.broker_id();
+        let leads = one.membership().owner_of(&name_of(topic, 0)).0 == one.membership().broker_id();
         let leader = if leads { &one } else { &other };
-        let partition = leader.partition(topic, 0).await.unwrap();
+        let partition = leader.partitions().open(topic, 0).await.unwrap();
         let batch = batch(PLAIN, 0, &["a"]);
-        let send = |_| leader.append(&partition, batch.clone(), SendOrder::Unknown, SECOND * 30);
+        let send = |_| {
+            leader
+                .partitions()
+                .append(&partition, batch.clone(), SendOrder::Unknown, SECOND * 30)
+        };
         for offset in (0..1_100).map(send).collect::<Vec<_>>() {
             offset.unwrap().await.unwrap().unwrap();
         }
@@ -301,7 +405,13 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
     let next = front_end(&cluster, 3).await;
     for topic in topics {
         assert_eq!(bounds(&next, topic).await, (0, 1_100));
-        let replayed = next.partition(topic, 0).await.unwrap().view.unsaved();
+        let replayed = next
+            .partitions()
+            .open(topic, 0)
+            .await
+            .unwrap()
+            .view
+            .unsaved();
         assert!(replayed.updates < 1_000, "{topic}: {replayed:?}");
     }
 }
@@ -313,19 +423,26 @@ async fn members_stay_when_their_coordinator_ends() {
     let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
     let clock = one.log().host().clock.clone();
     clock.sleep(SECOND).await;
-    let (first, second) = match one.coordinator("g").1.port {
+    let (first, second) = match one.groups().coordinator("g").1.port {
         1 => (one, other),
         _ => (other, one),
     };
     let (id, generation) = join(&first).await;
-    let refused = second.heartbeat(member(&id, generation)).await;
+    let refused = second.groups().heartbeat(member(&id, generation)).await;
     assert_eq!(refused, Err(KafkaError::NotCoordinator));
 
     drop(first);
     clock.sleep(SECOND * 15).await;
-    second.heartbeat(member(&id, generation)).await.unwrap();
-    second.leave_group("g", &[(id, None)]).await.unwrap()[0].unwrap();
-    assert_eq!(second.describe_group("g").await.unwrap().1, "Empty");
+    second
+        .groups()
+        .heartbeat(member(&id, generation))
+        .await
+        .unwrap();
+    second.groups().leave("g", &[(id, None)]).await.unwrap()[0].unwrap();
+    assert_eq!(
+        second.groups().describe("g").await.unwrap().1,
+        GroupState::Empty
+    );
 }
 
 /// Regression: 50 consumers of 200 topics never got their partitions.
@@ -334,12 +451,16 @@ async fn a_group_too_large_for_a_record_forms_and_rebalances_at_its_next_coordin
     let cluster = Cluster::new(1, 2, 8, 1);
     let first = front_end(&cluster, 1).await;
     let (id, generation) = join_with(&first, vec![1; 2 << 20].into()).await;
-    first.heartbeat(member(&id, generation)).await.unwrap();
+    first
+        .groups()
+        .heartbeat(member(&id, generation))
+        .await
+        .unwrap();
 
     first.hand_over().await;
     let second = front_end(&cluster, 2).await;
 
-    let heartbeat = second.heartbeat(member(&id, generation)).await;
+    let heartbeat = second.groups().heartbeat(member(&id, generation)).await;
     assert_eq!(heartbeat, Err(KafkaError::RebalanceInProgress));
 }
 
@@ -352,7 +473,7 @@ async fn a_front_end_without_the_log_sends_its_clients_away() {
     let (id, generation) = join(&front).await;
     cluster.rule(|_, _| Some(Fault::Down));
     clock.sleep(SECOND * 12).await;
-    let refused = front.heartbeat(member(&id, generation)).await;
+    let refused = front.groups().heartbeat(member(&id, generation)).await;
     assert_eq!(refused, Err(KafkaError::NotCoordinator));
     cluster.heal();
     clock.sleep(SECOND * 12).await;
@@ -368,35 +489,57 @@ async fn a_transaction_counts_as_a_whole_and_a_new_producer_ends_it() {
         create(&front, topic).await;
     }
     let committed = async |topic: &str| {
-        let partition = front.partition(topic, 0).await.unwrap();
+        let partition = front.partitions().open(topic, 0).await.unwrap();
         partition
             .view
             .read(Partition::last_stable_offset)
             .await
             .unwrap()
     };
-    let hour = front.begin_producer("p", 3_600_000, None).await;
+    let hour = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 3_600_000, None)
+        .await;
     assert_eq!(hour, Err(KafkaError::InvalidTransactionTimeout));
-    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let producer = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     let both = vec![("t".to_owned(), 0), ("u".to_owned(), 0)];
-    let added = front.add_partitions("p", producer, both.clone()).await;
+    let added = front
+        .transactions()
+        .add_partitions(ANYONE, "p", producer, both.clone())
+        .await;
     added.unwrap();
     let sent = |sequence| transactional((producer.id, producer.epoch, sequence), &["a"]);
     write(&front, "t", sent(0)).await.unwrap();
     write(&front, "u", sent(0)).await.unwrap();
     assert_eq!((committed("t").await, committed("u").await), (0, 0));
     for _ in 0..2 {
-        front.end_transaction("p", producer, true).await.unwrap();
+        front
+            .transactions()
+            .end(ANYONE, "p", producer, true)
+            .await
+            .unwrap();
         assert_eq!((committed("t").await, committed("u").await), (2, 2));
     }
 
-    front.add_partitions("p", producer, both).await.unwrap();
+    front
+        .transactions()
+        .add_partitions(ANYONE, "p", producer, both)
+        .await
+        .unwrap();
     write(&front, "t", sent(1)).await.unwrap();
-    front.begin_producer("p", 60_000, None).await.unwrap();
+    front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     assert_eq!(committed("t").await, 4);
     let late = write(&front, "t", sent(2)).await;
     assert_eq!(late, Err(KafkaError::InvalidProducerEpoch));
-    let ended = front.end_transaction("p", producer, true).await;
+    let ended = front.transactions().end(ANYONE, "p", producer, true).await;
     assert_eq!(ended, Err(KafkaError::InvalidProducerEpoch));
 }
 
@@ -405,8 +548,15 @@ async fn a_transaction_counts_as_a_whole_and_a_new_producer_ends_it() {
 async fn a_transaction_is_aborted_if_its_entry_is_lost() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let begin = async |front: &Frontend, id| {
-        let producer = front.begin_producer(id, 600_000, None).await.unwrap();
-        let added = front.add_partitions(id, producer, vec![("t".to_owned(), 0)]);
+        let producer = front
+            .transactions()
+            .begin_producer(ANYONE, id, 600_000, None)
+            .await
+            .unwrap();
+        let added =
+            front
+                .transactions()
+                .add_partitions(ANYONE, id, producer, vec![("t".to_owned(), 0)]);
         added.await.unwrap();
         let sent = transactional((producer.id, producer.epoch, 0), &["a"]);
         write(front, "t", sent).await.unwrap();
@@ -414,16 +564,16 @@ async fn a_transaction_is_aborted_if_its_entry_is_lost() {
     let old = front_end(&cluster, 1).await;
     create(&old, "t").await;
     begin(&old, "lost").await;
-    let held = old.partition("t", 0).await.unwrap();
+    let held = old.partitions().open("t", 0).await.unwrap();
     let objects = Objects::new(&connect(&cluster));
     objects.remove("kafka/transactions").await.unwrap();
     let new = front_end(&cluster, 1).await;
     begin(&new, "alive").await;
 
-    new.clean_up_at(0).await.unwrap();
+    new.cleaner().clean_up_at(0).await.unwrap();
     held.view.sync().await.unwrap();
     // It does not know the new entries.
-    old.abort_orphans(&held.view).await.unwrap();
+    old.transactions().abort_orphans(&held.view).await.unwrap();
 
     let stable = held.view.read(Partition::last_stable_offset).await;
     assert_eq!(stable.unwrap(), 1);
@@ -463,22 +613,22 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     let compact = ("cleanup.policy".to_owned(), "compact".to_owned());
-    let created = front.create_topic("t", None, BTreeMap::from([compact]));
+    let created = front.topics().create("t", None, BTreeMap::from([compact]));
     created.await.unwrap();
     for count in 0..10 {
         let records = ["a", "b", "c"].map(|key| TopicRecord::new(key, format!("{key}{count}")));
         let sent = &records[usize::from(count > 4)..];
         write(&front, "t", of_records(sent)).await.unwrap();
     }
-    front.clean_up_at(1 << 60).await.unwrap();
+    front.cleaner().clean_up_at(1 << 60).await.unwrap();
     assert_eq!(bounds(&front, "t").await, (0, 25));
-    let partition = front.partition("t", 0).await.unwrap();
+    let partition = front.partitions().open("t", 0).await.unwrap();
     let found = partition
         .view
         .read_stale(|partition| partition.batches_from(0, u64::MAX, usize::MAX));
     // As they are in the log, not in memory.
     let found = found.unwrap().into_iter().map(|(place, _)| (place, None));
-    let stored = front.stored_batches(&partition, found.collect()).await;
+    let stored = partition.stored_batches(found.collect()).await;
     let left = stored.unwrap().into_iter();
     let left: Vec<_> = left
         .map(|(place, batch)| (place.offset, values(&batch)))
@@ -496,7 +646,12 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
 async fn a_producer_recovers_its_epoch_until_it_is_replaced() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
-    let begin = async |before| front.begin_producer("p", 60_000, before).await;
+    let begin = async |before| {
+        front
+            .transactions()
+            .begin_producer(ANYONE, "p", 60_000, before)
+            .await
+    };
     let first = begin(None).await.unwrap();
     let second = begin(Some(first)).await.unwrap();
     assert_eq!(second.epoch, first.epoch + 1);
@@ -527,17 +682,21 @@ async fn programs_write_to_topics_in_their_transactions() {
         assert_eq!(sold.await.is_ok(), is_sold);
     }
     assert_eq!(bounds(&front, "sales").await, (0, 1));
-    let partition = front.partition("sales", 0).await.unwrap();
+    let partition = front.partitions().open("sales", 0).await.unwrap();
     let found = partition
         .view
         .read_stale(|sales| sales.stored_below(Position(u64::MAX)));
     let forgotten = found.into_iter().map(|(place, _)| (place, None)).collect();
-    let stored = front.stored_batches(&partition, forgotten).await.unwrap();
+    let stored = partition.stored_batches(forgotten).await.unwrap();
     assert!(stored[0].1.ends_with(b"\x08sold\x00"));
     // Otherwise the next clean-up would remove it.
     assert!(stored[0].0.latest_ms > 0);
 
-    front.delete_topic("sales".to_owned()).await.unwrap();
+    front
+        .topics()
+        .delete(ANYONE, "sales".to_owned())
+        .await
+        .unwrap();
     let late = objects.transact(|txn| sales.send(txn, &TopicRecord::new("shoes", "sold")));
     assert!(late.await.is_err());
 }
@@ -552,7 +711,7 @@ async fn a_change_feed_has_the_changes_of_a_map() {
     let stock = Map::open(&objects, "stock").await.unwrap();
     stock.put("shoes", "7").await.unwrap();
     let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
-    one.create_topic("changes", None, source).await.unwrap();
+    one.topics().create("changes", None, source).await.unwrap();
     stock.put("shoes", "6").await.unwrap();
     clock.sleep(SECOND * 5).await;
     assert_eq!(bounds(&one, "changes").await, (0, 2));
@@ -573,7 +732,7 @@ async fn a_change_feed_goes_on_after_the_loss_of_a_partition() {
         let objects = Objects::new(&connect(&cluster));
         let stock = Map::open(&objects, "stock").await.unwrap();
         let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
-        front.create_topic("t", Some(2), source).await.unwrap();
+        front.topics().create("t", Some(2), source).await.unwrap();
         let records_after_puts = async || {
             for key in 0..10 {
                 stock.put(key.to_string(), "").await.unwrap();
@@ -581,14 +740,14 @@ async fn a_change_feed_goes_on_after_the_loss_of_a_partition() {
             front.log().host().clock.sleep(SECOND * 10).await;
             let mut records = 0;
             for number in 0..2 {
-                let partition = front.partition("t", number).await.unwrap();
+                let partition = front.partitions().open("t", number).await.unwrap();
                 records += partition.view.read(Partition::bounds).await.unwrap().1;
             }
             records
         };
         assert_eq!(records_after_puts().await, 10);
 
-        let partition = front.partition("t", lost).await.unwrap();
+        let partition = front.partitions().open("t", lost).await.unwrap();
         let (_, lost_records) = partition.view.read_stale(Partition::bounds);
         let name = object_of("kafka", "t", lost, partition.created);
         objects.remove(&name).await.unwrap().unwrap();
@@ -605,9 +764,10 @@ async fn changes_are_kept_once_their_topic_is_created() {
     let front = front_end(&cluster, 1).await;
     let feed_of = |map: &str| [("milonga.changes".to_owned(), format!("map:{map}"))].into();
 
-    let wrong = front.create_topic("wrong", None, feed_of("kafka")).await;
+    let wrong = front.topics().create("wrong", None, feed_of("kafka")).await;
     front
-        .create_topic("changes", None, feed_of("stock"))
+        .topics()
+        .create("changes", None, feed_of("stock"))
         .await
         .unwrap();
 
@@ -616,10 +776,7 @@ async fn changes_are_kept_once_their_topic_is_created() {
         KafkaError::InvalidConfig,
         "it is no map"
     );
-    assert!(
-        front.shared.feeds.lock().is_empty(),
-        "the feed has not begun"
-    );
+    assert!(front.services.feeds.is_idle(), "the feed has not begun");
     assert_eq!(Cursors::of(front.objects()).all().await.unwrap().len(), 1);
 }
 
@@ -634,20 +791,21 @@ async fn the_parts_of_a_namespace_are_removed_and_no_others() {
         let front = Frontend::open(&log, options).await.unwrap();
         let source = [("milonga.changes".to_owned(), "map:m".to_owned())];
         front
-            .create_topic("inner", None, source.into())
+            .topics()
+            .create("inner", None, source.into())
             .await
             .unwrap();
     }
     let objects = Objects::new(&connect(&cluster));
     objects.remove("kafka").await.unwrap();
-    let mut own = Frontend::parts(&objects).await.unwrap();
+    let mut own = namespace_admin::parts(&objects).await.unwrap();
     own.retain(|_, namespace| namespace == "kafka");
     let own: Vec<_> = own.into_keys().collect();
 
-    Frontend::remove_parts(&objects, &own).await.unwrap();
+    namespace_admin::remove_parts(&objects, &own).await.unwrap();
 
-    let left = Frontend::parts(&objects).await.unwrap();
-    assert_eq!(left.into_values().collect::<Vec<_>>(), ["kafka/inner"; 3]);
+    let left = namespace_admin::parts(&objects).await.unwrap();
+    assert_eq!(left.into_values().collect::<Vec<_>>(), ["kafka/inner"; 2]);
     assert_eq!(Cursors::of(&objects).all().await.unwrap().len(), 1);
 }
 
@@ -659,7 +817,7 @@ async fn trim(cluster: &Cluster) {
         match entry.kind.as_str() {
             Catalog::KIND => drop(objects.open::<Catalog>(&name).await.unwrap()),
             Partition::KIND => drop(objects.open::<Partition>(&name).await.unwrap()),
-            Transactions::KIND => drop(objects.open::<Transactions>(&name).await.unwrap()),
+            TransactionTable::KIND => drop(objects.open::<TransactionTable>(&name).await.unwrap()),
             _ => {}
         }
     }
@@ -678,7 +836,11 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     stock.put("shoes", "0").await.unwrap();
     let front = front_end(&cluster, 1).await;
     let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
-    front.create_topic("changes", None, source).await.unwrap();
+    front
+        .topics()
+        .create("changes", None, source)
+        .await
+        .unwrap();
     clock.sleep(SECOND * 5).await;
     assert_eq!(bounds(&front, "changes").await, (0, 1));
     drop(front);
@@ -691,10 +853,10 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     }
     let front = front_end(&cluster, 2).await;
     clock.sleep(SECOND * 30).await;
-    let partition = front.partition("changes", 0).await.unwrap();
+    let partition = front.partitions().open("changes", 0).await.unwrap();
     let found = |changes: &Partition| changes.stored_below(Position(u64::MAX));
     let found = partition.view.read(found).await.unwrap();
-    let stored = front.stored_batches(&partition, found).await.unwrap();
+    let stored = partition.stored_batches(found).await.unwrap();
     let told: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
     assert_eq!(told, ["0", "1", "2", "3", "4", "5", "6"]);
 
@@ -711,7 +873,11 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     clock.sleep(SECOND * 30).await;
     assert_eq!(bounds(&front, "changes").await, (0, 8));
 
-    front.delete_topic("changes".to_owned()).await.unwrap();
+    front
+        .topics()
+        .delete(ANYONE, "changes".to_owned())
+        .await
+        .unwrap();
     assert_eq!(cursors.all().await.unwrap(), []);
 }
 
@@ -729,18 +895,18 @@ async fn a_feed_of_a_trimmed_map_begins_with_its_values() {
     let first = front_end(&cluster, 1).await;
     let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
 
-    first.create_topic("t", None, source).await.unwrap();
+    first.topics().create("t", None, source).await.unwrap();
     clock.sleep(SECOND * 5).await;
     drop(first);
     stock.put("x", "c").await.unwrap();
     let second = front_end(&cluster, 2).await;
     clock.sleep(SECOND * 30).await;
 
-    let partition = second.partition("t", 0).await.unwrap();
+    let partition = second.partitions().open("t", 0).await.unwrap();
     let found = partition
         .view
         .read(|it| it.stored_below(Position(u64::MAX)));
-    let stored = second.stored_batches(&partition, found.await.unwrap());
+    let stored = partition.stored_batches(found.await.unwrap());
     let stored = stored.await.unwrap();
     let fed: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
     assert_eq!(fed, ["a", "b", "c"]);
@@ -772,7 +938,11 @@ async fn a_topic_goes_on_behind_a_change_that_is_too_large_for_it() {
     stock.put(vec![0; KEY_BYTES_MAX], value).await.unwrap();
     stock.put("shoes", "6").await.unwrap();
     let source = BTreeMap::from([("milonga.changes".to_owned(), "map:stock".to_owned())]);
-    front.create_topic("changes", None, source).await.unwrap();
+    front
+        .topics()
+        .create("changes", None, source)
+        .await
+        .unwrap();
     front.log().host().clock.sleep(SECOND * 5).await;
     assert_eq!(bounds(&front, "changes").await, (0, 2));
 }
@@ -807,15 +977,16 @@ fn produce_batch(number: i32, batch: &Bytes) -> Vec<u8> {
 async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (_other, front) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
-    let created = front.create_topic("t", Some(250), BTreeMap::new());
+    let created = front.topics().create("t", Some(250), BTreeMap::new());
     created.await.unwrap();
     let first = [("t", 0)];
     assert_eq!(
-        front.list_partitions_to_open(first.into_iter()),
+        front.partitions().list_to_open(first.into_iter()),
         first.into()
     );
     front
-        .open_partitions((100..170).map(|number| ("t", number)))
+        .partitions()
+        .open_all((100..170).map(|number| ("t", number)))
         .await;
     let ((mut client, server), served) = (duplex(1 << 10), front.clone());
     tokio::spawn(async move { served.serve(server, "h").await });
@@ -823,17 +994,16 @@ async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
     client.write_all(&produce(0)).await.unwrap();
 
     assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 0));
-    let led = (0..100).filter(|number| *number == 0 || front.leads("t", *number));
-    let open = front.shared.partitions.lock();
+    let led = (0..100).filter(|number| *number == 0 || front.membership().leads("t", *number));
+    let open = front.partitions().list();
     assert!(
-        open.keys()
-            .map(|(_, number)| *number)
+        open.iter()
+            .map(|(number, _)| *number)
             .eq(led.chain(100..170))
     );
     assert!((100..140).contains(&open.len()), "{}", open.len());
     let odd = [("t", i32::MAX), ("t", i32::MIN), ("absent", 0)];
-    drop(open);
-    assert_eq!(front.list_partitions_to_open(odd.into_iter()), odd.into());
+    assert_eq!(front.partitions().list_to_open(odd.into_iter()), odd.into());
 }
 
 /// The client's end of a new connection.
@@ -909,12 +1079,12 @@ async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
         clock.sleep(SECOND).await;
         send(&front, "u").await.unwrap();
         assert!(clock.within(SECOND, client.read_u32()).await.is_err());
-        assert_eq!(front.shared.waiting_fetches.len(), 1);
+        assert_eq!(front.follower().waiting_fetches(), 1);
 
         match ending {
             "written here" => drop(send(&front, "t").await),
             "written elsewhere" => drop(send(&other, "t").await),
-            "deleted" => other.delete_topic("t".to_owned()).await.unwrap(),
+            "deleted" => other.topics().delete(ANYONE, "t".to_owned()).await.unwrap(),
             _ => front.hand_over().await,
         }
 
@@ -922,7 +1092,7 @@ async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
         let limit = SECOND / if ending == "deleted" { 1 } else { 10 };
         let answered = clock.within(limit, answer(&mut client)).await;
         assert!(matches!(answered, Ok(Ok(_))), "{ending}");
-        assert!(front.shared.waiting_fetches.is_empty());
+        assert_eq!(front.follower().waiting_fetches(), 0);
     }
 }
 
@@ -935,8 +1105,10 @@ async fn responses_shrink_while_others_are_not_read() {
     for _ in 0..10 {
         write(&front, "t", sent.clone()).await.unwrap();
     }
-    let others = front.shared.response_budget.clone();
-    let _others = others.try_acquire_many((RESPONSE_BUDGET_BYTES - 8_400_000) as u32);
+    let _others = front
+        .services
+        .response_budget
+        .take(RESPONSE_BUDGET_BYTES - 8_400_000);
     let batches = async |client: &mut DuplexStream| client.read_u32().await.unwrap() / 100_000;
 
     let mut stalled = consumer(&front, 1).await;
@@ -970,7 +1142,11 @@ async fn a_certificate_decides_what_its_client_may_do() {
             ..cluster.connect(role).1
         };
         let served = front.called_by(Arc::new(caller));
-        let deleted = served.delete_topic("absent".to_owned()).await;
+        let deleted = served
+            .services
+            .topics
+            .delete(&served.access, "absent".to_owned())
+            .await;
         assert_eq!(deleted == Err(KafkaError::UnknownTopic), may_manage);
         let (mut client, server) = duplex(1 << 20);
         tokio::spawn(async move { served.serve(server, "h").await });
@@ -1025,10 +1201,13 @@ async fn clients_of_a_front_end_that_leaves_go_on_at_once() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
     one.hand_over().await;
-    let running = other.read(|catalog| catalog.brokers().count()).await;
+    let running = other
+        .namespace()
+        .read(|catalog| catalog.brokers().count())
+        .await;
     assert_eq!(running, Ok(1));
     create(&other, "t").await;
-    let refused = one.heartbeat(member("m", 1)).await;
+    let refused = one.groups().heartbeat(member("m", 1)).await;
     assert_eq!(refused, Err(KafkaError::NotCoordinator));
 }
 
@@ -1047,11 +1226,15 @@ async fn front_ends_share_the_lag_of_a_group() {
             metadata: String::new(),
         };
         let read = vec![((topic.to_owned(), 0), read)];
-        first.commit_offsets(member("", -1), read).await.unwrap();
+        first
+            .groups()
+            .commit_offsets(member("", -1), read)
+            .await
+            .unwrap();
     }
     for port in 2..5 {
         for front in &all {
-            front.clean_up_at(0).await.unwrap();
+            front.cleaner().clean_up_at(0).await.unwrap();
         }
         let reported = |front: &Frontend| front.group_lag().values().sum::<u64>();
         assert_eq!(all.iter().map(reported).sum::<u64>(), 4);
@@ -1075,14 +1258,13 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
     let (_first, second) = (front_end(&copy, 3).await, front_end(&copy, 4).await);
 
     let listed_by = async |front: &Frontend| {
-        front.clean_up_at(0).await.unwrap();
-        let since = *front.shared.stopped_since.lock();
-        let listed = front.read(|catalog| {
-            let running = catalog.brokers().map(|(id, address, _)| (id, address));
-            let listed = running.chain(catalog.stopped_brokers(since));
-            listed.map(|(_, address)| address.port).collect::<Vec<_>>()
-        });
-        listed.await.unwrap()
+        front.cleaner().clean_up_at(0).await.unwrap();
+        let (running, ()) = front.membership().list_brokers(|_| ()).await;
+        running
+            .into_iter()
+            .chain(front.membership().stopped_brokers())
+            .map(|(_, address)| address.port)
+            .collect::<Vec<_>>()
     };
     assert_eq!(listed_by(&second).await, [3, 4]);
 
@@ -1104,14 +1286,14 @@ async fn after_a_switch_over_the_old_front_end_is_offline_until_it_knows_the_new
 
     promote(&mirror, Some(&source)).await.unwrap();
     clock.sleep(SECOND * 12).await;
-    assert_eq!(old.online_period(), None);
+    assert_eq!(old.follower().online_period(), None);
 
     let _new = front_end(&copy, 2).await;
     let mut back = MirrorCopier::begin(&mirror, &source, false).await.unwrap();
     let copying = async { while back.copy().await.is_ok() {} };
     clock.within(SECOND * 5, copying).await.unwrap_err();
     assert!(!old.is_offline());
-    assert_eq!(old.owner_of("t").1.port, 2);
+    assert_eq!(old.membership().owner_of("t").1.port, 2);
 }
 
 /// MIRROR-5. Regression: for eight seconds, consumers were told that there was nothing new.
@@ -1146,7 +1328,7 @@ async fn a_change_feed_with_too_many_partitions_by_default_is_refused() {
         crate::state::settings::CHANGES.to_owned(),
         "map:m".to_owned(),
     )];
-    let created = front.create_topic("feed", None, settings.into()).await;
+    let created = front.topics().create("feed", None, settings.into()).await;
     assert_eq!(created.unwrap_err().error, KafkaError::InvalidPartitions);
 }
 
@@ -1157,7 +1339,7 @@ async fn a_change_feed_of_an_internal_object_is_refused() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
     let source = format!("map:{}", milonga_objects::retention::SNAPSHOT_LOCK);
     let settings = [(crate::state::settings::CHANGES.to_owned(), source)];
-    let created = front.create_topic("feed", None, settings.into()).await;
+    let created = front.topics().create("feed", None, settings.into()).await;
     assert_eq!(created.unwrap_err().error, KafkaError::InvalidConfig);
 }
 
@@ -1167,7 +1349,10 @@ async fn the_partitions_of_all_topics_are_limited() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
     let create = async |name: u8, partitions| {
         let (name, settings) = (name.to_string(), BTreeMap::new());
-        front.create_topic(&name, Some(partitions), settings).await
+        front
+            .topics()
+            .create(&name, Some(partitions), settings)
+            .await
     };
     for name in 0..20 {
         create(name, 10_000).await.unwrap();

@@ -1,340 +1,208 @@
-//! Consumer groups.
+//! Requests about the members of consumer groups.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Answer, ClientRequest, answer_each, flatten, names_in};
-use crate::protocol::codec::{ByTopic, Malformed, Reader};
 use crate::protocol::error::KafkaError;
-use crate::service::frontend::Frontend;
-use crate::service::groups::MemberName;
-use crate::state::catalog::{
-    Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration, SavedMember,
+use crate::protocol::messages::groups::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest,
+    DescribeGroupsResponse, DescribedGroup, DescribedMember, HeartbeatRequest, HeartbeatResponse,
+    JoinGroupRequest, JoinGroupResponse, JoinedMember, LeaveGroupRequest, LeaveGroupResponse,
+    LeaveResult, ListGroupsRequest, ListGroupsResponse, ListedGroup, SyncGroupRequest,
+    SyncGroupResponse,
 };
-use crate::state::classic_group::JoinAnswer;
-use crate::state::transaction_table::Transactions;
+use crate::service::groups::MemberName;
+use crate::service::requests::context::RequestContext;
+use crate::state::catalog::{SavedGeneration, SavedMember};
+use crate::state::classic_group::GroupState;
 
-/// Kafka's value for authorized operations that are not reported.
-const OPERATIONS_OMITTED: i32 = i32::MIN;
-
-/// Reads the `group.instance.id` of a static member, in versions that have it.
-fn instance(body: &mut Reader, is_there: bool) -> Result<Option<String>, Malformed> {
-    if is_there {
-        body.nullable_string()
-    } else {
-        Ok(None)
+pub(super) async fn join(
+    context: RequestContext<'_>,
+    request: JoinGroupRequest,
+) -> JoinGroupResponse {
+    let member = SavedMember {
+        id: request.member_id,
+        instance: request.group_instance_id,
+        client: context.client_id.to_owned(),
+        host: context.host.to_owned(),
+        session_ms: u32::try_from(request.session_timeout_ms).unwrap_or_default(),
+        rebalance_ms: u32::try_from(request.rebalance_timeout_ms).unwrap_or_default(),
+        protocols: request
+            .protocols
+            .into_iter()
+            .map(|it| (it.name, it.metadata))
+            .collect(),
+        assignment: Bytes::new(),
+    };
+    let requires_id = request.requires_member_id.holds();
+    let (member_id, joined) = context
+        .services
+        .groups
+        .join(
+            &request.group_id,
+            member,
+            request.protocol_type,
+            requires_id,
+        )
+        .await;
+    let Ok(joined) = joined else {
+        return JoinGroupResponse {
+            error_code: KafkaError::group_code_of(&joined),
+            member_id,
+            ..Default::default()
+        };
+    };
+    let describe = |(member_id, group_instance_id, metadata)| JoinedMember {
+        member_id,
+        group_instance_id,
+        metadata,
+    };
+    JoinGroupResponse {
+        generation_id: joined.generation,
+        protocol_name: joined.protocol,
+        leader: joined.leader,
+        member_id,
+        members: joined.members.into_iter().map(describe).collect(),
+        ..Default::default()
     }
 }
 
-/// The member that sends a request.
-fn member(body: &mut Reader, has_instance: bool) -> Result<MemberName, Malformed> {
-    Ok(MemberName {
-        group: body.string()?,
-        generation: body.i32()?,
-        member: body.string()?,
-        instance: instance(body, has_instance)?,
-    })
+pub(super) async fn sync(
+    context: RequestContext<'_>,
+    request: SyncGroupRequest,
+) -> SyncGroupResponse {
+    let member = MemberName {
+        group: request.group_id,
+        member: request.member_id,
+        generation: request.generation_id,
+        instance: request.group_instance_id,
+    };
+    let assignments = request
+        .assignments
+        .into_iter()
+        .map(|it| (it.member_id, it.assignment))
+        .collect();
+    let assigned = context.services.groups.sync(member, assignments).await;
+    SyncGroupResponse {
+        error_code: KafkaError::group_code_of(&assigned),
+        assignment: assigned.unwrap_or_default(),
+        ..Default::default()
+    }
 }
 
-impl Frontend {
-    pub(super) fn find_coordinator(&self, request: &mut ClientRequest<'_>) -> Answer {
-        // Any front end serves any transaction: this only spreads them.
-        let name = request.body.string()?;
-        if request.version >= 1 {
-            let _kind = request.body.i8()?;
-        }
-        let mut response = request.throttled(1);
-        response.i16(0);
-        if request.version >= 1 {
-            response.nullable_string(None);
-        }
-        let (id, address) = self.coordinator(&name);
-        response.i32(id);
-        response.string(&address.host);
-        response.i32(address.port.into());
-        Ok(response)
+pub(super) async fn heartbeat(
+    context: RequestContext<'_>,
+    request: HeartbeatRequest,
+) -> HeartbeatResponse {
+    let member = MemberName {
+        group: request.group_id,
+        member: request.member_id,
+        generation: request.generation_id,
+        instance: request.group_instance_id,
+    };
+    let alive = context.services.groups.heartbeat(member).await;
+    HeartbeatResponse {
+        error_code: KafkaError::group_code_of(&alive),
+        ..Default::default()
     }
+}
 
-    pub(super) async fn join(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let (version, body) = (request.version, &mut request.body);
-        let (group, session_ms, rebalance_ms) = (body.string()?, body.i32()?, body.i32()?);
-        let (id, instance) = (body.string()?, instance(body, version >= 5)?);
-        let protocol_type = body.string()?;
-        let protocols = body.array(|body| Ok((body.string()?, body.bytes()?)))?;
-        let member = SavedMember {
-            id,
-            instance,
-            client: request.client.clone(),
-            host: request.host.to_owned(),
-            session_ms: u32::try_from(session_ms).unwrap_or_default(),
-            rebalance_ms: u32::try_from(rebalance_ms).unwrap_or_default(),
-            protocols,
-            assignment: Bytes::new(),
+pub(super) async fn leave(
+    context: RequestContext<'_>,
+    request: LeaveGroupRequest,
+) -> LeaveGroupResponse {
+    let groups = &context.services.groups;
+    if request.names_one_member.holds() {
+        let left = groups
+            .leave(&request.group_id, &[(request.member_id, None)])
+            .await;
+        return LeaveGroupResponse {
+            error_code: KafkaError::group_code_of(&left.and_then(|each| each[0])),
+            ..Default::default()
         };
-        let joined = self.join_group(&group, member, protocol_type, version >= 4);
-        let (member, joined) = joined.await;
+    }
+    let members: Vec<_> = request
+        .members
+        .into_iter()
+        .map(|it| (it.member_id, it.group_instance_id))
+        .collect();
+    let left = groups.leave(&request.group_id, &members).await;
+    let result = |((member_id, group_instance_id), left)| LeaveResult {
+        member_id,
+        group_instance_id,
+        error_code: KafkaError::code_of(&left),
+    };
+    LeaveGroupResponse {
+        error_code: KafkaError::group_code_of(&left),
+        members: members
+            .into_iter()
+            .zip(left.unwrap_or_default())
+            .map(result)
+            .collect(),
+        ..Default::default()
+    }
+}
 
-        let mut response = request.throttled(2);
-        response.i16(KafkaError::group_code_of(&joined));
-        let joined = joined.unwrap_or_else(|_| JoinAnswer {
-            generation: -1,
-            ..JoinAnswer::default()
+pub(super) async fn describe(
+    context: RequestContext<'_>,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
+    let mut response = DescribeGroupsResponse::default();
+    for group_id in BTreeSet::from_iter(request.groups) {
+        let found = context.services.groups.describe(&group_id).await;
+        let error_code = KafkaError::group_code_of(&found);
+        let (group, state) = found.unwrap_or((SavedGeneration::default(), GroupState::Dead));
+        let members = group.members.into_iter().map(|member| DescribedMember {
+            metadata: member.metadata(&group.protocol),
+            member_id: member.id,
+            group_instance_id: member.instance,
+            client_id: member.client,
+            client_host: member.host,
+            assignment: member.assignment,
         });
-        response.i32(joined.generation);
-        response.string(&joined.protocol);
-        response.string(&joined.leader);
-        response.string(&member);
-        response.array(joined.members, |response, (member, instance, metadata)| {
-            response.string(&member);
-            if version >= 5 {
-                response.nullable_string(instance.as_deref());
-            }
-            response.bytes(&metadata);
+        response.groups.push(DescribedGroup {
+            error_code,
+            group_id,
+            group_state: state.name().to_owned(),
+            members: members.collect(),
+            protocol_type: group.protocol_type,
+            protocol_name: group.protocol,
+            ..Default::default()
         });
-        Ok(response)
     }
+    response
+}
 
-    pub(super) async fn sync(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let body = &mut request.body;
-        let member = member(body, request.version >= 3)?;
-        let assignments = body.array(|body| Ok((body.string()?, body.bytes()?)))?;
-        let assigned = self.sync_group(member, assignments).await;
-        let mut response = request.throttled(1);
-        response.i16(KafkaError::group_code_of(&assigned));
-        response.bytes(&assigned.unwrap_or_default());
-        Ok(response)
+/// Lists the groups that this front end coordinates: tools ask all of them.
+pub(super) async fn list(context: RequestContext<'_>, _: ListGroupsRequest) -> ListGroupsResponse {
+    let groups = context.services.groups.list().await;
+    let describe = |(group_id, protocol_type)| ListedGroup {
+        group_id,
+        protocol_type,
+    };
+    ListGroupsResponse {
+        error_code: KafkaError::group_code_of(&groups),
+        groups: groups.into_iter().flatten().map(describe).collect(),
+        ..Default::default()
     }
+}
 
-    pub(super) async fn handle_heartbeat(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let member = member(&mut request.body, request.version >= 3)?;
-        let alive = self.heartbeat(member).await;
-        let mut response = request.throttled(1);
-        response.i16(KafkaError::group_code_of(&alive));
-        Ok(response)
-    }
-
-    pub(super) async fn leave(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let (is_list, body) = (request.version >= 3, &mut request.body);
-        let group = body.string()?;
-        let member = |body: &mut Reader| Ok((body.string()?, instance(body, is_list)?));
-        let members = if is_list {
-            body.array(member)?
-        } else {
-            vec![member(body)?]
-        };
-        let left = self.leave_group(&group, &members).await;
-        let mut response = request.throttled(1);
-        if !is_list {
-            response.i16(KafkaError::group_code_of(&left.and_then(|left| left[0])));
-            return Ok(response);
-        }
-        response.i16(KafkaError::group_code_of(&left));
-        let each = members.iter().zip(left.unwrap_or_default());
-        response.array(each, |response, ((id, instance), left)| {
-            response.string(id);
-            response.nullable_string(instance.as_deref());
-            response.i16(KafkaError::code_of(&left));
+pub(super) async fn delete(
+    context: RequestContext<'_>,
+    request: DeleteGroupsRequest,
+) -> DeleteGroupsResponse {
+    let mut response = DeleteGroupsResponse::default();
+    for group_id in request.groups {
+        let deleted = context
+            .services
+            .groups
+            .delete(context.access, &group_id)
+            .await;
+        response.results.push(DeletedGroup {
+            group_id,
+            error_code: KafkaError::group_code_of(&deleted),
         });
-        Ok(response)
     }
-
-    pub(super) async fn commit(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let (version, body) = (request.version, &mut request.body);
-        let member = member(body, version >= 7)?;
-        if (2..=4).contains(&version) {
-            let _kept_ms = body.i64()?;
-        }
-        let topics = body.topics(|body| {
-            let offset = body.i64()?;
-            // Sarama sends this version by default.
-            if version == 1 {
-                let _time_ms = body.i64()?;
-            }
-            if version >= 6 {
-                let _leader_epoch = body.i32()?;
-            }
-            let metadata = body.nullable_string()?.unwrap_or_default();
-            Ok(CommittedOffset { offset, metadata })
-        })?;
-        let commit = |offsets| self.commit_offsets(member, offsets);
-        let results = self.commit_known(topics, commit).await;
-        let mut response = request.throttled(3);
-        response.topics(&results, |response, result| {
-            response.i16(KafkaError::group_code_of(result));
-        });
-        Ok(response)
-    }
-
-    /// Passes the offsets of partitions that exist to `commit`, and refuses the others.
-    pub(super) async fn commit_known<F: Future<Output = Result<(), KafkaError>>>(
-        &self,
-        topics: ByTopic<CommittedOffset>,
-        commit: impl FnOnce(Vec<(PartitionName, CommittedOffset)>) -> F,
-    ) -> ByTopic<Result<(), KafkaError>> {
-        let mut all = flatten(&topics);
-        let unknown = self.find_unknown(all.iter().map(|(name, _)| name.clone()).collect());
-        let unknown = unknown.await;
-        all.retain(|(name, _)| !unknown.contains(name));
-        let committed = commit(all).await;
-        let result = |name, _| {
-            let is_unknown = unknown.contains(&name);
-            ready(if is_unknown {
-                Err(KafkaError::UnknownTopic)
-            } else {
-                committed
-            })
-        };
-        answer_each(topics, result).await
-    }
-
-    /// Returns the partitions among `names` that do not exist.
-    async fn find_unknown(&self, names: BTreeSet<PartitionName>) -> BTreeSet<PartitionName> {
-        let find = |catalog: &Catalog| {
-            let unknown = names.iter().filter(|(topic, partition)| {
-                let topic = catalog.topics.get(topic);
-                topic.is_none_or(|topic| !(0..topic.partitions).contains(partition))
-            });
-            unknown.cloned().collect::<BTreeSet<_>>()
-        };
-        let unknown = self.read_stale(find);
-        if unknown.is_empty() {
-            return unknown;
-        }
-        // Another front end may have just created them.
-        self.read(find).await.unwrap_or_default()
-    }
-
-    pub(super) async fn fetch_offsets(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let (version, body) = (request.version, &mut request.body);
-        let group = body.string()?;
-        let asked = body.nullable_topics(|_| Ok(()))?;
-        let is_stable = version >= 7 && body.bool()?;
-        let read = |catalog: &Catalog| {
-            let group = catalog.groups.get(&group);
-            group.map(|group| group.offsets.clone()).unwrap_or_default()
-        };
-        // Offsets that an open transaction is about to change.
-        let changing = |all: &Transactions| -> BTreeSet<PartitionName> {
-            let changed = all.all().filter_map(|(_, entry)| entry.offsets.get(&group));
-            changed.flat_map(|it| it.keys().cloned()).collect()
-        };
-        let found = async {
-            let mut unstable = BTreeSet::new();
-            if is_stable {
-                // First: otherwise a commit between both reads would make the old offset look
-                // stable.
-                unstable = self.shared.transactions.read(changing).await?;
-            }
-            Ok((unstable, self.read(read).await?))
-        };
-        let found: Result<_, KafkaError> = found.await;
-        let error = KafkaError::offsets_code_of(&found);
-        let (unstable, offsets) = found.unwrap_or_default();
-        // Each topic and partition once: sarama keeps only the last entry of a topic.
-        let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
-        let all = offsets.keys().filter(|_| asked.is_none());
-        let all = all.map(|(topic, partition)| (topic.as_str(), *partition));
-        for (topic, partition) in all.chain(names_in(asked.iter().flatten())) {
-            wanted.entry(topic).or_default().insert(partition);
-        }
-        let mut response = request.throttled(3);
-        response.array(&wanted, |response, (topic, partitions)| {
-            response.string(topic);
-            response.array(partitions, |response, partition| {
-                let name = ((*topic).to_owned(), *partition);
-                let found = offsets.get(&name);
-                response.i32(*partition);
-                response.i64(found.map_or(-1, |found| found.offset));
-                if version >= 5 {
-                    response.i32(-1);
-                }
-                response.nullable_string(Some(found.map_or("", |found| &found.metadata)));
-                response.i16(if unstable.contains(&name) {
-                    KafkaError::UnstableOffset.code()
-                } else {
-                    error
-                });
-                response.end();
-            });
-            response.end();
-        });
-        if version >= 2 {
-            response.i16(error);
-        }
-        response.end();
-        Ok(response)
-    }
-
-    pub(super) async fn describe_groups(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let version = request.version;
-        let names = request.body.array(Reader::string)?;
-        let names: BTreeSet<String> = names.into_iter().collect();
-        let mut response = request.throttled(1);
-        response.count(names.len());
-        for name in names {
-            let found = self.describe_group(&name).await;
-            response.i16(KafkaError::group_code_of(&found));
-            response.string(&name);
-            let (group, state) = found.unwrap_or((SavedGeneration::default(), "Dead"));
-            response.string(state);
-            response.string(&group.protocol_type);
-            response.string(&group.protocol);
-            response.array(&group.members, |response, member| {
-                response.string(&member.id);
-                if version >= 4 {
-                    response.nullable_string(member.instance.as_deref());
-                }
-                response.string(&member.client);
-                response.string(&member.host);
-                response.bytes(&member.metadata(&group.protocol));
-                response.bytes(&member.assignment);
-            });
-            if version >= 3 {
-                response.i32(OPERATIONS_OMITTED);
-            }
-        }
-        Ok(response)
-    }
-
-    /// Lists the groups that this front end coordinates: tools ask all of them.
-    pub(super) async fn list_groups(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let groups = self.read(|catalog| {
-            let groups = catalog.groups.iter();
-            groups
-                .map(|(name, group)| (name.clone(), group.generation.protocol_type.clone()))
-                .collect::<Vec<_>>()
-        });
-        let groups = groups.await;
-        let mut response = request.throttled(1);
-        response.i16(KafkaError::group_code_of(&groups));
-        let mut groups = groups.unwrap_or_default();
-        groups.retain(|(name, _)| self.coordinator(name).0 == self.broker_id());
-        response.array(groups, |response, (name, protocol_type)| {
-            response.string(&name);
-            response.string(&protocol_type);
-        });
-        Ok(response)
-    }
-
-    pub(super) async fn delete_groups(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let names = request.body.array(Reader::string)?;
-        let mut response = request.throttled(0);
-        response.count(names.len());
-        for group in names {
-            response.string(&group);
-            let deleted = if self.may_manage() {
-                self.change(&CatalogUpdate::DeleteGroup {
-                    group,
-                    unchanged_since: None,
-                })
-                .await
-            } else {
-                Err(KafkaError::GroupForbidden)
-            };
-            response.i16(KafkaError::group_code_of(&deleted));
-        }
-        Ok(response)
-    }
+    response
 }

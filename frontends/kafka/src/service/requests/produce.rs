@@ -6,14 +6,19 @@ use bytes::Bytes;
 use milonga_host::BoxFuture;
 use tokio::sync::oneshot;
 
-use super::{ClientRequest, answer_each, names_in};
 use crate::protocol::batch::{BatchHeader, BatchRules};
-use crate::protocol::codec::{ByTopic, Malformed, Reader, Writer};
 use crate::protocol::error::KafkaError;
-use crate::service::frontend::Frontend;
+use crate::protocol::messages::records::{
+    ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition,
+};
+use crate::protocol::request::{RequestHeader, ResponseFrame};
+use crate::service::access::Access;
 use crate::service::metrics::count_request;
-use crate::service::partition_handle::PartitionHandle;
-use crate::state::catalog::{PartitionName, Topic};
+use crate::service::partition_handle::{AppendResult, PartitionHandle};
+use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
+use crate::service::requests::context::RequestContext;
+use crate::service::services::Services;
+use crate::state::catalog::{PartitionName, TopicEntry};
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 use crate::state::retries::ConnectionSequences;
@@ -23,10 +28,7 @@ use crate::state::settings::{CHANGES, batch_limits, replicas_min};
 type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaError>;
 /// The response to a write. With `acks=0` there is none, and an error must end the connection: that
 /// is all that the client can notice.
-pub(crate) type WriteAnswer = Result<Option<(i32, Bytes)>, KafkaError>;
-
-/// The value of `acks` that asks for all replicas.
-const ACKS_ALL: i16 = -1;
+pub(crate) type WriteAnswer = Result<Option<ResponseFrame>, KafkaError>;
 
 /// The fields of a request that apply to all its batches.
 #[derive(Clone, Copy)]
@@ -36,72 +38,103 @@ struct WriteOptions {
     is_transactional: bool,
 }
 
-impl Frontend {
-    /// Queues the batches of a request. The answer comes once they are written.
-    pub(crate) async fn produce(
-        &self,
-        request: &mut ClientRequest<'_>,
-        sequences: &mut ConnectionSequences,
-        wait: Duration,
-    ) -> Result<BoxFuture<'static, WriteAnswer>, Malformed> {
-        let body = &mut request.body;
-        let transaction = body.nullable_string()?;
-        let acks = body.i16()?;
-        let timeout_ms = u64::try_from(body.i32()?).unwrap_or_default();
-        let timeout = Duration::from_millis(timeout_ms);
-        let topics = body.topics(Reader::bytes)?;
-        let allowed = topics.iter().filter(|(topic, _)| self.may_write(topic));
-        let closed = self.list_partitions_to_open(names_in(allowed));
-        self.open_partitions(closed.into_iter()).await;
-        let options = WriteOptions {
-            acks,
-            timeout,
-            is_transactional: transaction.is_some(),
+/// Queues the batches of a request. The answer comes once they are written, and asks the client to
+/// pause for `throttle`.
+pub(crate) async fn produce(
+    context: RequestContext<'_>,
+    header: RequestHeader,
+    request: ProduceRequest,
+    sequences: &mut ConnectionSequences,
+    throttle: Duration,
+) -> BoxFuture<'static, WriteAnswer> {
+    let RequestContext {
+        services, access, ..
+    } = context;
+    let closed = services.partitions.list_to_open(
+        request
+            .topics
+            .iter()
+            .filter(|topic| access.may_write(&topic.name))
+            .flat_map(|topic| {
+                topic
+                    .partitions
+                    .iter()
+                    .map(|it| (topic.name.as_str(), it.partition))
+            }),
+    );
+    services.partitions.open_all(closed.into_iter()).await;
+    let options = WriteOptions {
+        acks: request.acks,
+        timeout: Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()),
+        is_transactional: request.transactional_id.is_some(),
+    };
+    let enqueue = |topic: &str, ProducePartition { partition, records }| {
+        let name = (topic.to_owned(), partition);
+        let order = sequences.note(&name, &records);
+        async move {
+            (
+                partition,
+                write(services, access, name, records, order, options).await,
+            )
+        }
+    };
+    let queued = answer_each(request.topics, enqueue).await;
+    let knows_storage_errors = request.knows_storage_errors.holds();
+    let clock = services.namespace.clock().clone();
+    let began = clock.now();
+    Box::pin(async move {
+        let offsets = answer_each(queued, |_, pending| await_offset(pending)).await;
+        count_request(header.api, clock.now().since(began));
+        if options.acks == 0 {
+            let error = entries_in(&offsets).find_map(|(_, (_, offset))| offset.err());
+            return error.map_or(Ok(None), Err);
+        }
+        let response = ProduceResponse {
+            topics: map_each(offsets, |_, (partition, offset)| ProducedPartition {
+                partition,
+                error_code: KafkaError::produce_code_of(&offset, knows_storage_errors),
+                base_offset: offset.map_or(-1, u64::cast_signed),
+                ..Default::default()
+            }),
+            throttle_time_ms: i32::try_from(throttle.as_millis()).unwrap_or(i32::MAX),
         };
-        let write = |name, batch: Bytes| {
-            let order = sequences.note(&name, &batch);
-            self.write(name, batch, order, options)
-        };
-        let written = answer_each(topics, write).await;
-        let (version, correlation) = (request.version, request.correlation);
-        let clock = self.log().host().clock.clone();
-        let began = clock.now();
-        Ok(Box::pin(async move {
-            let offsets = answer_each(written, |_, offset: PendingOffset| async move {
-                // A write that was cut off may have taken place.
-                offset?.await.unwrap_or(Err(KafkaError::TimedOut))
-            });
-            let offsets = offsets.await;
-            count_request("Produce".to_owned(), clock.now().since(began));
-            if acks != 0 {
-                return Ok(Some((correlation, respond(version, &offsets, wait))));
-            }
-            let mut all = offsets.iter().flat_map(|(_, partitions)| partitions);
-            all.find_map(|(_, offset)| offset.err())
-                .map_or(Ok(None), Err)
-        }))
-    }
+        Ok(Some(header.respond::<ProduceRequest>(&response)))
+    })
+}
 
-    async fn write(
-        &self,
-        (topic, partition): PartitionName,
-        batch: Bytes,
-        order: SendOrder,
-        options: WriteOptions,
-    ) -> PendingOffset {
-        if !(ACKS_ALL..=1).contains(&options.acks) {
-            return Err(KafkaError::InvalidAcks);
-        }
-        if !self.may_write(&topic) {
-            return Err(KafkaError::TopicForbidden);
-        }
-        if self.is_offline() {
-            return Err(KafkaError::NotWritten);
-        }
-        // First, since this may bring the topic into this copy of the catalogue.
-        let partition = self.partition(&topic, partition).await?;
-        let log_replicas = self.log_replicas().await?;
-        let limits = self.topic(&topic, |Topic { settings, .. }| {
+async fn await_offset((partition, pending): (i32, PendingOffset)) -> (i32, AppendResult) {
+    let offset = match pending {
+        // A write that was cut off may have taken place.
+        Ok(answer) => answer.await.unwrap_or(Err(KafkaError::TimedOut)),
+        Err(refusal) => Err(refusal),
+    };
+    (partition, offset)
+}
+
+/// Checks a batch, and queues it.
+async fn write(
+    services: &Services,
+    access: &Access,
+    (topic, partition): PartitionName,
+    batch: Bytes,
+    order: SendOrder,
+    options: WriteOptions,
+) -> PendingOffset {
+    if !(ACKS_ALL..=1).contains(&options.acks) {
+        return Err(KafkaError::InvalidAcks);
+    }
+    if !access.may_write(&topic) {
+        return Err(KafkaError::TopicForbidden);
+    }
+    if services.membership.is_offline() {
+        return Err(KafkaError::NotWritten);
+    }
+    // First, since this may bring the topic into this copy of the catalogue.
+    let partition = services.partitions.open(&topic, partition).await?;
+    let log_replicas = services.namespace.log_replicas().await?;
+    let limits = services
+        .namespace
+        .topic(&topic, |TopicEntry { settings, .. }| {
             // A change feed accepts no other records.
             if settings.contains_key(CHANGES) {
                 return Err(KafkaError::TopicForbidden);
@@ -111,18 +144,19 @@ impl Frontend {
             }
             Ok(batch_limits(settings))
         });
-        let rules = BatchRules {
-            allows_transaction: options.is_transactional,
-            limits: limits.ok_or(KafkaError::UnknownTopic)??,
-            now_ms: self.log().host().clock.wall_ms().cast_signed(),
-        };
-        if rules.decompresses(&batch) {
-            tokio::task::yield_now().await;
-        }
-        match rules.prepare(&batch) {
-            Ok(batch) => self.append(&partition, batch, order, options.timeout),
-            Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
-        }
+    let rules = BatchRules {
+        allows_transaction: options.is_transactional,
+        limits: limits.ok_or(KafkaError::UnknownTopic)??,
+        now_ms: services.namespace.clock().wall_ms().cast_signed(),
+    };
+    if rules.decompresses(&batch) {
+        tokio::task::yield_now().await;
+    }
+    match rules.prepare(&batch) {
+        Ok(batch) => services
+            .partitions
+            .append(&partition, batch, order, options.timeout),
+        Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
     }
 }
 
@@ -148,21 +182,4 @@ async fn refuse_unless_stored(
     let (answer, answered) = oneshot::channel();
     let _ = answer.send(Ok(offset));
     Ok(answered)
-}
-
-fn respond(version: i16, offsets: &ByTopic<Result<u64, KafkaError>>, wait: Duration) -> Bytes {
-    let mut response = Writer::default();
-    response.topics(offsets, |response, offset| {
-        response.i16(KafkaError::produce_code_of(offset, version));
-        response.i64(offset.map_or(-1, u64::cast_signed));
-        // Records keep the times of their producers.
-        response.i64(-1);
-        if version >= 5 {
-            // The log start offset is not reported.
-            response.i64(-1);
-        }
-    });
-    // Throttle time: clients that support it send nothing meanwhile.
-    response.i32(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX));
-    response.finish()
 }

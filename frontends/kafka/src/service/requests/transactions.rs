@@ -1,117 +1,103 @@
-//! Idempotent producers, and their transactions.
+//! Requests of idempotent producers, and of their transactions.
 
-use super::{Answer, ApiKey, ClientRequest, names_in};
-use crate::protocol::codec::{Malformed, Reader};
 use crate::protocol::error::KafkaError;
-use crate::service::frontend::Frontend;
-use crate::service::groups::MemberName;
-use crate::state::catalog::CommittedOffset;
+use crate::protocol::messages::offsets::PartitionResult;
+use crate::protocol::messages::transactions::{
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
+    InitProducerIdResponse,
+};
+use crate::service::requests::by_topic::{entries_in, map_each};
+use crate::service::requests::context::RequestContext;
 use crate::state::transaction_table::ProducerName;
 
-fn producer(body: &mut Reader) -> Result<ProducerName, Malformed> {
-    Ok(ProducerName {
-        id: body.i64()?,
-        epoch: body.i16()?,
-    })
+/// Assigns a producer id and epoch.
+pub(super) async fn init_producer(
+    context: RequestContext<'_>,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let transactions = &context.services.transactions;
+    let before = (request.producer_id >= 0).then_some(ProducerName {
+        id: request.producer_id,
+        epoch: request.producer_epoch,
+    });
+    let timeout_ms = request.transaction_timeout_ms;
+    let producer = match &request.transactional_id {
+        Some(id) => {
+            transactions
+                .begin_producer(context.access, id, timeout_ms, before)
+                .await
+        }
+        None => Ok(ProducerName::first(transactions.fresh_producer_id())),
+    };
+    InitProducerIdResponse {
+        error_code: KafkaError::group_code_of(&producer),
+        producer_id: producer.map_or(-1, |it| it.id),
+        producer_epoch: producer.map_or(-1, |it| it.epoch),
+        ..Default::default()
+    }
 }
 
-impl Frontend {
-    /// Assigns a producer id and epoch.
-    pub(super) async fn init_producer(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let body = &mut request.body;
-        let (transaction, timeout_ms) = (body.nullable_string()?, body.i32()?);
-        let before = if request.version >= 3 {
-            Some(producer(body)?).filter(|before| before.id >= 0)
-        } else {
-            None
-        };
-        let producer = match transaction {
-            Some(id) => self.begin_producer(&id, timeout_ms, before).await,
-            // Random, so that no two front ends assign the same id.
-            None => Ok(ProducerName {
-                id: (self.log().host().random.next() >> 1).cast_signed(),
-                epoch: 0,
-            }),
-        };
-        let mut response = request.throttled(0);
-        response.i16(KafkaError::group_code_of(&producer));
-        let producer = producer.unwrap_or(ProducerName { id: -1, epoch: -1 });
-        response.i64(producer.id);
-        response.i16(producer.epoch);
-        response.end();
-        Ok(response)
+pub(super) async fn add_partitions(
+    context: RequestContext<'_>,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    let producer = ProducerName {
+        id: request.producer_id,
+        epoch: request.producer_epoch,
+    };
+    let names = entries_in(&request.topics)
+        .map(|(topic, number)| (topic.to_owned(), *number))
+        .collect();
+    let added = context
+        .services
+        .transactions
+        .add_partitions(context.access, &request.transactional_id, producer, names)
+        .await;
+    let error_code = KafkaError::group_code_of(&added);
+    AddPartitionsToTxnResponse {
+        topics: map_each(request.topics, |_, partition| PartitionResult {
+            partition,
+            error_code,
+        }),
+        ..Default::default()
     }
+}
 
-    pub(super) async fn add_partitions_to_transaction(
-        &self,
-        request: &mut ClientRequest<'_>,
-    ) -> Answer {
-        let body = &mut request.body;
-        let (id, producer) = (body.string()?, producer(body)?);
-        let topics = body.topics(|_| Ok(()))?;
-        let names = names_in(&topics).map(|(topic, number)| (topic.to_owned(), number));
-        let added = self.add_partitions(&id, producer, names.collect()).await;
-        let mut response = request.throttled(0);
-        response.topics(&topics, |response, ()| {
-            response.i16(KafkaError::group_code_of(&added));
-        });
-        Ok(response)
+/// Adds a group to a transaction. Its offsets follow in a `TxnOffsetCommit`.
+pub(super) async fn add_group(
+    context: RequestContext<'_>,
+    request: AddOffsetsToTxnRequest,
+) -> AddOffsetsToTxnResponse {
+    let transactions = &context.services.transactions;
+    let arrival = transactions.arrival();
+    let producer = ProducerName {
+        id: request.producer_id,
+        epoch: request.producer_epoch,
+    };
+    let id = &request.transactional_id;
+    let added = transactions
+        .add_offsets(arrival, id, producer, request.group_id, vec![])
+        .await;
+    AddOffsetsToTxnResponse {
+        error_code: KafkaError::group_code_of(&added),
+        ..Default::default()
     }
+}
 
-    /// Serves `AddOffsetsToTxn`, which names a group, and `TxnOffsetCommit`, which adds its
-    /// offsets.
-    pub(super) async fn add_offsets_to_transaction(
-        &self,
-        request: &mut ClientRequest<'_>,
-    ) -> Answer {
-        let (arrival, body) = (self.arrival(), &mut request.body);
-        let id = body.string()?;
-        if request.api == ApiKey::AddOffsetsToTxn {
-            let (producer, group) = (producer(body)?, body.string()?);
-            let added = self
-                .add_offsets(arrival, &id, producer, group, vec![])
-                .await;
-            let mut response = request.throttled(0);
-            response.i16(KafkaError::group_code_of(&added));
-            return Ok(response);
-        }
-        let (group, producer) = (body.string()?, producer(body)?);
-        let version = request.version;
-        let (mut generation, mut member, mut instance) = (-1, String::new(), None);
-        if version >= 3 {
-            (generation, member) = (body.i32()?, body.string()?);
-            instance = body.nullable_string()?;
-        }
-        let topics = body.topics(|body| {
-            let offset = body.i64()?;
-            if version >= 2 {
-                let _leader_epoch = body.i32()?;
-            }
-            let metadata = body.nullable_string()?.unwrap_or_default();
-            Ok(CommittedOffset { offset, metadata })
-        })?;
-        let name = MemberName {
-            group,
-            member,
-            generation,
-            instance,
-        };
-        let add = |offsets| self.add_member_offsets(arrival, &id, producer, name, offsets);
-        let results = self.commit_known(topics, add).await;
-        let mut response = request.throttled(0);
-        response.topics(&results, |response, result| {
-            response.i16(KafkaError::group_code_of(result));
-        });
-        response.end();
-        Ok(response)
-    }
-
-    pub(super) async fn handle_end_txn(&self, request: &mut ClientRequest<'_>) -> Answer {
-        let body = &mut request.body;
-        let (id, producer, committed) = (body.string()?, producer(body)?, body.bool()?);
-        let ended = self.end_transaction(&id, producer, committed).await;
-        let mut response = request.throttled(0);
-        response.i16(KafkaError::group_code_of(&ended));
-        Ok(response)
+pub(super) async fn end(context: RequestContext<'_>, request: EndTxnRequest) -> EndTxnResponse {
+    let producer = ProducerName {
+        id: request.producer_id,
+        epoch: request.producer_epoch,
+    };
+    let id = &request.transactional_id;
+    let ended = context
+        .services
+        .transactions
+        .end(context.access, id, producer, request.committed)
+        .await;
+    EndTxnResponse {
+        error_code: KafkaError::group_code_of(&ended),
+        ..Default::default()
     }
 }

@@ -8,14 +8,14 @@ use crate::protocol::codec::Writer;
 const SECOND: Duration = Duration::from_secs(1);
 
 struct Rig {
-    group: Group,
+    group: ClassicGroup,
     now: Moment,
 }
 
 impl Rig {
     fn new() -> Self {
         let now = Clock::simulated(0, 0).now();
-        let group = Group::restored(SavedGeneration::default(), now);
+        let group = ClassicGroup::restored(SavedGeneration::default(), now);
         Self { group, now }
     }
 
@@ -53,7 +53,7 @@ impl Rig {
 
     /// Saves and spreads assignments: each member gets its own id.
     fn assign(&mut self, generation: i32) {
-        let leader = self.group.leader.clone();
+        let leader = self.group.leader.clone().unwrap();
         let ids = self.group.members.keys();
         let assignments = ids.map(|id| (id.clone(), Bytes::from(id.clone())));
         let assignments = assignments.collect();
@@ -104,7 +104,7 @@ async fn members_come_together_and_get_their_assignments() {
     assert_eq!(rig.group.assignment("b", 1), None);
     rig.assign(1);
     assert_eq!(rig.group.assignment("b", 1), Some(Ok("b".into())));
-    assert_eq!(rig.group.state(), "Stable");
+    assert_eq!(rig.group.state(), GroupState::Stable);
 }
 
 /// A member that joins or leaves makes all others join again.
@@ -145,7 +145,7 @@ async fn silent_members_are_removed_and_an_empty_group_is_saved() {
     assert_eq!(rig.heartbeat("a", 1), Err(KafkaError::RebalanceInProgress));
     assert_eq!(rig.group.take_unsaved(), None);
     rig.pass(SECOND * 10);
-    assert_eq!(rig.group.state(), "Empty");
+    assert_eq!(rig.group.state(), GroupState::Empty);
     let saved = rig.group.take_unsaved().unwrap();
     assert_eq!((saved.number, saved.members.len()), (2, 0));
     assert_eq!(rig.group.take_unsaved(), None);
@@ -218,7 +218,7 @@ async fn a_restart_rebalances_only_for_other_topics_and_an_admin_removes_the_mem
         (leave("b"), leave("")),
         (Err(KafkaError::FencedInstance), Ok(()))
     );
-    assert_eq!(rig.group.state(), "Empty");
+    assert_eq!(rig.group.state(), GroupState::Empty);
 }
 
 /// The leader knows only the member that was there before.
@@ -261,11 +261,11 @@ async fn a_saved_group_goes_on_elsewhere() {
     let mut rig = Rig::pair();
     let saved = rig.group.describe();
     rig.pass(SECOND * 5);
-    rig.group = Group::restored(saved, rig.now);
+    rig.group = ClassicGroup::restored(saved, rig.now);
     assert_eq!(rig.heartbeat("b", 1), Ok(()));
     assert_eq!(rig.group.assignment("b", 1), Some(Ok("b".into())));
     rig.pass(SECOND * 9);
-    assert_eq!(rig.group.state(), "Stable");
+    assert_eq!(rig.group.state(), GroupState::Stable);
 }
 
 /// Regression: its heartbeats kept the others waiting without end.

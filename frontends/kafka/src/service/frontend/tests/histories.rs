@@ -10,13 +10,14 @@ use milonga_host::{Clock, Moment, Random};
 use milonga_wire::Role;
 use miniature::{Cluster, Fault};
 
+use super::ANYONE;
 use crate::protocol::batch::tests::{batch, transactional, values};
 use crate::protocol::error::KafkaError;
-use crate::service::frontend::{Frontend, FrontendOptions};
 use crate::state::catalog::BrokerAddress;
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 use crate::state::transaction_table::ProducerName;
+use crate::{Frontend, FrontendOptions};
 
 /// One message in so many is lost.
 const LOST_ONE_IN: u64 = 300;
@@ -81,9 +82,12 @@ impl Run {
 
     async fn write(&self, partition: i32, batch: &Bytes) -> Result<u64, KafkaError> {
         let front = self.any_front_end().await;
-        let partition = front.partition("t", partition).await?;
+        let partition = front.partitions().open("t", partition).await?;
         // These producers have one batch on its way at a time.
-        let written = front.append(&partition, batch.clone(), SendOrder::Oldest, TIMEOUT)?;
+        let written =
+            front
+                .partitions()
+                .append(&partition, batch.clone(), SendOrder::Oldest, TIMEOUT)?;
         written.await.unwrap_or(Err(KafkaError::TimedOut))
     }
 
@@ -119,7 +123,10 @@ impl Run {
             }
             let all = (0..PARTITIONS).map(|number| ("t".to_owned(), number));
             let front = self.any_front_end().await;
-            front.add_partitions(id, producer, all.collect()).await?;
+            front
+                .transactions()
+                .add_partitions(ANYONE, id, producer, all.collect())
+                .await?;
             let value = |number: i32| {
                 let ProducerName { id, epoch } = producer;
                 format!("{id}/{epoch}/{sequence}/{number}")
@@ -132,7 +139,10 @@ impl Run {
             }
             let commits = self.random.below(3) > 0;
             let front = self.any_front_end().await;
-            front.end_transaction(id, producer, commits).await?;
+            front
+                .transactions()
+                .end(ANYONE, id, producer, commits)
+                .await?;
             self.known
                 .lock()
                 .transactions
@@ -144,7 +154,11 @@ impl Run {
     async fn produce_transactions(&self, id: &str) {
         while !self.is_over() {
             let front = self.any_front_end().await;
-            if let Ok(producer) = front.begin_producer(id, 60_000, None).await {
+            if let Ok(producer) = front
+                .transactions()
+                .begin_producer(ANYONE, id, 60_000, None)
+                .await
+            {
                 // The next producer ends what this one leaves open.
                 let _ = self.transact(id, producer).await;
             }
@@ -173,7 +187,7 @@ impl Run {
         front: &Frontend,
         number: i32,
     ) -> (BTreeMap<u64, String>, BTreeSet<String>) {
-        let partition = front.partition("t", number).await.unwrap();
+        let partition = front.partitions().open("t", number).await.unwrap();
         let found = partition.view.read(|partition: &Partition| {
             let (start, end) = partition.bounds();
             assert_eq!(
@@ -190,7 +204,7 @@ impl Run {
         let mut ignored = BTreeSet::new();
         aborted.sort_by_key(|(_, first)| *first);
         let mut aborted = aborted.into_iter().peekable();
-        for (place, batch) in front.stored_batches(&partition, found).await.unwrap() {
+        for (place, batch) in partition.stored_batches(found).await.unwrap() {
             assert_eq!(place.offset, next, "KAFKA-2");
             next += u64::from(place.records);
             while let Some((producer, _)) = aborted.next_if(|(_, first)| *first <= place.offset) {
@@ -215,7 +229,10 @@ impl Run {
         // Ends what the last producers have left open.
         let (one, other) = (self.open(7).await, self.open(8).await);
         for id in ["x", "y"] {
-            one.begin_producer(id, 60_000, None).await.unwrap();
+            one.transactions()
+                .begin_producer(ANYONE, id, 60_000, None)
+                .await
+                .unwrap();
         }
         let known = std::mem::take(&mut *self.known.lock());
         let (mut counting, mut partitions) = (BTreeSet::new(), vec![]);
@@ -274,7 +291,8 @@ async fn run(seed: u64, time: Duration) {
     }
     let front = run.any_front_end().await;
     front
-        .create_topic("t", None, BTreeMap::new())
+        .topics()
+        .create("t", None, BTreeMap::new())
         .await
         .unwrap();
     drop(front);

@@ -24,7 +24,10 @@ fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {
 }
 
 async fn begin_transaction(front: &Frontend, producer: ProducerName) {
-    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    let added =
+        front
+            .transactions()
+            .add_partitions(ANYONE, "p", producer, vec![("t".to_owned(), 0)]);
     added.await.unwrap();
 }
 
@@ -46,20 +49,33 @@ async fn a_late_end_of_a_transaction_leaves_the_next_one_open() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
     create(&slow, "t").await;
-    let producer = slow.begin_producer("p", 60_000, None).await.unwrap();
+    let producer = slow
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     begin_transaction(&slow, producer).await;
     let gate = hold_next_append(&cluster);
 
     let repeated = async {
         gate.arrived().await;
-        other.end_transaction("p", producer, false).await.unwrap();
+        other
+            .transactions()
+            .end(ANYONE, "p", producer, false)
+            .await
+            .unwrap();
         begin_transaction(&other, producer).await;
         gate.open();
     };
-    let (late, ()) = tokio::join!(biased; slow.end_transaction("p", producer, false), repeated);
+    let (late, ()) =
+        tokio::join!(biased; slow.transactions().end(ANYONE, "p", producer, false), repeated);
 
     assert_eq!(late, Err(KafkaError::NotCoordinator));
-    other.end_transaction("p", producer, true).await.unwrap();
+    other
+        .transactions()
+        .end(ANYONE, "p", producer, true)
+        .await
+        .unwrap();
 }
 
 /// KAFKA-5. Regression: the next transaction committed the offsets of an aborted one.
@@ -69,23 +85,33 @@ async fn late_offsets_and_partitions_do_not_join_the_next_transaction() {
         let cluster = Cluster::new(1, 2, 8, 1);
         let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
         create(&slow, "t").await;
-        let producer = slow.begin_producer("p", 60_000, None).await.unwrap();
+        let producer = slow
+            .transactions()
+            .begin_producer(ANYONE, "p", 60_000, None)
+            .await
+            .unwrap();
         begin_transaction(&slow, producer).await;
         let gate = hold_next_append(&cluster);
         let add = async || {
-            let (arrival, offsets) = (slow.arrival(), vec![offset_of(0)]);
+            let (arrival, offsets) = (slow.transactions().arrival(), vec![offset_of(0)]);
             if is_offset {
                 return slow
+                    .transactions()
                     .add_offsets(arrival, "p", producer, "g".into(), offsets)
                     .await;
             }
-            slow.add_partitions("p", producer, vec![offset_of(0).0])
+            slow.transactions()
+                .add_partitions(ANYONE, "p", producer, vec![offset_of(0).0])
                 .await
         };
 
         let aborted = async {
             gate.arrived().await;
-            other.end_transaction("p", producer, false).await.unwrap();
+            other
+                .transactions()
+                .end(ANYONE, "p", producer, false)
+                .await
+                .unwrap();
             cluster.rule(|_, _| Some(Fault::Down));
             other.log().host().clock.sleep(SECOND * 2).await;
             cluster.heal();
@@ -95,7 +121,7 @@ async fn late_offsets_and_partitions_do_not_join_the_next_transaction() {
 
         assert_eq!(late, Err(KafkaError::NotCoordinator), "{is_offset}");
         let began = other
-            .shared
+            .namespace()
             .transactions
             .read(|it| it.get("p").unwrap().began);
         assert_eq!(began.await.unwrap(), None);
@@ -110,9 +136,13 @@ async fn a_front_end_starts_after_a_commit_whose_writer_died_before_its_decision
     let cluster = Cluster::with_writes(1, 1, 1, 1, true);
     let dying = front_end(&cluster, 1).await;
     create(&dying, "t").await;
-    let producer = dying.begin_producer("p", 60_000, None).await.unwrap();
-    let added = dying.add_offsets(
-        dying.arrival(),
+    let producer = dying
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
+    let added = dying.transactions().add_offsets(
+        dying.transactions().arrival(),
         "p",
         producer,
         "g".into(),
@@ -125,14 +155,20 @@ async fn a_front_end_starts_after_a_commit_whose_writer_died_before_its_decision
         appends += u32::from(is_append);
         (is_append && appends > 1).then_some(Fault::Down)
     });
-    dying.end_transaction("p", producer, true).await.unwrap();
+    dying
+        .transactions()
+        .end(ANYONE, "p", producer, true)
+        .await
+        .unwrap();
     // The copy has no writer that could still publish the decision.
     let copy = Cluster::another(1);
     promote_copy(&cluster, &copy).await;
 
     let front = front_end(&copy, 2).await;
 
-    let saved = front.read(|catalog| catalog.groups["g"].offsets.len());
+    let saved = front
+        .namespace()
+        .read(|catalog| catalog.groups["g"].offsets.len());
     assert_eq!(saved.await, Ok(1));
 }
 
@@ -160,23 +196,30 @@ async fn a_commit_that_was_held_up_until_its_front_end_timed_out_is_refused() {
     let commit = async |front: &Frontend, offset| {
         let mut committed = offset_of(0);
         committed.1.offset = offset;
-        front.commit_offsets(member("", -1), vec![committed]).await
+        front
+            .groups()
+            .commit_offsets(member("", -1), vec![committed])
+            .await
     };
     let gate = hold_next_append(&cluster);
 
     let goes_on = async {
         gate.arrived().await;
-        let heartbeat = other.read(|catalog| catalog.brokers().next().unwrap().2);
-        let (broker, renewed) = (slow.broker_id(), heartbeat.await.unwrap());
+        let heartbeat = other
+            .namespace()
+            .read(|catalog| catalog.brokers().next().unwrap().2);
+        let (broker, renewed) = (slow.membership().broker_id(), heartbeat.await.unwrap());
         let timed_out = CatalogUpdate::Leave { broker, renewed };
-        other.change(&timed_out).await.unwrap();
+        other.namespace().change(&timed_out).await.unwrap();
         commit(&other, 2).await.unwrap();
         gate.open();
     };
     let (late, ()) = tokio::join!(biased; commit(&slow, 1), goes_on);
 
     assert_eq!(late, Err(KafkaError::NotCoordinator));
-    let saved = other.read(|catalog| catalog.groups["g"].offsets[&offset_of(0).0].offset);
+    let saved = other
+        .namespace()
+        .read(|catalog| catalog.groups["g"].offsets[&offset_of(0).0].offset);
     assert_eq!(saved.await, Ok(2));
     assert_eq!(commit(&slow, 3).await, Ok(()));
 }
@@ -200,13 +243,17 @@ async fn requests_from_before_an_outage_are_not_served_after_it() {
         client.write_all(&produce(0)).await.unwrap();
         cluster.heal();
     };
-    let (begun, ()) = tokio::join!(biased; front.begin_producer("p", 60_000, None), outage);
+    let (begun, ()) = tokio::join!(biased; front.transactions().begin_producer(ANYONE, "p", 60_000, None), outage);
     clock.sleep(SECOND * 12).await;
 
     assert_eq!(begun, Err(KafkaError::NotCoordinator));
     answer(&mut client).await.unwrap_err();
     assert!(idle.write_all(&produce(0)).await.is_err(), "it is closed");
-    front.begin_producer("p", 60_000, None).await.unwrap();
+    front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
 }
 
 /// Regression: the partition's next owner had read the old offset, so both processed its records.
@@ -215,7 +262,11 @@ async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
-    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let producer = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     let (id, generation) = join(&front).await;
     let mut request = Writer::new(true);
     ["p", "g"].iter().for_each(|name| request.string(name));
@@ -233,7 +284,7 @@ async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
 
     let rebalance = async {
         gate.arrived().await;
-        front.leave_group("g", &[(id, None)]).await.unwrap()[0].unwrap();
+        front.groups().leave("g", &[(id, None)]).await.unwrap()[0].unwrap();
         gate.open();
     };
     let commit = call(&front, ApiKey::TxnOffsetCommit, 3, request);
@@ -249,11 +300,17 @@ async fn a_commit_counts_after_a_rebalance_that_another_interrupted() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     let (id, saved) = join(&front).await;
-    let join = |id: &str| front.join_group("g", joining(id), "consumer".to_owned(), false);
+    let join = |id: &str| {
+        front
+            .groups()
+            .join("g", joining(id), "consumer".to_owned(), false)
+    };
     let unsaved = join(&id).await.1.unwrap().generation;
     assert!(join("").now_or_never().is_none());
 
-    let committed = front.commit_offsets(member(&id, unsaved), vec![offset_of(0)]);
+    let committed = front
+        .groups()
+        .commit_offsets(member(&id, unsaved), vec![offset_of(0)]);
 
     assert_eq!((committed.await, unsaved), (Ok(()), saved + 1));
 }
@@ -266,10 +323,14 @@ async fn a_static_member_keeps_its_place_if_its_new_id_is_saved_at_the_second_at
     let start = || {
         let mut joins = joining("");
         joins.instance = Some("static".to_owned());
-        front.join_group("g", joins, "consumer".to_owned(), false)
+        front
+            .groups()
+            .join("g", joins, "consumer".to_owned(), false)
     };
     let (id, joined) = start().await;
-    let synced = front.sync_group(member(&id, joined.unwrap().generation), vec![]);
+    let synced = front
+        .groups()
+        .sync(member(&id, joined.unwrap().generation), vec![]);
     synced.await.unwrap();
     cluster.rule(|_, request| (request.verb() == "take tokens").then_some(Fault::Down));
     start().await.1.unwrap_err();
@@ -278,7 +339,9 @@ async fn a_static_member_keeps_its_place_if_its_new_id_is_saved_at_the_second_at
     let (id, joined) = start().await;
 
     joined.unwrap();
-    let saved = front.read(|catalog| catalog.groups["g"].generation.members[0].id.clone());
+    let saved = front
+        .namespace()
+        .read(|catalog| catalog.groups["g"].generation.members[0].id.clone());
     assert_eq!(saved.await, Ok(id));
 }
 
@@ -288,7 +351,9 @@ async fn all_offsets_of_a_group_are_listed_by_topic() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
-    let committed = front.commit_offsets(member("", -1), vec![offset_of(0), offset_of(1)]);
+    let committed = front
+        .groups()
+        .commit_offsets(member("", -1), vec![offset_of(0), offset_of(1)]);
     committed.await.unwrap();
     let mut request = Writer::new(true);
     request.string("g");
@@ -306,9 +371,13 @@ async fn all_offsets_of_a_group_are_listed_by_topic() {
 async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (behind, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
-    let producer = other.begin_producer("p", 900_000, None).await.unwrap();
-    let added = other.add_offsets(
-        other.arrival(),
+    let producer = other
+        .transactions()
+        .begin_producer(ANYONE, "p", 900_000, None)
+        .await
+        .unwrap();
+    let added = other.transactions().add_offsets(
+        other.transactions().arrival(),
         "p",
         producer,
         "g".to_owned(),
@@ -318,13 +387,17 @@ async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
     behind.objects().sync().await.unwrap();
     let sequencer = cluster.layout().sequencer.name.to_string();
     cluster.cut(behind.log().caller().name.as_str(), &sequencer);
-    other.end_transaction("p", producer, true).await.unwrap();
+    other
+        .transactions()
+        .end(ANYONE, "p", producer, true)
+        .await
+        .unwrap();
     trim(&cluster).await;
 
     cluster.heal();
     other.log().host().clock.sleep(SECOND * 30).await;
 
-    let transactions = &behind.shared.transactions;
+    let transactions = &behind.namespace().transactions;
     assert_eq!(
         transactions.read_stale(|all| all.get("p").unwrap().began),
         None
@@ -349,26 +422,62 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
     let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
     let theirs = front_end(&original, 1).await;
     create(&theirs, "t").await;
-    let open = theirs.begin_producer("p", 60_000, None).await.unwrap();
-    let idle = theirs.begin_producer("q", 60_000, None).await.unwrap();
+    let open = theirs
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
+    let idle = theirs
+        .transactions()
+        .begin_producer(ANYONE, "q", 60_000, None)
+        .await
+        .unwrap();
     begin_transaction(&theirs, open).await;
     promote_copy(&original, &copy).await;
-    let uncopied = theirs.begin_producer("p", 60_000, None).await.unwrap();
+    let uncopied = theirs
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
 
     let (own, other) = tokio::join!(front_end(&copy, 2), front_end(&copy, 3));
 
     let fenced = Err(KafkaError::InvalidProducerEpoch);
-    let added = own.add_partitions("p", open, vec![("t".to_owned(), 0)]);
+    let added = own
+        .transactions()
+        .add_partitions(ANYONE, "p", open, vec![("t".to_owned(), 0)]);
     assert_eq!(added.await, fenced);
-    let added = own.add_offsets(own.arrival(), "p", open, "g".into(), vec![]);
+    let added =
+        own.transactions()
+            .add_offsets(own.transactions().arrival(), "p", open, "g".into(), vec![]);
     assert_eq!(added.await, fenced);
-    assert_eq!(own.end_transaction("p", open, true).await, fenced);
-    assert_eq!(own.end_transaction("q", idle, true).await, fenced);
-    assert_eq!(*own.shared.adopted.lock(), *other.shared.adopted.lock());
-    let next = own.begin_producer("p", 60_000, None).await.unwrap();
+    assert_eq!(
+        own.transactions().end(ANYONE, "p", open, true).await,
+        fenced
+    );
+    assert_eq!(
+        own.transactions().end(ANYONE, "q", idle, true).await,
+        fenced
+    );
+    assert_eq!(own.membership().adopted(), other.membership().adopted());
+    let next = own
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     begin_transaction(&other, next).await;
-    assert!(other.end_transaction("p", uncopied, true).await.is_err());
-    other.end_transaction("p", next, true).await.unwrap();
+    assert!(
+        other
+            .transactions()
+            .end(ANYONE, "p", uncopied, true)
+            .await
+            .is_err()
+    );
+    other
+        .transactions()
+        .end(ANYONE, "p", next, true)
+        .await
+        .unwrap();
 }
 
 /// KAFKA-9. Regression: its offset lay above the partition's end, so the group skipped new records.
@@ -380,7 +489,9 @@ async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
     promote_copy(&original, &copy).await;
     let own = front_end(&copy, 2).await;
 
-    let committed = own.commit_offsets(member(&id, generation), vec![offset_of(0)]);
+    let committed = own
+        .groups()
+        .commit_offsets(member(&id, generation), vec![offset_of(0)]);
 
     assert_eq!(committed.await, Err(KafkaError::UnknownMember));
     assert!(join(&own).await.1 > generation);
@@ -393,15 +504,17 @@ async fn a_group_of_an_old_copy_is_kept_for_another_week() {
     let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
     let theirs = front_end(&original, 1).await;
     create(&theirs, "t").await;
-    let committed = theirs.commit_offsets(member("", -1), vec![offset_of(0)]);
+    let committed = theirs
+        .groups()
+        .commit_offsets(member("", -1), vec![offset_of(0)]);
     committed.await.unwrap();
     promote_copy(&original, &copy).await;
     let own = front_end(&copy, 2).await;
     // In this cluster the time of a record is its position.
-    let adopted = own.shared.adopted.lock().unwrap();
+    let adopted = own.membership().adopted().unwrap();
 
     for (since, groups) in [(adopted, 1), (adopted.next(), 0)] {
-        own.clean_up_at(WEEK_MS + since.0).await.unwrap();
-        assert_eq!(own.read(|it| it.groups.len()).await, Ok(groups));
+        own.cleaner().clean_up_at(WEEK_MS + since.0).await.unwrap();
+        assert_eq!(own.namespace().read(|it| it.groups.len()).await, Ok(groups));
     }
 }

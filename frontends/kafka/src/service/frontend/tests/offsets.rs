@@ -9,6 +9,10 @@ async fn ask(front: &Frontend, api: ApiKey, mut body: Writer, numbers: &[i64]) -
     let entries = numbers.iter().map(|number| (0, *number));
     let topics = vec![("t".to_owned(), entries.collect())];
     body.topics(&topics, |body, number| body.i64(*number));
+    if api == ApiKey::DeleteRecords {
+        let timeout_ms = 1_000;
+        body.i32(timeout_ms);
+    }
     call(front, api, 1 + i16::from(api == ApiKey::ListOffsets), body).await
 }
 
@@ -40,7 +44,11 @@ async fn batches_without_a_latest_time_are_kept_and_found_by_the_times_of_their_
     let sent = with_latest_ms(&batch(PLAIN, now_ms, &["a", "b"]), -1);
     // This record has no time at all.
     write(&front, "t", batch(PLAIN, -1, &["a"])).await.unwrap();
-    front.clean_up_at(now_ms.cast_unsigned()).await.unwrap();
+    front
+        .cleaner()
+        .clean_up_at(now_ms.cast_unsigned())
+        .await
+        .unwrap();
     assert_eq!(bounds(&front, "t").await, (0, 1));
 
     let ((mut client, server), serving) = (duplex(1 << 10), front.clone());
@@ -52,7 +60,11 @@ async fn batches_without_a_latest_time_are_kept_and_found_by_the_times_of_their_
         search(&front, &[now_ms + 1]).await,
         [(0, now_ms + 1_000, 2)]
     );
-    front.clean_up_at(2 * now_ms.cast_unsigned()).await.unwrap();
+    front
+        .cleaner()
+        .clean_up_at(2 * now_ms.cast_unsigned())
+        .await
+        .unwrap();
     assert_eq!(bounds(&front, "t").await, (3, 3));
 }
 
@@ -79,7 +91,7 @@ async fn records_of_a_topic_that_is_only_compacted_are_not_deleted_by_offset() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     let settings = BTreeMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]);
-    front.create_topic("t", None, settings).await.unwrap();
+    front.topics().create("t", None, settings).await.unwrap();
 
     assert_eq!(delete(&front, -1).await, 44);
 }
@@ -93,8 +105,15 @@ async fn a_search_by_time_finds_only_records_that_its_client_can_read() {
     let sent = batch(PLAIN, 50, &["a", "b"]);
     write(&front, "t", sent).await.unwrap();
     delete(&front, 1).await;
-    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
-    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    let producer = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
+    let added =
+        front
+            .transactions()
+            .add_partitions(ANYONE, "p", producer, vec![("t".to_owned(), 0)]);
     added.await.unwrap();
     let open = transactional((producer.id, producer.epoch, 0), &["c", "d", "e"]);
     write(&front, "t", open).await.unwrap();
@@ -164,7 +183,9 @@ async fn a_commit_with_a_time_for_each_partition_counts() {
 
     call(&front, ApiKey::OffsetCommit, 1, request).await;
 
-    let saved = front.read(|catalog| catalog.groups["g"].offsets.values().next().cloned());
+    let saved = front
+        .namespace()
+        .read(|catalog| catalog.groups["g"].offsets.values().next().cloned());
     let (offset, metadata) = (7, "note".to_owned());
     assert_eq!(saved.await, Ok(Some(CommittedOffset { offset, metadata })));
 }
@@ -197,13 +218,24 @@ async fn only_writes_may_exceed_16_mib() {
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
-    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let producer = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     for topic in ["t", "kept"] {
         create(&front, topic).await;
         let (offset, metadata) = (5, String::new());
         let read = vec![((topic.to_owned(), 0), CommittedOffset { offset, metadata })];
         front
-            .add_offsets(front.arrival(), "p", producer, "g".into(), read)
+            .transactions()
+            .add_offsets(
+                front.transactions().arrival(),
+                "p",
+                producer,
+                "g".into(),
+                read,
+            )
             .await
             .unwrap();
     }
@@ -223,12 +255,18 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
         refused.topics(Reader::i16).unwrap()[0].1,
         [(0, KafkaError::UnknownTopic.code())]
     );
-    front.delete_topic("t".to_owned()).await.unwrap();
+    front.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
     create(&front, "t").await;
 
-    front.end_transaction("p", producer, true).await.unwrap();
+    front
+        .transactions()
+        .end(ANYONE, "p", producer, true)
+        .await
+        .unwrap();
 
-    let offsets = front.read(|catalog| catalog.groups["g"].offsets.clone());
+    let offsets = front
+        .namespace()
+        .read(|catalog| catalog.groups["g"].offsets.clone());
     assert!(
         offsets
             .await
@@ -236,7 +274,10 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
             .into_keys()
             .eq([("kept".to_owned(), 0)])
     );
-    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    let added =
+        front
+            .transactions()
+            .add_partitions(ANYONE, "p", producer, vec![("t".to_owned(), 0)]);
     added.await.unwrap();
     let next = transactional((producer.id, producer.epoch, 7), &["a"]);
     assert_eq!(write(&front, "t", next).await, Err(KafkaError::NotWritten));
@@ -287,10 +328,14 @@ async fn only_the_first_batch_of_a_fetch_exceeds_its_limit() {
 async fn a_topic_that_another_front_end_deleted_leaves_nothing_behind() {
     let cluster = Cluster::new(1, 1, 8, 1);
     let (front, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
-    let producer = front.begin_producer("p", 60_000, None).await.unwrap();
+    let producer = front
+        .transactions()
+        .begin_producer(ANYONE, "p", 60_000, None)
+        .await
+        .unwrap();
     let delete_used = async || {
         write(&front, "t", batch(PLAIN, 0, &["old"])).await.unwrap();
-        other.delete_topic("t".to_owned()).await.unwrap();
+        other.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
     };
     create(&front, "t").await;
 
@@ -306,7 +351,9 @@ async fn a_topic_that_another_front_end_deleted_leaves_nothing_behind() {
     });
     call(&front, ApiKey::OffsetCommit, 3, commit).await;
     create(&other, "t").await;
-    let kept = front.read(|catalog| catalog.groups["g"].offsets.len());
+    let kept = front
+        .namespace()
+        .read(|catalog| catalog.groups["g"].offsets.len());
     assert_eq!(kept.await, Ok(0));
 
     delete_used().await;
@@ -316,7 +363,10 @@ async fn a_topic_that_another_front_end_deleted_leaves_nothing_behind() {
 
     delete_used().await;
     create(&other, "t").await;
-    let added = front.add_partitions("p", producer, vec![("t".to_owned(), 0)]);
+    let added =
+        front
+            .transactions()
+            .add_partitions(ANYONE, "p", producer, vec![("t".to_owned(), 0)]);
     added.await.unwrap();
     let first = transactional((producer.id, producer.epoch, 0), &["new"]);
     assert_eq!(write(&other, "t", first).await, Ok(0));

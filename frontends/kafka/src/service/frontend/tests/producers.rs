@@ -81,7 +81,7 @@ async fn a_stored_batch_is_not_refused_for_settings_that_changed_before_its_retr
         name: "t".to_owned(),
         settings: [("cleanup.policy".to_owned(), Some("compact".to_owned()))].into(),
     };
-    other.change(&needs_keys).await.unwrap();
+    other.namespace().change(&needs_keys).await.unwrap();
 
     let mut client = connection_to(&other);
 

@@ -11,7 +11,7 @@ const HOUR_MS: i64 = 3_600_000;
 async fn with_topic(cluster: &Cluster) -> Frontend {
     let front = front_end(cluster, 1).await;
     let settings = BTreeMap::from([("retention.ms".to_owned(), "-1".to_owned())]);
-    front.create_topic("t", None, settings).await.unwrap();
+    front.topics().create("t", None, settings).await.unwrap();
     front
 }
 
@@ -34,7 +34,10 @@ async fn setting_a_value_to_null_is_refused() {
 
     let (count, code) = (response.i32().unwrap(), response.i16().unwrap());
     assert_eq!((count, code), (1, KafkaError::InvalidRequest.code()));
-    assert_eq!(front.topic("t", |topic| topic.settings.len()), Some(1));
+    assert_eq!(
+        front.namespace().topic("t", |topic| topic.settings.len()),
+        Some(1)
+    );
 }
 
 /// A small request must not have an answer of gigabytes.
@@ -59,7 +62,10 @@ async fn the_description_of_the_cluster_lists_all_front_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let (front, _other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
 
-    let mut response = call(&front, ApiKey::DescribeCluster, 0, Writer::new(true)).await;
+    let mut request = Writer::new(true);
+    request.bool(false);
+
+    let mut response = call(&front, ApiKey::DescribeCluster, 0, request).await;
 
     assert_eq!(response.i16().unwrap(), 0);
     assert_eq!(response.nullable_string().unwrap(), None);
@@ -165,8 +171,8 @@ async fn put(front: &Frontend, time_ms: i64, key: &str, value: Option<&str>) {
 
 /// The offsets of the batches that a cleanup at this time leaves.
 async fn kept_at(front: &Frontend, now_ms: u64) -> Vec<u64> {
-    front.clean_up_at(now_ms).await.unwrap();
-    let partition = front.partition("t", 0).await.unwrap();
+    front.cleaner().clean_up_at(now_ms).await.unwrap();
+    let partition = front.partitions().open("t", 0).await.unwrap();
     let all = |it: &Partition| it.batches_from(it.bounds().0, u64::MAX, usize::MAX);
     let all = partition.view.read_stale(all).unwrap();
     all.iter().map(|(batch, _)| batch.offset).collect()
@@ -358,7 +364,7 @@ async fn incremental_changes_build_on_the_present_settings() {
 
         let code = response.i32().and(response.i16()).unwrap();
         assert_eq!(code, if expected.is_some() { 0 } else { 40 }, "{name}");
-        let settings = front.current_topic("t").await.unwrap().settings;
+        let settings = front.namespace().current_topic("t").await.unwrap().settings;
         assert_eq!(settings.get(name).map(String::as_str), expected);
     }
 }
@@ -373,7 +379,7 @@ async fn a_refused_topic_is_not_created_on_first_use_at_any_front_end() {
         let mut request = Writer::default();
         request.array(["t"], Writer::string);
         call(front, ApiKey::Metadata, 3, request).await;
-        front.current_topic("t").await.is_ok()
+        front.namespace().current_topic("t").await.is_ok()
     };
 
     let unsupported = [("message.timestamp.type", "LogAppendTime")];
@@ -381,10 +387,10 @@ async fn a_refused_topic_is_not_created_on_first_use_at_any_front_end() {
 
     assert!(!exists_after_use(&other).await);
     assert!(!exists_after_use(&front).await);
-    front.shared.catalog.snapshot().await.unwrap();
+    front.namespace().catalog.snapshot().await.unwrap();
     assert!(!exists_after_use(&front_end(&cluster, 3).await).await);
     request_topic(&other, &[]).await.unwrap();
     request_topic(&front, &unsupported).await.unwrap_err();
-    other.delete_topic("t".to_owned()).await.unwrap();
+    other.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
     assert!(exists_after_use(&front).await, "its creation ended the ban");
 }
