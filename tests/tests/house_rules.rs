@@ -135,7 +135,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("tests/miniature", &["milonga-host", "milonga-wire"]),
     ("tests/model", &[]),
-    ("tests/fuzz", &["tests"]),
+    ("tests/fuzz", &["milonga-kafka", "tests"]),
 ];
 
 /// Pure places whose files do not all say "Pure" in their headers. A path that ends in `/` is a
