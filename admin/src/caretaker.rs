@@ -22,11 +22,10 @@ use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
-use milonga_wire::{HealthReport, Position, Role, ServerName, Span};
+use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, Span};
 use tokio::sync::watch;
 
 use self::placement::SequencerPlacement;
-use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, MetricValues};
 use crate::status::{ClusterHealth, ClusterStatus};
 
 /// Pause before the work of a caretaker that panicked begins again.
@@ -41,7 +40,7 @@ const RESOLVED_MAX: u64 = 65_536;
 /// Tells `cluster status` of a caretaker's own problems.
 pub struct CaretakerHealth {
     /// Receives the problems after each check. The layout server passes them on.
-    pub metrics: watch::Sender<MetricValues>,
+    pub status: watch::Sender<CaretakerStatus>,
     /// Its layout server. While that does not vote, as before `cluster init`, no layout is
     /// expected.
     pub server: Weak<LayoutService>,
@@ -145,16 +144,10 @@ impl Caretaker {
         }
         let failing = Some(now.since(self.last_read));
         let credentials = self.health.credentials.as_ref();
-        self.health.metrics.send_replace(vec![
-            (
-                CARETAKER_ENDS_IN,
-                credentials.and_then(Credentials::expires_soon),
-            ),
-            (
-                CARETAKER_FAILS_FOR,
-                failing.filter(|it| *it >= REPORTED_AFTER),
-            ),
-        ]);
+        self.health.status.send_replace(CaretakerStatus {
+            certificate_ends_in: credentials.and_then(Credentials::expires_soon),
+            failing_for: failing.filter(|it| *it >= REPORTED_AFTER),
+        });
     }
 
     /// Reading a hole fills it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
 use milonga_client::{Log, Position, Unavailable, control};
 use milonga_objects::{Objects, RetentionPolicy};
-use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, Spread};
+use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, ServerState, Spread};
 use serde::Serialize;
 
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
@@ -214,8 +214,8 @@ impl ClusterStatus {
                 fix,
             ));
         }
-        issues.extend(wrong_clocks(layout, &metrics));
-        issues.extend(lost_positions(&control::found_lost(log).await, &probe));
+        issues.extend(wrong_clocks(layout, &probe));
+        issues.extend(lost_positions(&layout.found_lost, &probe));
         issues.extend(
             alone
                 .iter()
@@ -254,9 +254,9 @@ impl ClusterStatus {
             advice: chain_limit(layout, &probe)
                 .into_iter()
                 .chain(shared_places(layout))
-                .chain(expiring_certificates(&metrics))
-                .chain(failing_caretakers(&metrics))
-                .chain(unissued_writes(&metrics))
+                .chain(expiring_certificates(&probe))
+                .chain(failing_caretakers(&probe))
+                .chain(unissued_writes(&probe))
                 .collect(),
             metrics,
         })
@@ -316,7 +316,10 @@ impl ServerRow {
     /// A spare takes part in no term, so sealed means ready.
     fn of_spare(probed: &ProbedServer) -> Self {
         let row = Self::of(probed);
-        let is_ready = matches!(row.state.as_str(), "restarted" | "sealed");
+        let is_ready = matches!(
+            listed_state(probed),
+            Some(ServerState::Restarted | ServerState::Sealed)
+        );
         Self {
             state: if is_ready {
                 "ready".to_owned()
@@ -333,7 +336,7 @@ impl RemovedUnit {
         let state = probed
             .description
             .as_ref()
-            .map(|description| description.state.as_str());
+            .map(|description| description.state);
         let has_other_data =
             probed.is_replaced() && !probed.answer().is_some_and(control::is_empty);
         let (text, fix) = match state {
@@ -341,11 +344,11 @@ impl RemovedUnit {
                 format!("does not answer: {why}"),
                 "start it, or check its log; after answering for a while it is emptied and becomes a spare",
             ),
-            Ok("failed") => (
+            Ok(ServerState::Failed) => (
                 "takes no writes: its disk failed".to_owned(),
                 "check or replace its disk, then restart it; it is then emptied and becomes a spare",
             ),
-            Ok("full") => (
+            Ok(ServerState::Full) => (
                 "takes no new records: its disk is full".to_owned(),
                 "add space, and it is emptied and becomes a spare; or run `milonga cluster reset-unit ADDRESS`",
             ),
@@ -366,7 +369,7 @@ impl RemovedUnit {
         Self {
             name: name.to_string(),
             address: address.to_string(),
-            state: state.unwrap_or("silent").to_owned(),
+            state: state.map_or_else(|_| "silent".to_owned(), |state| state.to_string()),
             text,
             fix: fix.replace("ADDRESS", address.as_str()),
         }
@@ -376,7 +379,7 @@ impl RemovedUnit {
 fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> ClusterHealth {
     let open = &layout.open_segment().chains;
     let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
-    let is_full = |unit| probe.unit(unit).is_some_and(|it| state(it) == "full");
+    let is_full = |unit| probe.unit(unit).and_then(listed_state) == Some(ServerState::Full);
     if issues.is_empty() {
         ClusterHealth::Ok
     } else if issues.iter().any(|issue| OUTAGES.contains(&issue.code))
@@ -396,11 +399,19 @@ fn rows(probed: &[ProbedServer]) -> Vec<ServerRow> {
     rows
 }
 
+/// The state of a server, if it answers with the directory that the layout lists.
+fn listed_state(probed: &ProbedServer) -> Option<ServerState> {
+    probed
+        .answer()
+        .filter(|_| !probed.is_replaced())
+        .map(|answer| answer.state)
+}
+
 fn state(probed: &ProbedServer) -> String {
     match &probed.description {
         Err(_) => "silent".to_owned(),
         Ok(_) if probed.is_replaced() => "replaced".to_owned(),
-        Ok(description) => description.state.clone(),
+        Ok(description) => description.state.to_string(),
     }
 }
 

@@ -40,7 +40,9 @@ pub(crate) fn layout(
         settings: ClusterSettings::new(units.len() as u16),
         units,
         spares: servers(spares),
+        placeholders: vec![],
         lost: vec![],
+        found_lost: vec![],
         removed: vec![],
         origin: LayoutOrigin::default(),
     }

@@ -96,8 +96,6 @@ pub(crate) struct LogState {
     pub(crate) append_queue: AppendQueue,
     pub(crate) full: FullUnits,
     pub(crate) early: EarlyAppends,
-    /// The last term whose sequencer has a version without record times.
-    pub(crate) untimed_term: AtomicU64,
 }
 
 impl Log {
@@ -111,7 +109,7 @@ impl Log {
     ) -> Self {
         let calls = Calls::new(host.clone(), caller.cluster, options.call);
         let layouts = Layouts::new(calls.clone(), layout_servers);
-        let session = Session::new(host.random.id());
+        let session = Session(host.random.id());
         let unused = CancellationToken::new();
         let user = Arc::new(unused.clone().drop_guard());
         let shared = LogState {
@@ -140,7 +138,6 @@ impl Log {
             append_queue: AppendQueue::default(),
             full: FullUnits::default(),
             early: EarlyAppends::default(),
-            untimed_term: AtomicU64::new(u64::MAX),
         };
         Self {
             shared: Arc::new(shared),

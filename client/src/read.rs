@@ -345,7 +345,7 @@ impl Log {
                 } else {
                     chain_of.reader()
                 };
-                let is_final = if chain.parallel {
+                let is_final = if chain.is_parallel() {
                     !is_below
                 } else {
                     unit.identity == chain_of.tail().identity
@@ -358,7 +358,7 @@ impl Log {
                     .map(|span| below(*span, limit))
                     .filter(|span| !span.is_empty());
                 let asked: Vec<Span> = asked.take(SPANS_MAX).collect();
-                let found = if chain.parallel && is_final {
+                let found = if chain.is_parallel() && is_final {
                     self.read_undamaged(&chain_of, &asked).await?
                 } else {
                     let found = chain_of.read(unit, asked, self.options.read_bytes).await;

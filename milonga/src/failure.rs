@@ -169,7 +169,6 @@ fn code_of(refusal: &Refusal) -> FailureKind {
         | Refusal::WrongKind { .. }
         | Refusal::NotListed
         | Refusal::TooManyStreams { .. }
-        | Refusal::SizeRequired
         | Refusal::OtherStream { .. }
         | Refusal::TermJump { .. } => FailureKind::Failed,
     }
@@ -437,7 +436,7 @@ mod tests {
             Refusal::WrongRole {
                 has: milonga_wire::Role::Reader,
                 needs: milonga_wire::Role::Writer,
-                verb: "take tokens".to_owned(),
+                verb: "append".to_owned(),
             },
         );
         let append = AppendError::NotAppended { why: role };

@@ -181,7 +181,6 @@ const BANNED: &str = "whoever, nobody, somebody, everybody, mend, mends, mended,
 
 /// Texts with a banned word that stay: stored names, and those of others.
 const NOT_BANNED: &[&str] = &[
-    "milonga_layout_opinions_total",
     "milonga/keeper",
     "ZooKeeper",
     "BookKeeper",

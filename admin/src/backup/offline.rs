@@ -164,7 +164,8 @@ impl StoppedCluster {
             let last = (unit.trimmed.0..unit.end.0).rev().take(SEARCHED_MAX);
             let Some(time) = last
                 .filter_map(|it| unit.read(Position(it)).ok())
-                .find_map(|(head, _)| head.time_ms)
+                .map(|(head, _)| head.time_ms)
+                .next()
             else {
                 continue;
             };
@@ -269,7 +270,7 @@ mod tests {
     use crate::backup::stored::StoredBackup;
 
     fn record(position: u64, term: u64, text: &'static str) -> StorageChange {
-        let session = Session::new([text.as_bytes()[0]; 16]);
+        let session = Session([text.as_bytes()[0]; 16]);
         let head = EntryHead {
             position: Position(position),
             term: Term(term),
@@ -278,7 +279,7 @@ mod tests {
                 request: position,
                 record: 0,
             },
-            time_ms: Some(position * 3_000),
+            time_ms: position * 3_000,
             streams: vec![],
             len: text.len() as u32,
         };

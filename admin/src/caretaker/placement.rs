@@ -2,15 +2,12 @@
 //!
 //! Every append begins with a token, and a distant sequencer costs it a round trip.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use milonga_client::Log;
 use milonga_client::control::{self, ChangeRequest};
 use milonga_host::Moment;
-use milonga_wire::{Layout, REQUESTS, REQUESTS_FROM, ServerEntry, Term};
-
-use crate::probe;
+use milonga_wire::{Layout, ServerEntry, ServerKind, Term, TokenRequests};
 
 /// Interval of checks. A move costs a term, so the load must come from one region for this long,
 /// within one term: an operator's recent choice stays.
@@ -19,25 +16,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Requests in that time, below which a move is not worth a term.
 const REQUESTS_MIN: u64 = 3_600;
 
-/// Token requests since the sequencer's start.
-#[derive(Clone, Debug, Default)]
-struct RequestCounts {
-    total: u64,
-    /// Requests that name their region.
-    regions: BTreeMap<String, u64>,
-}
-
 /// Moves the sequencer to where its clients are.
 #[derive(Default)]
 pub(crate) struct SequencerPlacement {
-    last: Option<(Moment, Term, RequestCounts)>,
+    last: Option<(Moment, Term, TokenRequests)>,
 }
 
 impl SequencerPlacement {
     /// Moves the sequencer to a standby that is nearer to most clients, if there is one.
     pub(crate) async fn check(&mut self, log: &Log) {
         let now = log.host().clock.now();
-        let is_early = |(at, ..): &(Moment, Term, RequestCounts)| now.since(*at) < INTERVAL;
+        let is_early = |(at, ..): &(Moment, Term, TokenRequests)| now.since(*at) < INTERVAL;
         if self.last.as_ref().is_some_and(is_early) {
             return;
         }
@@ -46,18 +35,12 @@ impl SequencerPlacement {
         };
         let layout = &decided.layout;
         let sequencer = &layout.sequencer;
-        let metrics = probe::metrics(log, layout, ANSWER_TIMEOUT).await;
-        let Some(metrics) = metrics.get(&sequencer.name) else {
+        let Ok(description) =
+            control::describe(log, sequencer, ServerKind::Sequencer, ANSWER_TIMEOUT).await
+        else {
             return;
         };
-        let mut counts = RequestCounts::default();
-        for (name, count) in metrics {
-            if name == REQUESTS {
-                counts.total = *count;
-            } else if let Some(region) = name.strip_prefix(REQUESTS_FROM) {
-                counts.regions.insert(region.to_owned(), *count);
-            }
-        }
+        let counts = description.token_requests;
         let last = self.last.replace((now, layout.term, counts.clone()));
         let Some((_, _, before)) = last.filter(|(_, term, _)| *term == layout.term) else {
             return;
@@ -82,11 +65,11 @@ impl SequencerPlacement {
 /// sequencer is in a region with less than half as many. Pure.
 fn nearer_standby<'a>(
     layout: &'a Layout,
-    before: &RequestCounts,
-    now: &'a RequestCounts,
+    before: &TokenRequests,
+    now: &'a TokenRequests,
 ) -> Option<(&'a str, &'a ServerEntry)> {
     let since = |region: &str| {
-        let count = |counts: &RequestCounts| counts.regions.get(region).copied().unwrap_or(0);
+        let count = |counts: &TokenRequests| counts.regions.get(region).copied().unwrap_or(0);
         count(now).saturating_sub(count(before))
     };
     let regions = now.regions.keys().map(String::as_str);
@@ -112,7 +95,7 @@ mod tests {
         let counts = |total: u64, eu: u64, us: u64, asia: u64| {
             let all = [("eu", eu), ("us", us), ("asia", asia)];
             let regions = all.map(|(region, count)| (region.to_owned(), count));
-            RequestCounts {
+            TokenRequests {
                 total,
                 regions: regions.into(),
             }

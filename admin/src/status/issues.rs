@@ -9,12 +9,10 @@ use std::time::Duration;
 use milonga_client::control::{ClusterProbe, ProbedServer};
 use milonga_client::{CLOCKS_APART_MAX, agreed_by_machines, control};
 use milonga_wire::{
-    CLOCK_MS, Chain, ClusterMode, Layout, ServerEntry, ServerKind, Span, Spread, Stripes, Term,
-    UNISSUED_WRITES,
+    Chain, ClusterMode, Layout, ServerEntry, ServerKind, ServerName, ServerState, Span, Spread,
+    Stripes, Term,
 };
 use serde::Serialize;
-
-use crate::probe::{CARETAKER_ENDS_IN, CARETAKER_FAILS_FOR, CERTIFICATE_ENDS_IN, ServerMetrics};
 
 /// Busy time of disks, per mille, from which chains limit throughput: the rest is needed for
 /// receiving.
@@ -80,9 +78,10 @@ pub(super) fn chain_limit(layout: &Layout, probe: &ClusterProbe) -> Option<Clust
 }
 
 /// Servers whose certificates expire soon.
-pub(super) fn expiring_certificates(metrics: &ServerMetrics) -> Vec<ClusterIssue> {
-    let due = metrics.iter().filter_map(|(name, metrics)| {
-        let days = metrics.get(CERTIFICATE_ENDS_IN)? / 86_400;
+pub(super) fn expiring_certificates(probe: &ClusterProbe) -> Vec<ClusterIssue> {
+    let due = probe.answers().filter_map(|server| {
+        let name = &server.name;
+        let days = server.certificate_ends_in?.as_secs() / 86_400;
         Some(issue(
             "certificate-ends",
             name.as_str(),
@@ -95,12 +94,14 @@ pub(super) fn expiring_certificates(metrics: &ServerMetrics) -> Vec<ClusterIssue
 
 /// Caretakers that cannot replace failed servers, now or soon. Their certificates are not those of
 /// their layout servers, and easily forgotten.
-pub(super) fn failing_caretakers(metrics: &ServerMetrics) -> Vec<ClusterIssue> {
-    let failing = metrics.iter().filter_map(|(name, metrics)| {
-        let text = if let Some(seconds) = metrics.get(CARETAKER_FAILS_FOR) {
+pub(super) fn failing_caretakers(probe: &ClusterProbe) -> Vec<ClusterIssue> {
+    let failing = probe.answers().filter_map(|server| {
+        let name = &server.name;
+        let text = if let Some(time) = server.caretaker.failing_for {
+            let seconds = time.as_secs();
             format!("has a caretaker that has not read the layout for {seconds} s, and replaces no failed server")
         } else {
-            let days = metrics.get(CARETAKER_ENDS_IN)? / 86_400;
+            let days = server.caretaker.certificate_ends_in?.as_secs() / 86_400;
             format!("has a caretaker whose certificate expires in {days} days")
         };
         let fix = "renew its `caretaker-cert` and `caretaker-key` with the current authority, and check its `layout`";
@@ -110,10 +111,11 @@ pub(super) fn failing_caretakers(metrics: &ServerMetrics) -> Vec<ClusterIssue> {
 }
 
 /// Clients that wrote to positions that were never issued.
-pub(super) fn unissued_writes(metrics: &ServerMetrics) -> Vec<ClusterIssue> {
-    let all = metrics.values().flat_map(BTreeMap::keys);
-    let clients: BTreeSet<&str> = all
-        .filter_map(|name| name.strip_prefix(UNISSUED_WRITES))
+pub(super) fn unissued_writes(probe: &ClusterProbe) -> Vec<ClusterIssue> {
+    let clients: BTreeSet<&str> = probe
+        .answers()
+        .flat_map(|unit| &unit.unissued_writers)
+        .map(ServerName::as_str)
         .collect();
     let found = clients.into_iter().map(|client| {
         issue(
@@ -346,7 +348,7 @@ fn stopped_chains(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
     let issues = chains.filter_map(|(number, chain)| {
         let can_write = |unit: &&ServerEntry| {
             let answer = probe.unit(unit).and_then(ProbedServer::answer);
-            answers(probe, unit) && answer.is_some_and(|now| now.state != "failed")
+            answers(probe, unit) && answer.is_some_and(|now| now.state != ServerState::Failed)
         };
         let (working, failed): (Vec<_>, Vec<_>) = layout.units_of(chain).partition(can_write);
         let has = working.len();
@@ -444,11 +446,11 @@ fn unreachable_chains(
 }
 
 /// Servers whose clock differs from most others.
-pub(super) fn wrong_clocks(layout: &Layout, metrics: &ServerMetrics) -> Vec<ClusterIssue> {
-    let all = metrics
-        .iter()
-        .filter_map(|(name, metrics)| Some((name, *metrics.get(CLOCK_MS)?)));
-    let all: Vec<_> = all.collect();
+pub(super) fn wrong_clocks(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterIssue> {
+    let all: BTreeMap<&ServerName, u64> = probe
+        .answers()
+        .map(|server| (&server.name, server.clock_ms))
+        .collect();
     if all.is_empty() {
         return vec![];
     }
@@ -457,8 +459,7 @@ pub(super) fn wrong_clocks(layout: &Layout, metrics: &ServerMetrics) -> Vec<Clus
     let servers = layout.layout_servers.iter().chain(&layout.units);
     let servers = servers.chain([&layout.sequencer]);
     let clocks = servers.map(|server| {
-        let metrics = metrics.get(&server.name);
-        let clock = metrics.and_then(|metrics| metrics.get(CLOCK_MS).copied());
+        let clock = all.get(&server.name).copied();
         (server.address.host().to_owned(), clock)
     });
     let Some(time) = agreed_by_machines(clocks) else {
@@ -536,7 +537,7 @@ pub(super) fn stale_layouts(probe: &ClusterProbe, decided: Term) -> Option<Clust
 /// A layout server without the newest layout, which does not vote, or with a failed or full disk.
 fn lagging_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue> {
     let description = probed.answer()?;
-    if description.state == "failed" {
+    if description.state == ServerState::Failed {
         return Some(issue(
             "disk-failed",
             probed.listed.name.as_str(),
@@ -544,7 +545,7 @@ fn lagging_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue
             "check its disk, then restart it on the same directory",
         ));
     }
-    if description.state == "full" {
+    if description.state == ServerState::Full {
         return Some(issue(
             "disk-full",
             probed.listed.name.as_str(),
@@ -611,7 +612,7 @@ fn shared_hosts(layout: &Layout) -> Vec<ClusterIssue> {
     for (chain, _) in layout.chains() {
         let units = layout
             .units_of(chain)
-            .filter(|unit| !control::is_placeholder(unit));
+            .filter(|unit| !layout.is_placeholder(unit));
         for unit in units.clone() {
             let host = unit.address.host();
             let there = units.clone().filter(|other| other.address.host() == host);
@@ -792,8 +793,8 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
     if probed.is_replaced() {
         return None;
     }
-    match description.state.as_str() {
-        "failed" => {
+    match description.state {
+        ServerState::Failed => {
             let fix = format!(
                 "check its disk, then restart it; or `milonga cluster remove unit {name} --now`, or `milonga cluster replace {name} ADDRESS`"
             );
@@ -804,7 +805,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
                 fix,
             ))
         }
-        "full" => {
+        ServerState::Full => {
             let fix = "run `milonga log trim POSITION --snapshots`, add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
             Some(issue(
                 "disk-full",
@@ -819,7 +820,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             "was restarted after the layout was decided",
             new_term,
         )),
-        "serving" if description.term == probe.term => None,
+        ServerState::Serving if description.term == probe.term => None,
         state => {
             let text = format!(
                 "is {state} in term {}, the layout has term {}",

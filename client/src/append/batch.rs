@@ -67,7 +67,6 @@ enum IssuedPositions {
     New {
         decided: Arc<DecidedLayout>,
         token: Token,
-        time_ms: Option<u64>,
     },
     /// Positions of an earlier term, where units have the records.
     Earlier(BatchSlice),
@@ -178,12 +177,8 @@ impl<'a> BatchAppend<'a> {
             let issued = self.log.host().clock.now();
             observe(&self.log.shared.metrics.token, issued.since(asked));
             let unfinished = match positions {
-                IssuedPositions::New {
-                    decided,
-                    token,
-                    time_ms,
-                } => {
-                    let slices = self.cut_slices(&decided, &token, time_ms, from);
+                IssuedPositions::New { decided, token } => {
+                    let slices = self.cut_slices(&decided, &token, from);
                     let is_whole = token.count as usize == self.records.len() && skipped == 0;
                     self.before = is_whole.then_some(StreamsBefore {
                         term: token.term,
@@ -391,7 +386,7 @@ impl<'a> BatchAppend<'a> {
             first,
             term,
             stamp: self.stamp,
-            time_ms: None,
+            time_ms: 0,
             run: first,
             streams: vec![],
             lengths: vec![0; self.records.len()],
@@ -425,8 +420,6 @@ impl<'a> BatchAppend<'a> {
                 return Err(why);
             }
             let streams = self.streams.to_vec();
-            let untimed = &self.log.shared.untimed_term;
-            let is_timed = untimed.load(Ordering::Relaxed) != layout.term.0;
             let unlocated = self.unlocated;
             let request = if let Some(posted) = &self.posted {
                 self.unlocated = Some((posted.term, posted.above));
@@ -436,14 +429,8 @@ impl<'a> BatchAppend<'a> {
                     streams,
                     lengths: records.iter().map(|record| record.len() as u32).collect(),
                 }
-            } else if is_timed {
-                SequencerRequest::TimedTokens {
-                    count,
-                    streams,
-                    bytes,
-                }
             } else {
-                SequencerRequest::TokensFor {
+                SequencerRequest::Tokens {
                     count,
                     streams,
                     bytes,
@@ -460,13 +447,8 @@ impl<'a> BatchAppend<'a> {
             {
                 self.unlocated = unlocated.filter(|_| answer.is_err());
             }
-            let answer = answer.map(|reply| match reply {
-                SequencerReply::TimedToken { token, time_ms } => Some((token, Some(time_ms))),
-                SequencerReply::Token(token) => Some((token, None)),
-                _ => None,
-            });
             let trouble = match answer {
-                Ok(Some((token, time_ms))) if is_valid(&token, layout.term, count) => {
+                Ok(SequencerReply::Token(token)) if is_valid(&token, layout.term, count) => {
                     self.log.shared.early.note(token.term, token.first);
                     let first = token.first.plus(skipped.into());
                     let count = count - skipped;
@@ -475,29 +457,16 @@ impl<'a> BatchAppend<'a> {
                         count,
                         ..token
                     };
-                    return Ok(IssuedPositions::New {
-                        decided,
-                        token,
-                        time_ms,
-                    });
+                    return Ok(IssuedPositions::New { decided, token });
                 }
                 Ok(_) => unexpected(&"the sequencer").into(),
                 Err(failure)
                     if self.posted.is_some()
                         && self.unlocated.is_none()
-                        && matches!(
-                            failure.refusal(),
-                            Some(Refusal::Malformed { .. } | Refusal::Busy { .. })
-                        ) =>
+                        && matches!(failure.refusal(), Some(Refusal::Busy { .. })) =>
                 {
                     self.posted = None;
                     self.log.shared.early.pause(self.log.host().clock.now());
-                    continue;
-                }
-                Err(failure)
-                    if is_timed && matches!(failure.refusal(), Some(Refusal::Malformed { .. })) =>
-                {
-                    untimed.store(layout.term.0, Ordering::Relaxed);
                     continue;
                 }
                 Err(failure) => failure.into(),
@@ -514,7 +483,6 @@ impl<'a> BatchAppend<'a> {
         &self,
         decided: &DecidedLayout,
         token: &Token,
-        time_ms: Option<u64>,
         from: u32,
     ) -> Vec<(BatchSlice, Payload)> {
         let batch = Span::new(token.first, token.first.plus(u64::from(token.count)));
@@ -525,7 +493,7 @@ impl<'a> BatchAppend<'a> {
                 first: span.start,
                 term: token.term,
                 stamp: self.stamp.plus(record),
-                time_ms,
+                time_ms: token.time_ms,
                 run: batch.start,
                 streams: token.streams.clone(),
                 lengths: records.iter().map(|record| record.len() as u32).collect(),

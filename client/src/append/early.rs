@@ -86,7 +86,7 @@ impl Log {
         };
         let is_far = calls.is_far(&layout.sequencer);
         let is_special = self.shared.full.any() || calls.uses_reserve || calls.trace.is_some();
-        if !is_far || !chain.parallel || is_special {
+        if !is_far || !chain.is_parallel() || is_special {
             return None;
         }
         let units: Vec<ServerEntry> = layout.units_of(chain).cloned().collect();

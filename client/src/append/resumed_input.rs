@@ -82,7 +82,7 @@ impl Log {
             Ok(ResumedInput {
                 doubtful,
                 producer: self.producer(&[streams, &[saved.resume_stream()]].concat()),
-                session: Session::new(self.host().random.id()),
+                session: Session(self.host().random.id()),
                 found,
             })
         })

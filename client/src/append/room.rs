@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use milonga_host::Peer;
-use milonga_wire::{Layout, Refusal, ServerKind};
+use milonga_wire::{Layout, Refusal, ServerKind, ServerState};
 
 use crate::chain::ChainClient;
 use crate::cluster::retry::Unavailable;
@@ -58,7 +58,7 @@ impl Log {
         let full = &self.shared.full;
         for unit in chain.units().filter(|unit| full.has(unit)) {
             let found = self.calls.describe_listed(unit, ServerKind::LogUnit).await;
-            if found.is_some_and(|found| found.state == "full") {
+            if found.is_some_and(|found| found.state == ServerState::Full) {
                 let peer = Peer::listed(unit, ServerKind::LogUnit).to_string();
                 return Some(Unavailable::Refused(peer, Refusal::DiskFull));
             }

@@ -57,7 +57,7 @@ impl Log {
                 lengths: vec![0; records as usize],
             };
             let trouble = match self.ask_sequencer(layout, request).await {
-                Ok(SequencerReply::TimedToken { token, .. }) => {
+                Ok(SequencerReply::Token(token)) => {
                     return Ok(Some(token.first.plus(stamp.record.into())));
                 }
                 Ok(_) => unexpected(&"the sequencer"),

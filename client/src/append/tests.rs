@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_wire::limits::WINDOW_POSITIONS;
-use milonga_wire::{Request, Role, SequencerRequest, Span, Term, WriteKind};
+use milonga_wire::{Role, SequencerRequest, Span, Term, WriteKind};
 
 use super::*;
 use crate::append::saved::{RecordOutcome, RecordRange, SavedAppend};
@@ -50,29 +50,6 @@ async fn an_append_is_one_entry_though_every_server_loses_its_first_reply() {
     let held: Vec<(u64, Bytes)> = held(&cluster).await;
     let expected = appended.positions.iter().map(|position| position.0);
     assert_eq!(held, expected.zip(records(4)).collect::<Vec<_>>());
-}
-
-/// W3
-#[tokio::test(start_paused = true)]
-async fn a_sequencer_without_times_is_asked_for_them_once_in_its_term() {
-    let cluster = Cluster::new(1, 2, 1);
-    cluster.rule(|_, request| {
-        let is_new = matches!(
-            request,
-            Request::Sequencer(SequencerRequest::TimedTokens { .. })
-        );
-        is_new.then(|| Fault::Refuse(Refusal::malformed("what is that?")))
-    });
-    let log = cluster.client(Role::Writer);
-    for record in ["a", "b"] {
-        let position = log.append(record).await.unwrap();
-        assert_eq!(log.read(position).await.unwrap().time_ms(), None);
-    }
-    assert_eq!(cluster.seen("q", "take tokens"), 3);
-    cluster.heal();
-    cluster.next_term().await;
-    let position = log.append("c").await.unwrap();
-    assert!(log.read(position).await.unwrap().time_ms().is_some());
 }
 
 /// C3: a lost token leaves a hole, and nothing else.
@@ -507,6 +484,7 @@ async fn an_append_far_above_what_the_units_hold_moves_their_windows_on() {
         let request = SequencerRequest::Tokens {
             count: BATCH_RECORDS_MAX,
             streams: vec![],
+            bytes: 0,
         };
         let calls = &log.calls;
         let token = calls.sequencer(&layout.sequencer, layout.term, request);

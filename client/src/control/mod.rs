@@ -23,14 +23,13 @@ pub use change::drive::{change, reconfigure};
 pub use change::error::ChangeError;
 pub use change::genesis::{Genesis, InitError, init};
 pub use change::layout_servers::catch_up;
-pub use change::lost::{found_lost, token_holder};
+pub use change::lost::token_holder;
 pub use change::plan::{LayoutEdit, PlanError, SealAnswers, next};
 pub use change::stream_names::{name_streams, stream_names};
 pub use change::stream_tails::{streams, streams_below};
 pub use change::trimmed_segments::trimmed_segments_end;
 pub use copy::backup::{
-    RestoreError, SavedLog, begin_restore, init_from_backup, is_placeholder, is_restored,
-    pending_restore,
+    RestoreError, SavedLog, begin_restore, init_from_backup, is_restored, pending_restore,
 };
 pub use copy::heal::{MissingCopy, gaps, heal, needs_healing};
 pub use copy::mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimmer, promote};

@@ -632,8 +632,8 @@ async fn a_new_term_sends_its_sequencer_the_latest_time_of_a_record() {
     }
     cluster.next_term().await;
     let sent = cluster.count(|seen| {
-        let latest = SequencerRequest::NotBefore { time_ms: 5 };
-        seen.request == Request::Sequencer(latest)
+        matches!(&seen.request, Request::Sequencer(SequencerRequest::Bootstrap(page))
+            if page.latest_record_ms == 5)
     });
     assert_eq!(sent, 1);
 }
@@ -657,8 +657,8 @@ async fn a_restarted_unit_of_a_closed_range_reports_the_latest_time() {
     });
     rebuild(&log, "a test").await.unwrap();
     let sent = cluster.count(|seen| {
-        let latest = SequencerRequest::NotBefore { time_ms: 10 };
-        seen.request == Request::Sequencer(latest)
+        matches!(&seen.request, Request::Sequencer(SequencerRequest::Bootstrap(page))
+            if page.latest_record_ms == 10)
     });
     assert_eq!(sent, 1);
 }

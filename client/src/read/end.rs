@@ -100,12 +100,7 @@ impl Log {
     ) -> BoxFuture<'a, Result<End, Unavailable>> {
         Box::pin(self.retry(move |newest| async move {
             let streams = streams.to_vec();
-            let request = if newest.layout.is_parallel() {
-                SequencerRequest::Tail { streams }
-            } else {
-                // Servers of an earlier version may still serve this cluster.
-                SequencerRequest::End { streams }
-            };
+            let request = SequencerRequest::Tail { streams };
             match self.ask_sequencer(&newest.layout, request).await? {
                 SequencerReply::End { end, term, streams } => Ok(End {
                     position: end,

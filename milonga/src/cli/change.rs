@@ -8,9 +8,10 @@ use indicatif::BinaryBytes;
 use milonga_admin::status::{crowded_chains, segments};
 use milonga_client::Log;
 use milonga_client::control::{self, ChangePreview, ChangeRequest};
-use milonga_wire::{Layout, Position, ServerEntry, Span};
+use milonga_wire::{Layout, Position, ServerEntry, Span, WriteMode};
 
 use super::context::CommandContext;
+use super::printed_layout::printed_layout;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed, progress, table};
 
@@ -268,7 +269,8 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         ("replicas", _) => ChangeRequest::Replicas(parse_number(value)?),
         ("min-replicas", _) => ChangeRequest::MinReplicas(parse_number(value)?),
         ("stripe-width", _) => ChangeRequest::StripeWidth(parse_number(value)?),
-        ("writes", "parallel" | "chain") => ChangeRequest::ParallelWrites(value == "parallel"),
+        ("writes", "chain") => ChangeRequest::Writes(WriteMode::Chain),
+        ("writes", "parallel") => ChangeRequest::Writes(WriteMode::Parallel),
         ("trust-restarted", "always" | "never") => ChangeRequest::TrustRestarted(value == "always"),
         ("spread", _) => ChangeRequest::Spread(value.parse().map_err(Failure::usage)?),
         ("sequencer", to) if !to.is_empty() => ChangeRequest::MoveSequencer { to: to.to_owned() },
@@ -482,7 +484,7 @@ impl ChangeOptions {
         }
         crowded_chains(&layout).iter().for_each(notice);
         let term = layout.term;
-        let made = printed! { term, layout: &layout };
+        let made = printed! { term, layout: printed_layout(&layout) };
         context.output.one(&made, || {
             let change = if layout.term == before.layout.term {
                 "nothing to change"
@@ -637,7 +639,7 @@ fn print_plan(context: &CommandContext, preview: &ChangePreview) -> Outcome {
         lost: spans(&preview.lost),
     };
     let layout = &preview.layout;
-    let planned = printed! { term: layout.term, layout, plan };
+    let planned = printed! { term: layout.term, layout: printed_layout(layout), plan };
     context.output.one(&planned, || format_plan(preview))
 }
 

@@ -158,9 +158,7 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
                 "holds",
                 format!("a record of {}", counted(payload.len(), "byte")),
             );
-            if let Some(time_ms) = time_ms {
-                explained.add("time", format_millis(*time_ms));
-            }
+            explained.add("time", format_millis(*time_ms));
             let streams = streams.iter().map(|link| link.stream.to_string());
             let streams = streams.collect::<Vec<_>>().join(", ");
             explained.add(
@@ -267,7 +265,7 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
 }
 
 async fn issued_to(log: &Log, position: Position) -> String {
-    // Sequencers of older versions do not answer this; the rest of the explanation stays useful.
+    // Without an answer, the rest of the explanation stays useful.
     let issued = control::token_holder(log, position).await;
     let Ok(Some(TokenHolder {
         term,

@@ -1,9 +1,10 @@
 //! The first layout of a cluster, for `init` and `restore`.
 
 use milonga_client::control::Genesis;
-use milonga_wire::{Address, Layout, Spread};
+use milonga_wire::{Address, Layout, Spread, WriteMode};
 
 use super::context::CommandContext;
+use super::printed_layout::printed_layout;
 use crate::failure::Outcome;
 use crate::output::{counted, printed};
 
@@ -48,7 +49,7 @@ impl From<InitialServers> for Genesis {
             chains: servers.chains.into_iter().map(|units| units.0).collect(),
             spares: servers.spares,
             stripe_width: servers.stripe_width,
-            parallel: true,
+            writes: WriteMode::Parallel,
             spread: servers.spread,
         }
     }
@@ -65,7 +66,8 @@ fn parse_chain(text: &str) -> Result<ChainUnits, milonga_wire::InvalidName> {
 
 pub(super) fn print_layout(context: &CommandContext, layout: &Layout, what: &str) -> Outcome {
     let term = layout.term;
-    context.output.one(&printed! { term, layout }, || {
+    let printed = printed! { term, layout: printed_layout(layout) };
+    context.output.one(&printed, || {
         format!(
             "{what}: term {term}, {}, {} issues positions from {}",
             counted(layout.open_segment().chains.len(), "chain"),

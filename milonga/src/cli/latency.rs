@@ -59,7 +59,7 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
     };
     let chains = layout.open_segment().chains.iter().map(|chain| ChainTimes {
         units: layout.units_of(chain).map(time_to).collect(),
-        parallel: chain.parallel,
+        parallel: chain.is_parallel(),
     });
     let chains: Vec<ChainTimes> = chains.collect();
     let write = slowest(chains.iter().map(ChainTimes::append));

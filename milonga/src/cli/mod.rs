@@ -30,6 +30,7 @@ mod log;
 mod man;
 mod mirror;
 mod object;
+mod printed_layout;
 mod queue;
 mod ready;
 #[cfg(test)]

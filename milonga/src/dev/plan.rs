@@ -15,7 +15,7 @@ use milonga_client::control::Genesis;
 use milonga_host::Random;
 use milonga_logunit::store::FIRST_FILE_BYTES;
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
-use milonga_wire::{Address, Spread};
+use milonga_wire::{Address, Spread, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::folder::{plan_file, write_file};
@@ -239,7 +239,11 @@ impl DevPlan {
             chains: chains.map(<[Address]>::to_vec).collect(),
             spares,
             stripe_width: self.shape.stripe_width,
-            parallel: !self.shape.chain_writes,
+            writes: if self.shape.chain_writes {
+                WriteMode::Chain
+            } else {
+                WriteMode::Parallel
+            },
             spread: Spread::default(),
         }
     }

@@ -12,6 +12,7 @@ use milonga_client::control::ClusterProbe;
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
+use milonga_wire::ServerState;
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, CaretakerOptions};
@@ -182,7 +183,7 @@ impl DevSupervisor {
         let layout = log.layout().await?;
         let probe = ClusterProbe::of(log, &layout.layout, END_TIMEOUT).await;
         let mut description = probe.units.iter().flat_map(|unit| &unit.description);
-        Ok(description.any(|description| description.state == "full"))
+        Ok(description.any(|description| description.state == ServerState::Full))
     }
 
     /// Initialises a new cluster, then starts a term that lists the current incarnation of every

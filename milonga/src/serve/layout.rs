@@ -7,10 +7,11 @@ use milonga_client::{Log, Options};
 use milonga_host::SettingsReader;
 use milonga_host::fs::FsDisk;
 use milonga_layout::{LayoutConfig, LayoutService, ReportList};
+use milonga_wire::CaretakerStatus;
 use tokio::sync::watch;
 
-use super::added_metrics::AddedMetrics;
 use super::admin::local_check;
+use super::described::DescribedService;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use super::settings::{CaretakerConfig, DirectorySetting, ServerConfig};
 use crate::client_thread::ClientThread;
@@ -30,10 +31,10 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let cluster = node.caller.cluster;
     let service = LayoutService::start(&node.host, Arc::new(disk), cluster, &config)
         .map_err(|error| Failure::from(error).about(dir.display()))?;
-    let ((metrics, seen), server) = (watch::channel(vec![]), Arc::downgrade(&service));
+    let (status, seen) = watch::channel(CaretakerStatus::default());
     let health = CaretakerHealth {
-        metrics,
-        server,
+        status,
+        server: Arc::downgrade(&service),
         credentials: None,
     };
     let caretaker = start_caretaker(&settings, caretaker, service.reports(), health)?;
@@ -42,9 +43,9 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
         node,
         settings,
         ready: local_check(move || asked.ready()),
-        service: Arc::new(AddedMetrics {
+        service: Arc::new(DescribedService {
             service,
-            find: move || seen.borrow().clone(),
+            complete: Arc::new(move |description| description.caretaker = *seen.borrow()),
         }),
         disk: None,
         finish: Box::pin(async move {

@@ -2,10 +2,10 @@
 //!
 //! `layout.rs`, `sequencer.rs` and `logunit.rs` assemble one service each.
 
-mod added_metrics;
 pub(crate) mod admin;
 mod audit;
 mod bounded;
+mod described;
 mod layout;
 mod logunit;
 mod parts;
@@ -19,15 +19,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_admin::probe::CERTIFICATE_ENDS_IN;
 use milonga_host::quic::ServerHandle;
 use milonga_host::{BoxFuture, DiskThread, Runtime, SettingsReader, Shutdown};
 use milonga_wire::ServerName;
 
 use crate::failure::{Failure, Outcome};
 use crate::node::Node;
-use added_metrics::AddedMetrics;
 use audit::AuditedService;
+use described::DescribedService;
 pub(crate) use parts::ServerRole;
 use parts::ServiceParts;
 
@@ -74,9 +73,11 @@ pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome
         service = Arc::new(audited);
     }
     let credentials = node.credentials.clone();
-    let service = Arc::new(AddedMetrics {
+    let service = Arc::new(DescribedService {
         service,
-        find: move || vec![(CERTIFICATE_ENDS_IN, credentials.expires_soon())],
+        complete: Arc::new(move |description| {
+            description.certificate_ends_in = credentials.expires_soon();
+        }),
     });
     if let Some(address) = settings.admin {
         let metrics = admin::MetricsRegistry::install()?;

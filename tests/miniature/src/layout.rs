@@ -148,7 +148,7 @@ impl LayoutServer {
             }
             LayoutRequest::NameStreams { .. } => LayoutReply::Noted,
             LayoutRequest::StreamNames { .. } => LayoutReply::StreamNames(vec![]),
-            LayoutRequest::ProbeSuspect { .. } | LayoutRequest::Withdrawn(_) => {
+            LayoutRequest::ProbeSuspect { .. } => {
                 unreachable!("the cluster answers it, which has the links")
             }
         })

@@ -22,11 +22,10 @@ use milonga_host::net::NetworkRequest as NetRequest;
 use milonga_host::net::NetworkResponse;
 use milonga_host::{BoxFuture, CallError, Clock, Host, Network, Peer, Random, Tasks};
 use milonga_wire::{
-    Address, BatchSlice, CLOCK_MS, Caller, Chain, ClusterId, ClusterSettings, DecidedLayout,
-    HealthReport, Identity, Incarnation, LATEST_MS, Layout, LayoutOrigin, LayoutRequest, Payload,
-    Position, Refusal, Reply, Request, RequestHead, Role, Segment, SequencerReply,
-    SequencerRequest, ServerEntry, ServerKind, ServerName, Stamp, StreamId, Term, Token,
-    UnitRequest, WriteKind, admit,
+    Address, BatchSlice, Caller, Chain, ClusterId, ClusterSettings, DecidedLayout, HealthReport,
+    Identity, Incarnation, Layout, LayoutOrigin, LayoutRequest, Payload, Position, Refusal, Reply,
+    Request, RequestHead, Role, Segment, SequencerReply, SequencerRequest, ServerEntry, ServerKind,
+    ServerName, Stamp, StreamId, Term, Token, UnitRequest, WriteKind, WriteMode, admit,
 };
 use tokio::sync::oneshot;
 
@@ -163,7 +162,11 @@ impl Cluster {
             chains: units
                 .iter()
                 .map(|chain| Chain {
-                    parallel,
+                    writes: if parallel {
+                        WriteMode::Parallel
+                    } else {
+                        WriteMode::Chain
+                    },
                     ..Chain::new(chain.iter().map(|unit| unit.identity).collect())
                 })
                 .collect(),
@@ -177,7 +180,9 @@ impl Cluster {
             units: units.concat(),
             segments: vec![segment],
             spares: vec![],
+            placeholders: vec![],
             lost: vec![],
+            found_lost: vec![],
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),
             origin: LayoutOrigin::default(),
@@ -496,6 +501,7 @@ impl Cluster {
         let request = SequencerRequest::Tokens {
             count,
             streams: streams.to_vec(),
+            bytes: 0,
         };
         match sequencer.serve(newest.term, request, layout).unwrap() {
             SequencerReply::Token(token) => token,
@@ -506,20 +512,13 @@ impl Cluster {
     fn serve(&self, caller: &Caller, address: &Address, request: NetRequest) -> NetworkResponse {
         let (head, payload) = (request.head, request.payload);
         let mut state = self.state();
-        if head.request == Request::Metrics {
-            let name = state.name(address).expect("a server listens there");
-            let ahead = state.clocks_ahead_ms.get(name.as_str()).copied();
-            let clock = self.clock.wall_ms() + ahead.unwrap_or_default();
-            let mut metrics = BTreeMap::from([(CLOCK_MS.to_owned(), clock)]);
-            if let Some(Reply::Metrics(latest)) = state.units.get(&name).map(latest_of) {
-                metrics.extend(latest);
-            }
-            return NetworkResponse {
-                reply: Ok(Reply::Metrics(metrics)),
-                payload: Payload::new(),
-            };
+        let name = state.name(address).expect("a server listens there");
+        let ahead = state.clocks_ahead_ms.get(name.as_str()).copied();
+        let mut served = state.serve(caller, address, head, payload);
+        if let Ok((Reply::Described(said), _)) = &mut served {
+            said.clock_ms = self.clock.wall_ms() + ahead.unwrap_or_default();
         }
-        match state.serve(caller, address, head, payload) {
+        match served {
             Ok((reply, payload)) => NetworkResponse {
                 reply: Ok(reply),
                 payload,
@@ -588,7 +587,7 @@ impl State {
                         unit.damaged(),
                     );
                     if let Reply::Described(said) = &mut reply {
-                        unit.condition().clone_into(&mut said.state);
+                        said.state = unit.condition();
                     }
                     Ok((reply, payload))
                 }
@@ -596,8 +595,6 @@ impl State {
                     let (reply, payload) = unit.serve(head.term, request, payload)?;
                     Ok((Reply::Unit(reply), payload))
                 }
-                // For a layout server that was asked to.
-                Request::Metrics => Ok((latest_of(unit), Payload::new())),
                 _ => Err(wrong_kind()), // Whatever it is, it is not for this server.
             };
         }
@@ -663,11 +660,6 @@ impl State {
             }
         }
     }
-}
-
-/// The latest time of a record: it passes with positions here.
-fn latest_of(unit: &Unit) -> Reply {
-    Reply::Metrics(BTreeMap::from([(LATEST_MS.to_owned(), unit.end().0)]))
 }
 
 /// One client's way to the cluster.

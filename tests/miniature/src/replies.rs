@@ -1,7 +1,8 @@
 //! Answers that all servers of the miniature give.
 
 use milonga_wire::{
-    Payload, Position, Refusal, Reply, ServerDescription, ServerEntry, ServerKind, Term,
+    Payload, Position, Refusal, Reply, ServerDescription, ServerEntry, ServerKind, ServerState,
+    Term,
 };
 
 pub(crate) fn wrong_kind() -> Refusal {
@@ -20,20 +21,25 @@ pub(crate) fn described(
     damaged: u64,
 ) -> (Reply, Payload) {
     let description = ServerDescription {
-        kind,
-        name: server.name.clone(),
-        identity: server.identity,
-        incarnation: server.incarnation,
         term,
         blank,
         end,
         trimmed,
         bytes: end.0 * 100,
-        reads: 0,
-        state: if blank { "blank" } else { "serving" }.to_owned(),
-        version: "0.2.0".to_owned(),
+        state: if blank {
+            ServerState::Blank
+        } else {
+            ServerState::Serving
+        },
         damaged,
-        busy_per_mille: 0,
+        latest_record_ms: end.0,
+        ..ServerDescription::new(
+            kind,
+            server.name.clone(),
+            server.identity,
+            server.incarnation,
+            0,
+        )
     };
     (Reply::Described(description.into()), Payload::new())
 }

@@ -71,16 +71,9 @@ impl Sequencer {
         layout: &LayoutServers,
     ) -> Result<SequencerReply, Refusal> {
         match request {
-            SequencerRequest::Tokens { count, streams }
-            | SequencerRequest::TokensFor { count, streams, .. } => {
+            SequencerRequest::Tokens { count, streams, .. } => {
                 let token = self.tokens(term, count, &streams)?;
                 Ok(SequencerReply::Token(token))
-            }
-            SequencerRequest::TimedTokens { count, streams, .. } => {
-                let token = self.tokens(term, count, &streams)?;
-                // Time passes with positions here.
-                let time_ms = token.first.0;
-                Ok(SequencerReply::TimedToken { token, time_ms })
             }
             SequencerRequest::PlacedTokens {
                 stamp,
@@ -88,7 +81,6 @@ impl Sequencer {
                 lengths,
                 ..
             } => self.place(term, stamp, &streams, lengths),
-            SequencerRequest::NotBefore { .. } => Ok(SequencerReply::Noted),
             SequencerRequest::End { .. } if layout.accepted_term() > term => {
                 Err(Refusal::Unconfirmed { term })
             }
@@ -184,18 +176,17 @@ impl Sequencer {
             Some(token) => token,
             None => self.tokens(term, lengths.len() as u32, streams)?,
         };
-        let time_ms = token.first.0;
         let slice = BatchSlice {
             first: token.first,
             term,
             stamp,
-            time_ms: Some(time_ms),
+            time_ms: token.time_ms,
             run: token.first,
             streams: token.streams.clone(),
             lengths,
         };
         self.placed.insert(stamp, slice);
-        Ok(SequencerReply::TimedToken { token, time_ms })
+        Ok(SequencerReply::Token(token))
     }
 
     fn tokens(&mut self, term: Term, count: u32, asked: &[StreamId]) -> Result<Token, Refusal> {
@@ -227,6 +218,7 @@ impl Sequencer {
         });
         let streams = links.collect();
         Ok(Token {
+            time_ms: first.0,
             term,
             first,
             count,
@@ -296,6 +288,7 @@ fn before(streams: &BTreeMap<StreamId, Backpointers>, stream: StreamId) -> Backp
 
 fn token_of(slice: &BatchSlice) -> Token {
     Token {
+        time_ms: slice.time_ms,
         term: slice.term,
         first: slice.first,
         count: slice.lengths.len() as u32,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::limits::{BACKPOINTERS, SPANS_MAX, WINDOW_POSITIONS};
 use milonga_wire::{
     Backpointers, BatchSlice, EntryHead, FillOutcome, FillRequest, Identity, Incarnation, Payload,
-    Position, PositionHolder, ReadAnswer, Refusal, SealReply, ServerEntry, Span, StreamId, Stripes,
-    Term, UnitReply, UnitRequest, WriteKind, WriteOutcome,
+    Position, PositionHolder, ReadAnswer, Refusal, SealReply, ServerEntry, ServerState, Span,
+    StreamId, Stripes, Term, UnitReply, UnitRequest, WriteKind, WriteMode, WriteOutcome,
 };
 
 /// Space left on the disk of a unit.
@@ -124,14 +124,9 @@ impl Unit {
             UnitRequest::Fill(fill) => self.fill(term, &fill)?,
             UnitRequest::Read { spans, bytes_max } => return self.read(term, &spans, bytes_max),
             UnitRequest::Seal => self.seal(term)?,
-            UnitRequest::AnnounceParallel { start } => {
-                let reply = self.serve(term, UnitRequest::Announce { start }, payload)?;
-                self.parallel = true;
-                return Ok(reply);
-            }
-            UnitRequest::Announce { start } => {
+            UnitRequest::Announce { start, writes } => {
                 self.check_term(term)?;
-                self.parallel = false;
+                self.parallel = writes == WriteMode::Parallel;
                 self.announced = Some((term, start));
                 self.member_from.get_or_insert(start);
                 self.synced = true;
@@ -226,18 +221,18 @@ impl Unit {
     }
 
     /// As the real one says it.
-    pub(crate) fn condition(&self) -> &'static str {
+    pub(crate) fn condition(&self) -> ServerState {
         let announced = self.announced.map(|(term, _)| term);
         if self.failed {
-            "failed"
+            ServerState::Failed
         } else if self.is_blank() {
-            "blank"
+            ServerState::Blank
         } else if announced != Some(self.term) {
-            "sealed"
+            ServerState::Sealed
         } else if self.room < Room::Plenty {
-            "full"
+            ServerState::Full
         } else {
-            "serving"
+            ServerState::Serving
         }
     }
 

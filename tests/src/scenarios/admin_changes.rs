@@ -11,7 +11,7 @@ use std::time::Duration;
 use milonga_client::control::{self, LayoutEdit};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
-use milonga_wire::{Layout, Role, ServerEntry};
+use milonga_wire::{Layout, Role, ServerEntry, WriteMode};
 
 use super::audit::audit;
 use super::caretaker::{CaretakerMachine, note};
@@ -201,7 +201,10 @@ impl Operator {
             7 => (
                 "kind of writes",
                 LayoutEdit {
-                    parallel: Some(!layout.is_parallel()),
+                    writes: Some(match layout.writes() {
+                        WriteMode::Chain => WriteMode::Parallel,
+                        WriteMode::Parallel => WriteMode::Chain,
+                    }),
                     ..LayoutEdit::default()
                 },
             ),

@@ -9,7 +9,7 @@ use milonga_client::control::{self, Genesis};
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
-use milonga_wire::{Address, Caller, ClusterId, Role, ServerName, Spread};
+use milonga_wire::{Address, Caller, ClusterId, Role, ServerName, Spread, WriteMode};
 
 use super::drive::Drive;
 use super::observed_unit::ObservedUnit;
@@ -221,7 +221,11 @@ impl Cluster {
                 .collect(),
             spares,
             stripe_width: shape.stripe_width,
-            parallel: shape.parallel,
+            writes: if shape.parallel {
+                WriteMode::Parallel
+            } else {
+                WriteMode::Chain
+            },
             spread: Spread::default(),
         };
         let cluster = Self {

@@ -16,7 +16,8 @@ use milonga_client::verify::{VerifyOptions, verify};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, MemoryDisk, Random, join_all};
 use milonga_wire::{
-    Address, Position, Request, Role, ServerDescription, ServerEntry, ServerKind, Span, UnitRequest,
+    Address, Position, Request, Role, ServerDescription, ServerEntry, ServerKind, Span,
+    UnitRequest, WriteMode,
 };
 
 use super::cluster::{Cluster, Shape, log};
@@ -211,7 +212,8 @@ impl FaultyCluster {
             },
             8 => ChangeRequest::Drain { unit },
             9 => ChangeRequest::StripeWidth(*pick(&self.random, &[1, 4, 64])),
-            10 => ChangeRequest::ParallelWrites(flip(&self.random)),
+            10 if flip(&self.random) => ChangeRequest::Writes(WriteMode::Parallel),
+            10 => ChangeRequest::Writes(WriteMode::Chain),
             _ => ChangeRequest::Replicas(*pick(&self.random, &[1, 2, 3])),
         };
         let (log, world) = (self.log.clone(), self.world.clone());

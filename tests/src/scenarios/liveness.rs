@@ -9,7 +9,7 @@ use std::time::Duration;
 use milonga_client::control::{self, ChangeRequest};
 use milonga_client::{Log, Options};
 use milonga_host::join_all;
-use milonga_wire::{Identity, Layout, Role, ServerEntry};
+use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerState};
 
 use super::caretaker::take_care;
 use super::cluster::{Cluster, log};
@@ -138,7 +138,7 @@ async fn count_units<'a>(
         let now = records::describe(log.host(), world, &unit.name)
             .await
             .ok()?;
-        (now.state != "failed").then_some((unit, now.identity))
+        (now.state != ServerState::Failed).then_some((unit, now.identity))
     }));
     let mut outside: Vec<_> = working.await.into_iter().flatten().collect();
     let mut lacking = 0;

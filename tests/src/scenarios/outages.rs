@@ -364,8 +364,5 @@ impl OutageRun {
 }
 
 fn is_token_request(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Sequencer(SequencerRequest::TimedTokens { .. })
-    )
+    matches!(request, Request::Sequencer(SequencerRequest::Tokens { .. }))
 }

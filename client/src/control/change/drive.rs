@@ -470,16 +470,15 @@ fn plan_layout(
     why: &str,
 ) -> Result<Layout, PlanError> {
     let mut layout = next(old, change, seals, sequencer, LayoutOrigin::default())?;
-    let finds_lost = !seals.missing.is_empty() && layout.lost != old.lost;
-    let finds_lost = finds_lost.then(|| summary::FOUND_LOST.to_owned());
-    let trusts =
-        continues_on_trust(old, change, seals).then(|| format!("at least {}", summary::ON_TRUST));
-    let changed = [finds_lost, trusts, Some(summary::summarize(old, &layout))];
-    let changed: Vec<String> = changed.into_iter().flatten().collect();
+    let mut changed = summary::summarize(old, &layout);
+    if continues_on_trust(old, change, seals) {
+        changed.insert_str(0, "a chain continues with restarted units only; ");
+    }
     layout.origin = LayoutOrigin {
         by: log.caller().name.to_string(),
+        cause: change.cause.clone(),
         why: truncate(why.replace(char::is_control, " ")),
-        change: truncate(changed.join("; ")),
+        change: truncate(changed),
         at_ms: log.host().clock.wall_ms(),
     };
     Ok(layout)

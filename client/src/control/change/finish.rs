@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
 use milonga_wire::{
-    Backpointers, BootstrapPage, DecidedLayout, Identity, LATEST_MS, Layout, Position, Refusal,
-    Segment, SequencerReply, SequencerRequest, ServerEntry, ServerKind, Span, StreamId, StreamTail,
+    Backpointers, BootstrapPage, DecidedLayout, Identity, Layout, Position, Segment,
+    SequencerReply, SequencerRequest, ServerEntry, ServerKind, Span, StreamId, StreamTail,
     UnitReply, UnitRequest, WriteKind,
 };
 
@@ -49,10 +49,9 @@ async fn announce_and_bootstrap(
 ) -> Result<(), ChangeError> {
     let layout = &decided.layout;
     let start = layout.open_segment().start;
-    let announce = if layout.is_parallel() {
-        UnitRequest::AnnounceParallel { start }
-    } else {
-        UnitRequest::Announce { start }
+    let announce = UnitRequest::Announce {
+        start,
+        writes: layout.writes(),
     };
     let announced = layout.units.iter().map(|unit| {
         let request = announce.clone();
@@ -107,6 +106,8 @@ async fn is_expected(
 struct AllStreamTails {
     tails: BTreeMap<StreamId, Backpointers>,
     complete: bool,
+    /// The latest time of a record. The sequencer issues no earlier one.
+    latest_record_ms: u64,
 }
 
 /// Reads the tails of all streams from every unit of `layout`; `None` if its sequencer serves
@@ -128,12 +129,12 @@ async fn collect_tails(
         if !is_expected(log, layout, down, unit).await {
             return (Ok(None), Ok(0));
         }
-        let (tails, time_ms) = tokio::join!(
+        let (tails, description) = tokio::join!(
             biased;
             read_stream_tails(log, unit, layout.term),
-            latest_ms(log, unit)
+            log.calls.describe(unit, ServerKind::LogUnit)
         );
-        (tails.map(Some), time_ms)
+        (tails.map(Some), description.map(|it| it.latest_record_ms))
     });
     let reported = join_all(reported).await;
     let mut latest = 0;
@@ -155,41 +156,26 @@ async fn collect_tails(
         let below = |(stream, last)| (stream, tail_below(last, start));
         add_tails(&mut tails, reported.into_iter().map(below));
     }
-    send_latest_time(log, layout, latest).await?;
     tails
         .values_mut()
         .for_each(|tail| distrust_below(tail, doubt));
     let complete = doubt == Position::FIRST;
-    Ok(Some(AllStreamTails { tails, complete }))
-}
-
-/// The latest time of a record on `unit`, which is sealed. 0 if the unit is of a version without
-/// times.
-async fn latest_ms(log: &Log, unit: &ServerEntry) -> Result<u64, ServerFailure> {
-    match log.calls.metrics(unit, ServerKind::LogUnit).await {
-        Err(failure) if matches!(failure.refusal(), Some(Refusal::Malformed { .. })) => Ok(0),
-        metrics => Ok(metrics?.get(LATEST_MS).copied().unwrap_or(0)),
-    }
-}
-
-/// Sends the sequencer the latest time of a record, so that times never decrease.
-async fn send_latest_time(log: &Log, layout: &Layout, time_ms: u64) -> Result<(), ServerFailure> {
-    if time_ms == 0 {
-        return Ok(());
-    }
-    let request = SequencerRequest::NotBefore { time_ms };
-    match log.ask_sequencer(layout, request).await {
-        // Its version has no times.
-        Err(failure) if matches!(failure.refusal(), Some(Refusal::Malformed { .. })) => Ok(()),
-        result => result.map(drop),
-    }
+    Ok(Some(AllStreamTails {
+        tails,
+        complete,
+        latest_record_ms: latest,
+    }))
 }
 
 /// Gives the sequencer of `decided` the tails of all streams.
 async fn bootstrap(
     log: &Log,
     decided: &DecidedLayout,
-    AllStreamTails { tails, complete }: AllStreamTails,
+    AllStreamTails {
+        tails,
+        complete,
+        latest_record_ms,
+    }: AllStreamTails,
 ) -> Result<(), ChangeError> {
     let layout = &decided.layout;
     let driver = log.host().random.id();
@@ -206,6 +192,7 @@ async fn bootstrap(
         let request = SequencerRequest::Bootstrap(Box::new(BootstrapPage {
             decided: decided.clone(),
             complete,
+            latest_record_ms,
             driver,
             page: page as u32,
             last: is_last,

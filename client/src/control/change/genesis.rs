@@ -8,7 +8,7 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Address, Chain, ClusterSettings, DecidedLayout, Identity, InvalidLayout, Layout, LayoutOrigin,
     LayoutReply, LayoutRequest, Position, Segment, ServerEntry, ServerKind, ServerName, Spread,
-    Term,
+    Term, TermCause, WriteMode,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -39,9 +39,8 @@ pub struct Genesis {
     pub spares: Vec<Address>,
     /// Positions per stripe.
     pub stripe_width: u32,
-    /// True if clients write to all units of a chain at once. Needs servers of version 0.2 or
-    /// newer.
-    pub parallel: bool,
+    /// The write mode.
+    pub writes: WriteMode,
     /// Places that the units of each chain must cover.
     pub spread: Spread,
 }
@@ -264,13 +263,15 @@ fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, Server
                 .chains
                 .iter()
                 .map(|chain| Chain {
-                    parallel: genesis.parallel,
+                    writes: genesis.writes,
                     ..Chain::new(identities(chain))
                 })
                 .collect(),
         }],
         spares: listed(&genesis.spares),
+        placeholders: vec![],
         lost: vec![],
+        found_lost: vec![],
         removed: vec![],
         settings: ClusterSettings {
             spread: genesis.spread,
@@ -278,6 +279,7 @@ fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, Server
         },
         origin: LayoutOrigin {
             by: log.caller().name.to_string(),
+            cause: TermCause::Other,
             why: "cluster init".to_owned(),
             change: "the first layout".to_owned(),
             at_ms: log.host().clock.wall_ms(),

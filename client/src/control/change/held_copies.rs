@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_host::join_all;
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{
-    Identity, Layout, Position, Refusal, SealReply, ServerEntry, ServerKind, Span, Stripes, Term,
-    UnitReply, UnitRequest,
+    Identity, Layout, Position, SealReply, ServerEntry, ServerKind, Span, Stripes, Term, UnitReply,
+    UnitRequest,
 };
 
 use crate::chain::spans;
@@ -139,8 +139,6 @@ async fn measure_copy(
             Ok(UnitReply::Missing { spans, .. }) => {
                 spans::intersect(&page, &spans::complement(&spans))
             }
-            // Its version does not know the request.
-            Err(failure) if matches!(failure.refusal(), Some(Refusal::Malformed { .. })) => break,
             other => return Err(other.err().unwrap_or_else(|| unexpected(&unit.name))),
         };
         (end, empty_pages) = held

@@ -402,7 +402,7 @@ async fn only_positions_that_all_units_lack_are_found_lost() {
         reconfigure(&log, "a test", None).await.unwrap();
 
         assert_eq!(cluster.layout().lost, expected);
-        assert_eq!(found_lost(&log).await, expected);
+        assert_eq!(cluster.layout().found_lost, expected);
     }
 }
 
@@ -431,7 +431,7 @@ async fn records_that_the_units_lose_in_separate_restarts_are_found_lost() {
     assert_eq!(cluster.layout().lost, []);
     restart_before_any_copy(&cluster, &log, "u-01", &[3, 4]).await;
 
-    assert_eq!(found_lost(&log).await, [Span::one(Position(3))]);
+    assert_eq!(cluster.layout().found_lost, [Span::one(Position(3))]);
     assert_eq!(log.append("on").await.unwrap(), Position(10));
 }
 
@@ -700,7 +700,7 @@ async fn a_spare_that_is_silent_while_positions_are_given_up_is_removed() {
     assert_eq!(cluster.layout().spares.len(), 2);
 }
 
-/// H61: an earlier version may have left such a copy.
+/// H61: an interrupted copy may have gaps.
 #[tokio::test(start_paused = true)]
 async fn a_copy_that_differs_in_a_lost_span_is_not_listed() {
     let cluster = Cluster::new(1, 1, 4);

@@ -15,8 +15,6 @@ use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
 use crate::control::change::plan::{PlanError, complete_from};
 use crate::control::change::seal::describe_listed;
-use crate::control::change::summary::FOUND_LOST;
-use crate::control::health::describe::reads_newest_layouts;
 use crate::log::Log;
 
 /// Most separate spans that are found lost at once, since a layout holds few. Beyond that, one span
@@ -46,11 +44,10 @@ pub(crate) async fn find_missing(
             let listed = old.unit(unit.identity).expect("chains have listed units");
             let silent = |_| PlanError::Missing(vec![listed.name.to_string()]);
             let described = describe_listed(log, listed, ServerKind::LogUnit).await;
-            let (present, description) = described.map_err(silent)?;
+            let (present, _) = described.map_err(silent)?;
             let unknown = unknown_spans(log, &present, term, unit, stripes).await;
             unheld = spans::intersect(&unheld, &unknown.map_err(silent)?);
-            // Older versions mean something else by `synced`.
-            if !unit.synced && reads_newest_layouts(&description.version) {
+            if !unit.synced {
                 reporting.push(unit);
             }
         }
@@ -137,39 +134,6 @@ async fn last_reported_end(log: &Log, old: &Layout, unit: Identity) -> Option<Po
         }
     }));
     reported.await.into_iter().flatten().map(|it| it.end).max()
-}
-
-/// The positions that the newest layout declares lost without a request of an admin: every unit
-/// that had held them lost them.
-pub fn found_lost(log: &Log) -> BoxFuture<'_, Vec<Span>> {
-    Box::pin(async move {
-        let Some(newest) = log.shared.layouts.known() else {
-            return vec![];
-        };
-        let mut found = vec![];
-        for span in &newest.layout.lost {
-            let last = Position(span.end.0 - 1);
-            let declares = |layout: &Layout| layout.lost_around(last).is_some();
-            // A declared position stays declared, so a binary search finds the first layout
-            // that declares it.
-            let (mut without, mut with) = (0, newest.layout.term.0);
-            let mut change = newest.layout.origin.change.clone();
-            while without < with {
-                let middle = without.midpoint(with);
-                let Ok(Some(then)) = log.shared.layouts.decided_at(Term(middle)).await else {
-                    break;
-                };
-                if declares(&then.layout) {
-                    with = middle;
-                    change = then.layout.origin.change;
-                } else {
-                    without = middle + 1;
-                }
-            }
-            found.extend(change.contains(FOUND_LOST).then_some(*span));
-        }
-        found
-    })
 }
 
 /// The client to which `position` was issued. The sequencer remembers some ten thousand

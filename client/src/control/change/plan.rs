@@ -37,6 +37,7 @@ use milonga_wire::limits::REMOVED_MAX;
 use milonga_wire::{
     Address, Chain, ClusterMode, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin,
     Position, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes,
+    TermCause, WriteMode,
 };
 
 use crate::chain::spans;
@@ -77,8 +78,8 @@ pub struct LayoutEdit {
     pub list: Vec<(Position, usize, Identity)>,
     /// Positions per stripe of the open segment.
     pub stripe_width: Option<u32>,
-    /// True if clients write to all units of a chain at once in the open segment.
-    pub parallel: Option<bool>,
+    /// The write mode of the open segment.
+    pub writes: Option<WriteMode>,
     /// The sequencer that issues positions, if it answers.
     pub sequencer: Option<ServerName>,
     /// The layout servers.
@@ -117,6 +118,8 @@ pub struct LayoutEdit {
     pub drop_below: Option<Position>,
     /// New addresses of servers.
     pub relocate: BTreeMap<Identity, Address>,
+    /// The cause that the next layout records.
+    pub cause: TermCause,
 }
 
 impl LayoutEdit {
@@ -286,6 +289,7 @@ pub fn next(
             && (!drops_silent || seals.units.contains_key(&server.identity))
     });
     let spares: Vec<ServerEntry> = spares.map(present).collect();
+    let lost = merge_lost(old, change, start, given_up)?;
     let mut layout = Layout {
         term: old.term.next(),
         removed: removed_units(old, change, &named, &spares),
@@ -294,11 +298,13 @@ pub fn next(
         standbys: standbys(old, change, sequencer),
         sequencer: sequencer.clone(),
         segments,
-        lost: merge_lost(old, change, start, given_up)?,
+        found_lost: found_lost(old, seals, &lost),
+        lost,
         settings: next_settings(old, change),
         origin,
         ..old.clone()
     };
+    layout.placeholders.retain(|unit| named.contains(unit));
     if let Some(servers) = &change.layout_servers {
         layout.layout_servers.clone_from(servers);
     }
@@ -518,9 +524,9 @@ fn open_chains(
         let why = "a log needs at least one chain".to_owned();
         return Err(PlanError::Refused(why));
     }
-    let parallel = change.parallel.unwrap_or(old.is_parallel());
+    let writes = change.writes.unwrap_or(old.writes());
     let chains = chains.into_iter().map(|units| Chain {
-        parallel,
+        writes,
         ..Chain::new(units)
     });
     Ok(chains.collect())
@@ -627,7 +633,7 @@ fn plan_segments(
                 segment.chains[number] = Chain {
                     units: rest.units,
                     unreachable: rest.unreachable,
-                    parallel: before.is_parallel(),
+                    writes: before.writes(),
                 };
                 list_full_copies(change, seals, &mut segment, before.start, number);
                 list_partial_copies(seals, &mut segment, number);
@@ -832,7 +838,7 @@ fn assign_lost_chains(
             return Err(PlanError::Refused(why));
         }
         segment.chains[number] = Chain {
-            parallel: segment.is_parallel(),
+            writes: segment.writes(),
             ..Chain::new(replacements)
         };
     }
@@ -876,6 +882,16 @@ fn merge_lost(
         return Err(PlanError::Refused(why));
     }
     Ok(merged)
+}
+
+/// The parts of `lost` that seals have found missing on all units, now or before: the highest
+/// [`LOST_MAX`] spans. Positions that an admin gave up earlier are not among them.
+fn found_lost(old: &Layout, seals: &SealAnswers, lost: &[Span]) -> Vec<Span> {
+    let newly_lost = spans::intersect(lost, &spans::complement(&old.lost));
+    let missing = spans::union(seals.missing.values());
+    let mut found = spans::union([&old.found_lost, &spans::intersect(&newly_lost, &missing)]);
+    found.drain(..found.len().saturating_sub(LOST_MAX));
+    found
 }
 
 /// Finds the units that stay listed for chain `number` in `part` (P3). In a segment that was closed

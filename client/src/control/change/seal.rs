@@ -7,7 +7,6 @@ use milonga_wire::{
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
-use crate::control::health::describe::{NEWEST_LAYOUTS_SINCE, is_too_old};
 use crate::log::Log;
 
 /// True if `unit` accepts seals. Sealing the decided `term` again changes nothing. A unit that was
@@ -36,16 +35,6 @@ pub(crate) async fn describe_listed(
             here: found.identity,
         };
         return Err(ServerFailure::Refused(server.name.to_string(), refusal));
-    }
-    if is_too_old(log, &found) {
-        let why = format!(
-            "the layout needs version {NEWEST_LAYOUTS_SINCE}, and this server has {}; upgrade it",
-            found.version
-        );
-        return Err(ServerFailure::Refused(
-            server.name.to_string(),
-            Refusal::malformed(why),
-        ));
     }
     let server = ServerEntry {
         incarnation: found.incarnation,

@@ -42,8 +42,7 @@ pub(crate) async fn copy_names(log: &Log, servers: &[ServerEntry], term: Term) {
     .await;
 }
 
-/// Sends names to a layout server, and returns true if it has confirmed all. Versions without names
-/// refuse them.
+/// Sends names to a layout server, and returns true if it has confirmed all.
 async fn send_names(log: &Log, server: &ServerEntry, term: Term, names: &[String]) -> bool {
     let mut is_confirmed = true;
     for page in names.chunks(STREAM_NAMES_PAGE_MAX) {

@@ -6,17 +6,13 @@ use milonga_wire::{ClusterMode, Identity, Layout, ServerEntry, truncate};
 
 use crate::control::request::lookup::names;
 
-/// Note in a layout that declares positions lost without a request: every unit of a chain had lost
-/// them.
-pub(crate) const FOUND_LOST: &str = "every unit that had held them lost records";
-
-/// End of the note in a layout whose missing units may hold more than those that vouched for their
-/// chain. Clients of earlier versions search for this text.
-pub(crate) const ON_TRUST: &str = "one restarted unit vouches for its chain";
-
 /// Summarizes the differences between two layouts.
 pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
-    let mut words = units(old, new);
+    let mut words = vec![];
+    if old.found_lost != new.found_lost {
+        words.push("records were lost by every unit that had held them".to_owned());
+    }
+    words.extend(units(old, new));
     words.extend(chains(old, new));
     words.extend(copies(old, new));
     words.extend(servers(old, new));
@@ -64,7 +60,14 @@ fn units(old: &Layout, new: &Layout) -> Vec<String> {
         phrase(&ready, "stands ready"),
         phrase(&names_missing(&old.spares, &all(new)), "removed"),
         phrase(&dismissed, "stays out"),
-        phrase(&closed_only, "kept for what is closed only"),
+        phrase(
+            &closed_only,
+            if closed_only.len() == 1 {
+                "keeps only older records"
+            } else {
+                "keep only older records"
+            },
+        ),
     ]
     .into_iter()
     .flatten()
@@ -76,7 +79,8 @@ fn chains(old: &Layout, new: &Layout) -> Vec<String> {
     let mut words = vec![];
     if before.chains.len() != after.chains.len() {
         let (from, to) = (before.chains.len(), after.chains.len());
-        words.push(format!("{to} chains instead of {from}"));
+        let chains = if to == 1 { "chain" } else { "chains" };
+        words.push(format!("{to} {chains} instead of {from}"));
     }
     if before.stripe_width != after.stripe_width {
         words.push(format!("stripes of {}", after.stripe_width));
@@ -102,7 +106,8 @@ fn copies(old: &Layout, new: &Layout) -> Option<String> {
         .filter_map(|unit: &&Identity| new.unit(**unit))
         .map(|unit| unit.name.to_string())
         .collect();
-    phrase(&names, "listed for closed positions, too")
+    let has = if names.len() == 1 { "has" } else { "have" };
+    phrase(&names, &format!("{has} copied the older records"))
 }
 
 fn servers(old: &Layout, new: &Layout) -> Vec<String> {
@@ -136,8 +141,8 @@ fn servers(old: &Layout, new: &Layout) -> Vec<String> {
 fn settings(old: &Layout, new: &Layout) -> Vec<String> {
     let (before, after) = (&old.settings, &new.settings);
     let mut words = vec![];
-    if old.is_parallel() != new.is_parallel() {
-        words.push(format!("writes {}", writes(new)));
+    if old.writes() != new.writes() {
+        words.push(format!("writes {}", new.writes()));
     }
     if before.replicas != after.replicas {
         words.push(format!("replicas {}", after.replicas));
@@ -169,13 +174,4 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
         words.push(format!("declared lost: {}", lost.join(", ")));
     }
     words
-}
-
-/// The value of the setting `writes`.
-pub(crate) fn writes(layout: &Layout) -> &'static str {
-    if layout.is_parallel() {
-        "parallel"
-    } else {
-        "chain"
-    }
 }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use milonga_host::join_all;
-use milonga_wire::{DecidedLayout, Layout, Position, ServerKind};
+use milonga_wire::{DecidedLayout, Layout, Position, ServerKind, TermCause};
 
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
@@ -47,6 +47,7 @@ pub(crate) async fn drop_trimmed_segments(
     }
     let change = LayoutEdit {
         drop_below: Some(end),
+        cause: TermCause::SegmentsTrimmed,
         ..LayoutEdit::default()
     };
     let why = "old segments are trimmed";

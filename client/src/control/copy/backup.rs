@@ -112,7 +112,7 @@ impl BackupSegment {
         let chains = placeholders.iter().map(|server| Chain {
             units: vec![server.identity],
             unreachable: true,
-            parallel: open.is_parallel(),
+            writes: open.writes(),
         });
         let restored = Segment {
             end: Some(self.end),
@@ -124,6 +124,7 @@ impl BackupSegment {
             ..open
         };
         layout.segments = vec![restored, open];
+        layout.placeholders = placeholders.iter().map(|unit| unit.identity).collect();
         layout.units.extend(placeholders);
     }
 
@@ -134,15 +135,14 @@ impl BackupSegment {
     }
 }
 
-/// True if `unit` is a placeholder for data that is still to be restored.
-pub fn is_placeholder(unit: &ServerEntry) -> bool {
-    unit.name.as_str().starts_with(PLACEHOLDER)
-}
-
 /// The positions that `layout` still expects from a backup.
 pub fn pending_restore(layout: &Layout) -> Option<Span> {
     let mut segments = layout.segments.iter();
-    let waits = |chain: &Chain| layout.units_of(chain).any(is_placeholder);
+    let waits = |chain: &Chain| {
+        layout
+            .units_of(chain)
+            .any(|unit| layout.is_placeholder(unit))
+    };
     let segment = segments.find(|segment| segment.chains.iter().any(waits))?;
     Some(segment.span())
 }
@@ -262,7 +262,10 @@ pub fn init_from_backup<'a>(
             }
             let start = layout.segments[0].start;
             let list = copy_targets(layout).into_iter();
-            let placeholders = layout.units.iter().filter(|unit| is_placeholder(unit));
+            let placeholders = layout
+                .units
+                .iter()
+                .filter(|unit| layout.is_placeholder(unit));
             let change = LayoutEdit {
                 list: list
                     .map(|target| (start, target.number, target.unit.identity))

@@ -17,7 +17,7 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{
     Chain, ConfirmedEnd, DecidedLayout, Identity, Layout, Position, Segment, ServerEntry,
-    ServerKind, Span, Stripes, UnitRequest, WriteKind,
+    ServerKind, ServerState, Span, Stripes, UnitRequest, WriteKind, WriteMode,
 };
 
 use crate::chain::{ChainClient, UnitContent, closed_end, spans};
@@ -325,7 +325,7 @@ async fn find_unnoticed_failures(log: &Log, layout: &Layout) -> BTreeSet<Identit
     let idle = all.filter(|unit| is_closed_only(layout, unit));
     let failed = join_all(idle.map(|unit| async move {
         let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
-        if description.is_some_and(|now| now.state != "failed") {
+        if description.is_some_and(|now| now.state != ServerState::Failed) {
             return None;
         }
         let verdict = decide_if_dead(log, layout, unit, ServerKind::LogUnit).await;
@@ -409,7 +409,13 @@ async fn admit_spare(
         ..spare.clone()
     };
     let start = layout.open_segment().start;
-    for request in [UnitRequest::Seal, UnitRequest::Announce { start }] {
+    for request in [
+        UnitRequest::Seal,
+        UnitRequest::Announce {
+            start,
+            writes: WriteMode::Chain,
+        },
+    ] {
         log.calls.unit(&spare, layout.term, request).await?;
     }
     Ok(spare)

@@ -15,7 +15,7 @@ use std::time::Duration;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Address, Chain, DecidedLayout, Identity, Layout, Position, ServerDescription, ServerEntry,
-    ServerKind, Span, Stamp, StreamId, Term,
+    ServerKind, ServerState, Span, Stamp, StreamId, Term,
 };
 
 use crate::append::outcome::AppendError;
@@ -463,7 +463,9 @@ async fn check_no_copy_waits(
                 .calls
                 .describe_listed(&gap.unit, ServerKind::LogUnit)
                 .await;
-            if description.is_some_and(|now| !["full", "failed"].contains(&now.state.as_str())) {
+            if description
+                .is_some_and(|now| ![ServerState::Full, ServerState::Failed].contains(&now.state))
+            {
                 let why = format!("{} gets a second copy first", gap.unit.name);
                 return Err(Unavailable::Protocol(why));
             }
@@ -477,7 +479,7 @@ async fn check_no_copy_waits(
 pub(crate) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<ServerDescription> {
     let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
     let description = description.filter(|now| now.incarnation == unit.incarnation);
-    description.filter(|now| now.damaged == 0 && now.state != "failed")
+    description.filter(|now| now.damaged == 0 && now.state != ServerState::Failed)
 }
 
 /// The listed units for which [`describe_sound`] has an answer.

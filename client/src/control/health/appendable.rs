@@ -4,7 +4,7 @@
 //! reserve of a full disk.
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Layout, ServerDescription, ServerKind, ServerName};
+use milonga_wire::{Layout, ServerDescription, ServerKind, ServerName, ServerState};
 
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -56,14 +56,16 @@ fn check_chains(layout: &Layout, answers: &[ServerDescription]) -> Result<(), Ap
     for chain in &layout.open_segment().chains {
         let working = layout.units_of(chain).filter(|unit| {
             let answer = answers.iter().find(|it| it.identity == unit.identity);
-            answer.is_some_and(|it| it.incarnation == unit.incarnation && it.state != "failed")
+            answer.is_some_and(|it| {
+                it.incarnation == unit.incarnation && it.state != ServerState::Failed
+            })
         });
         let working = working.count();
         if working < needed {
             return Err(AppendObstacle::TooFewUnits { working, needed });
         }
     }
-    match answers.iter().find(|unit| unit.state == "full") {
+    match answers.iter().find(|unit| unit.state == ServerState::Full) {
         Some(full) => Err(AppendObstacle::DiskFull(full.name.clone())),
         None => Ok(()),
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, Peer, net};
 use milonga_wire::{
-    Address, Layout, Position, ServerDescription, ServerEntry, ServerKind, Spread, Term,
+    Address, Layout, Position, ServerDescription, ServerEntry, ServerKind, ServerState, Term,
     UnitRequest,
 };
 
@@ -29,10 +29,10 @@ pub fn describe<'a>(
     Box::pin(async move { log.calls.with_timeout(within).describe(server, kind).await })
 }
 
-/// Asks a server for its metrics, and waits `within` for the answer.
+/// Asks a server for metrics to display, and waits `within` for the answer.
 ///
 /// # Errors
-/// [`ServerFailure`]. Some versions have no metrics.
+/// [`ServerFailure`].
 pub fn metrics<'a>(
     log: &'a Log,
     server: &'a ServerEntry,
@@ -82,9 +82,7 @@ pub(crate) async fn describe_writable(
     term: Term,
 ) -> Option<ServerDescription> {
     let description = log.calls.describe(unit, ServerKind::LogUnit).await.ok()?;
-    if matches!(description.state.as_str(), "failed" | "full" | "draining")
-        || is_too_old(log, &description)
-    {
+    if matches!(description.state, ServerState::Failed | ServerState::Full) {
         return None;
     }
     let unit = ServerEntry {
@@ -94,27 +92,6 @@ pub(crate) async fn describe_writable(
     };
     let probed = log.calls.unit(&unit, term, UnitRequest::Probe).await;
     probed.is_ok().then_some(description)
-}
-
-/// First version that can read layouts with parallel writes or a spread.
-pub(crate) const NEWEST_LAYOUTS_SINCE: &str = "0.2.0";
-
-pub(crate) fn reads_newest_layouts(version: &str) -> bool {
-    let parts = |version: &str| -> Vec<u64> {
-        let numbers = version.split(['.', '-', '+']);
-        numbers.map_while(|part| part.parse().ok()).collect()
-    };
-    parts(version) >= parts(NEWEST_LAYOUTS_SINCE)
-}
-
-/// True if the server's version cannot take part in the newest known layout.
-pub(crate) fn is_too_old(log: &Log, server: &ServerDescription) -> bool {
-    let known = log.shared.layouts.known();
-    let needs_newest = |layout: &Layout| {
-        let settings = &layout.settings;
-        layout.is_parallel() || settings.spread != Spread::default() || settings.is_mirror()
-    };
-    known.is_some_and(|known| needs_newest(&known.layout)) && !reads_newest_layouts(&server.version)
 }
 
 /// True if a unit holds no entries. It may be sealed all the same, for a term that never came.

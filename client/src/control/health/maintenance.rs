@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use milonga_host::{Host, Moment, join_all};
-use milonga_wire::{Identity, Layout, ServerEntry, ServerKind, Span, Term};
+use milonga_wire::{Identity, Layout, ServerEntry, ServerKind, Span, Term, TermCause};
 
 use crate::control::change::drive;
 use crate::control::change::plan::LayoutEdit;
@@ -190,7 +190,8 @@ async fn relist_spares(log: &Log, layout: &Layout) {
 
 /// Counts the last returns of this server after which it was soon removed again.
 async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
-    let (why, newest) = (return_reason(unit), layout.term.0);
+    let its_return = TermCause::UnitReturned(unit.name.clone());
+    let newest = layout.term.0;
     let terms = newest.saturating_sub(TERMS)..=newest;
     let terms = join_all(terms.map(|term| log.shared.layouts.decided_at(Term(term)))).await;
     let stay = (log.options.return_after * STAYS).as_millis();
@@ -199,7 +200,7 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
         let Layout {
             origin, removed, ..
         } = &decided.layout;
-        if origin.why == why {
+        if origin.cause == its_return {
             returned = Some(origin.at_ms);
         } else if removed.iter().any(|it| it.name == unit.name)
             && let Some(returned) = returned.take()
@@ -213,11 +214,6 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
         }
     }
     count
-}
-
-/// The reason that is recorded in a term which returns `unit`; [`count_flaps`] looks for it.
-fn return_reason(unit: &ServerEntry) -> String {
-    format!("{} answers again", unit.name)
 }
 
 /// Returns all removed units that answer now, without waiting. True if any returned.
@@ -286,8 +282,10 @@ async fn reset_and_list(
         // The layout may still list it as a spare, under its old identity.
         leave: BTreeSet::from([unit.identity]),
         heal: true,
+        cause: TermCause::UnitReturned(unit.name.clone()),
         ..LayoutEdit::default()
     };
-    drive::make_layout(log, newest.term, &change, &return_reason(unit)).await?;
+    let why = format!("{} answers again", unit.name);
+    drive::make_layout(log, newest.term, &change, &why).await?;
     Ok(())
 }

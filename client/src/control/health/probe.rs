@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use milonga_host::join_all;
 use milonga_wire::{
-    Identity, Layout, Position, ServerDescription, ServerEntry, ServerKind, ServerName, Term,
+    Identity, Layout, Position, ServerDescription, ServerEntry, ServerKind, ServerName,
+    ServerState, Term,
 };
 
 use crate::control::change::trimmed_segments::trimmed_segments_end;
-use crate::control::copy::backup::is_placeholder;
 use crate::control::health::describe::describe;
 use crate::log::Log;
 
 /// Everything that may change between two probes: incarnation, term and state of each server.
-pub(crate) type ClusterFingerprint = Vec<Option<(u64, Term, String)>>;
+pub(crate) type ClusterFingerprint = Vec<Option<(u64, Term, ServerState)>>;
 
 /// One server of a layout, with its answer to a probe.
 #[derive(Clone, Debug)]
@@ -52,12 +52,12 @@ impl ProbedServer {
         !self.is_replaced() && self.answer().is_some_and(|answer| answer.term < term)
     }
 
-    fn fingerprint(&self) -> Option<(u64, Term, String)> {
+    fn fingerprint(&self) -> Option<(u64, Term, ServerState)> {
         let description = self.answer()?;
         Some((
             description.incarnation.0,
             description.term,
-            description.state.clone(),
+            description.state,
         ))
     }
 }
@@ -92,7 +92,7 @@ impl ClusterProbe {
     /// Asks all servers concurrently, each with the timeout `within`.
     pub async fn of(log: &Log, layout: &Layout, within: Duration) -> Self {
         let all = |servers, kind| probe_all(log, servers, kind, within);
-        let exists = |unit: &&ServerEntry| !is_placeholder(unit);
+        let exists = |unit: &&ServerEntry| !layout.is_placeholder(unit);
         let existing: Vec<ServerEntry> = layout.units.iter().filter(exists).cloned().collect();
         let (layout_servers, sequencer, standbys, units, spares) = tokio::join!(
             biased;
@@ -123,21 +123,35 @@ impl ClusterProbe {
     /// Tells whether a control client must start a term: after a restart, a failed disk or an
     /// unfinished term, or if the sequencer or a unit of the open segment does not answer.
     pub fn needs_new_term(&self) -> bool {
-        let restarted = |it: &ProbedServer| it.description.is_ok() && !it.runs_as_listed();
-        let in_other_state = |it: &ProbedServer| {
-            it.answer()
-                .is_some_and(|answer| answer.term != self.term || answer.state != "serving")
+        self.reasons_for_term().next().is_some()
+    }
+
+    /// The servers that need a new term, each with its reason.
+    pub(crate) fn reasons_for_term(&self) -> impl Iterator<Item = TermReason<'_>> {
+        self.units
+            .iter()
+            .chain([&self.sequencer])
+            .filter_map(|server| self.reason_for_term(server))
+    }
+
+    fn reason_for_term<'a>(&self, server: &'a ProbedServer) -> Option<TermReason<'a>> {
+        let name = &server.listed.name;
+        let is_needed =
+            server.kind == ServerKind::Sequencer || self.open.contains(&server.listed.identity);
+        let Some(answer) = server.answer() else {
+            return is_needed.then_some(TermReason::Silent(name));
         };
-        let is_needed = |it: &ProbedServer| self.open.contains(&it.listed.identity);
-        let silent = |it: &ProbedServer| it.description.is_err();
-        let listed = || self.units.iter().chain([&self.sequencer]);
-        silent(&self.sequencer)
-            || self
-                .units
-                .iter()
-                .any(|unit| silent(unit) && is_needed(unit))
-            || self.failed_unit().is_some()
-            || listed().any(|it| restarted(it) || in_other_state(it) && !has_failed_disk(it))
+        match answer.state {
+            ServerState::Failed if is_needed => Some(TermReason::FailedDisk(name)),
+            _ if !server.runs_as_listed() => Some(TermReason::Restarted(name)),
+            // A new term would not help.
+            ServerState::Failed | ServerState::Full => None,
+            ServerState::Serving if answer.term == self.term => None,
+            ServerState::Serving
+            | ServerState::Blank
+            | ServerState::Restarted
+            | ServerState::Sealed => Some(TermReason::Unfinished(name, answer.term.max(self.term))),
+        }
     }
 
     /// Tells whether neither the sequencer nor a standby answers.
@@ -161,6 +175,17 @@ impl ClusterProbe {
         servers.any(|server| server.lags(self.term))
     }
 
+    /// The descriptions of all servers that answered.
+    pub fn answers(&self) -> impl Iterator<Item = &ServerDescription> {
+        self.layout_servers
+            .iter()
+            .chain([&self.sequencer])
+            .chain(&self.standbys)
+            .chain(&self.units)
+            .chain(&self.spares)
+            .filter_map(ProbedServer::answer)
+    }
+
     /// The log unit that the layout lists as `unit`.
     pub fn unit(&self, unit: &ServerEntry) -> Option<&ProbedServer> {
         let mut units = self.units.iter();
@@ -174,8 +199,10 @@ impl ClusterProbe {
 
     /// A log unit of the open segment with a failed disk.
     pub fn failed_unit(&self) -> Option<ServerName> {
-        let failed =
-            |it: &&ProbedServer| it.answer().is_some_and(|answer| answer.state == "failed");
+        let failed = |it: &&ProbedServer| {
+            it.answer()
+                .is_some_and(|answer| answer.state == ServerState::Failed)
+        };
         let mut open = self
             .units
             .iter()
@@ -203,11 +230,17 @@ impl ClusterProbe {
     }
 }
 
-/// Tells whether the disk failed or is full: a new term would not help.
-fn has_failed_disk(server: &ProbedServer) -> bool {
-    server
-        .answer()
-        .is_some_and(|answer| matches!(answer.state.as_str(), "failed" | "full"))
+/// The reason why a server needs a new term.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TermReason<'a> {
+    #[error("{0} does not answer")]
+    Silent(&'a ServerName),
+    #[error("the disk of {0} failed")]
+    FailedDisk(&'a ServerName),
+    #[error("{0} restarted")]
+    Restarted(&'a ServerName),
+    #[error("{0} waits for term {1} to begin")]
+    Unfinished(&'a ServerName, Term),
 }
 
 /// Asks servers of one kind concurrently, each with the timeout `within`.

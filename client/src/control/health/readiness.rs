@@ -4,7 +4,7 @@
 //! with a server's certificate.
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Layout, ServerDescription, ServerEntry, ServerName, Span};
+use milonga_wire::{Layout, ServerDescription, ServerEntry, ServerName, ServerState, Span};
 
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::closed_chains;
@@ -83,7 +83,7 @@ fn check_listing<'a>(
         return Ok(spare);
     }
     let listed = layout.unit(unit.identity).ok_or(NotReady::NotListed)?;
-    if unit.state != "serving" || unit.term != layout.term {
+    if unit.state != ServerState::Serving || unit.term != layout.term {
         return Err(NotReady::NotServing(format!(
             "{} in term {}",
             unit.state, unit.term

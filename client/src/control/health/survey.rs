@@ -7,7 +7,7 @@ use futures_util::future::{Either, join, select};
 use milonga_host::join_all;
 use milonga_wire::{
     DecidedLayout, Identity, Layout, LayoutOrigin, ServerDescription, ServerEntry, ServerKind,
-    ServerName,
+    ServerName, ServerState,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -123,7 +123,9 @@ impl HealthSurvey {
         survey.servers_returned |= back.await.contains(&true);
         for (server, description) in ready {
             match description {
-                Some(now) if now.identity == server.identity && now.state != "failed" => {
+                Some(now)
+                    if now.identity == server.identity && now.state != ServerState::Failed =>
+                {
                     survey.descriptions.insert(server.identity, now);
                 }
                 Some(_) | None => {
@@ -304,7 +306,7 @@ async fn check_server(
     };
     let (found, verdict) = match soon.map(answers) {
         // A unit that reports a failed disk is checked by the layout servers as well.
-        Some(Some(description)) if description.state != "failed" => {
+        Some(Some(description)) if description.state != ServerState::Failed => {
             return ServerHealth::Reachable(description);
         }
         Some(found) => (found, asked.await),

@@ -72,7 +72,8 @@ impl ClusterWatchdog {
 
     /// Has the layout servers probe a server that a client suspects, and replaces it if it failed.
     pub async fn check_suspect(&mut self, suspect: &ServerName) {
-        self.start_term(None, Some(suspect)).await;
+        let why = format!("{suspect} was reported as failed");
+        self.start_term(&why, None, Some(suspect)).await;
     }
 
     async fn check_cluster(&mut self) -> CheckOutcome {
@@ -128,8 +129,13 @@ impl ClusterWatchdog {
         clock.sleep(pause).await;
         if self.log.shared.layouts.read().await.is_ok() && !self.log.is_newer_than(probe.term) {
             let suspect = probe.failed_unit();
-            self.start_term(Some(probe.fingerprint()), suspect.as_ref())
-                .await;
+            let reasons: Vec<String> = probe.reasons_for_term().map(|it| it.to_string()).collect();
+            self.start_term(
+                &reasons.join("; "),
+                Some(probe.fingerprint()),
+                suspect.as_ref(),
+            )
+            .await;
         }
     }
 
@@ -142,12 +148,13 @@ impl ClusterWatchdog {
     }
 
     /// Starts a new term because of `view`, or checks a server that a client suspects.
-    async fn start_term(&mut self, view: Option<ClusterFingerprint>, suspect: Option<&ServerName>) {
-        let why = match suspect {
-            Some(name) => format!("{name} was reported as failed"),
-            None => "a server restarted or failed, or a term was in progress".to_owned(),
-        };
-        match reconfigure(&self.log, &why, suspect).await {
+    async fn start_term(
+        &mut self,
+        why: &str,
+        view: Option<ClusterFingerprint>,
+        suspect: Option<&ServerName>,
+    ) {
+        match reconfigure(&self.log, why, suspect).await {
             Ok(decided) => {
                 tracing::info!(term = %decided.layout.term, why, "the term is in effect");
                 maintain(&self.log);
@@ -170,5 +177,37 @@ impl ClusterWatchdog {
         let until = self.log.host().clock.now().plus(pause);
         self.failed = Some(FailedAttempt { view, until, pause });
         pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::Role;
+
+    use super::*;
+    use crate::testing::{Cluster, Fault};
+
+    /// Operators read the reason in `cluster layouts`, often days later.
+    #[tokio::test(start_paused = true)]
+    async fn the_reason_for_a_term_names_the_server_and_what_happened_to_it() {
+        type Trouble = (&'static str, fn(&Cluster));
+        let troubles: [Trouble; 3] = [
+            ("u-01 restarted", |cluster| cluster.restart_unit("u-01")),
+            ("the disk of u-01 failed", |cluster| {
+                cluster.fail_disk("u-01")
+            }),
+            ("u-01 does not answer", |cluster| {
+                cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));
+            }),
+        ];
+        for (why, happen) in troubles {
+            let cluster = Cluster::new(1, 3, 1);
+            let log = cluster.client(Role::Control);
+            happen(&cluster);
+
+            ClusterWatchdog::new(&log).check().await;
+
+            assert_eq!(cluster.layout().origin.why, why);
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::control::change::plan::LayoutEdit;
 pub(crate) fn is_already_set(change: &LayoutEdit, layout: &Layout) -> bool {
     let asked = LayoutEdit {
         stripe_width: change.stripe_width,
-        parallel: change.parallel,
+        writes: change.writes,
         replicas: change.replicas,
         min_replicas: change.min_replicas,
         trust_restarted: change.trust_restarted,
@@ -28,7 +28,7 @@ pub(crate) fn is_already_set(change: &LayoutEdit, layout: &Layout) -> bool {
 fn has_settings(change: &LayoutEdit, layout: &Layout) -> bool {
     let (has, width) = (&layout.settings, layout.open_segment().stripe_width);
     change.stripe_width.is_none_or(|it| width == it)
-        && change.parallel.is_none_or(|it| layout.is_parallel() == it)
+        && change.writes.is_none_or(|it| layout.writes() == it)
         && change.replicas.is_none_or(|it| has.replicas == it)
         && (change.min_replicas).is_none_or(|it| has.min_replicas == Some(it))
         && (change.trust_restarted).is_none_or(|it| has.trust_restarted == it)

@@ -1,6 +1,6 @@
 //! Change requests, which name servers by name or address, and why they fail.
 
-use milonga_wire::{Address, Position, Role, ServerName, Span, Spread};
+use milonga_wire::{Address, Position, Role, ServerName, Span, Spread, WriteMode};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::retry::Unavailable;
@@ -102,8 +102,8 @@ pub enum ChangeRequest {
     },
     /// Sets the positions per stripe of the open segment.
     StripeWidth(u32),
-    /// Sets whether clients write to all units of a chain at once.
-    ParallelWrites(bool),
+    /// Sets the write mode of new records.
+    Writes(WriteMode),
     /// Sets the wanted units per chain.
     Replicas(u16),
     /// Sets the units that every chain needs for positions to be issued.

@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use milonga_host::join_all;
 use milonga_wire::{
     Address, Identity, Layout, LayoutReply, LayoutRequest, Refusal, ServerDescription, ServerEntry,
-    ServerKind, ServerName, Term,
+    ServerKind, ServerName, ServerState, Term,
 };
 
 use crate::control::change::error::ChangeError;
-use crate::control::health::describe::{
-    NEWEST_LAYOUTS_SINCE, described_server, is_empty, listed_servers, reads_newest_layouts,
-};
+use crate::control::health::describe::{described_server, is_empty};
 use crate::control::request::kinds::ChangeRequestError::{
     self, Invalid, NotFound, Precondition, UnknownServer,
 };
@@ -74,35 +72,6 @@ impl<'a> ServerLookup<'a> {
             return Err(Invalid(why.to_owned()));
         }
         Ok(joining)
-    }
-
-    /// Refuses `what` while a server runs a version that cannot read a layout with it.
-    pub(crate) async fn check_versions(&self, what: &str) -> Result<(), ChangeRequestError> {
-        // They have read such a layout. A dead server must not block its own replacement.
-        if self
-            .layout
-            .all_servers()
-            .any(|it| it.name.place().is_some())
-        {
-            return Ok(());
-        }
-        let asked = listed_servers(self.layout).map(|(server, kind)| async move {
-            let described = self.log.calls.describe(server, kind).await;
-            let version = described.map(|now| now.version);
-            match version {
-                Ok(version) if reads_newest_layouts(&version) => None,
-                Ok(version) => Some(format!("{} has version {version}", server.name)),
-                Err(error) => Some(format!("{} does not answer: {error}", server.name)),
-            }
-        });
-        let old: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
-        if old.is_empty() {
-            return Ok(());
-        }
-        Err(Precondition(format!(
-            "{what} needs version {NEWEST_LAYOUTS_SINCE} or newer on all servers; {}",
-            old.join("; ")
-        )))
     }
 
     /// The log unit or spare with this name or address.
@@ -193,7 +162,9 @@ impl<'a> ServerLookup<'a> {
                 .describe_listed(unit, ServerKind::LogUnit)
                 .await;
             found.is_some_and(|it| {
-                it.incarnation == unit.incarnation && it.state == "serving" && it.damaged == 0
+                it.incarnation == unit.incarnation
+                    && it.state == ServerState::Serving
+                    && it.damaged == 0
             })
         });
         if join_all(are_sound).await.contains(&false) {
@@ -250,9 +221,6 @@ impl<'a> ServerLookup<'a> {
             },
         })?;
         check_kind(address, &description, kind)?;
-        if description.name.place().is_some() {
-            self.check_versions("a name with a place").await?;
-        }
         if let Some(known) = self
             .layout
             .all_servers()
@@ -275,7 +243,7 @@ impl<'a> ServerLookup<'a> {
             )));
         }
         // It may belong to another cluster with the same certificates, or to the past of this one.
-        let serves = ["serving", "full"].contains(&description.state.as_str());
+        let serves = [ServerState::Serving, ServerState::Full].contains(&description.state);
         let is_empty = is_empty(&description);
         if serves && (kind == ServerKind::Sequencer || kind == ServerKind::LogUnit && is_empty) {
             return Err(Precondition(format!(
@@ -286,7 +254,7 @@ impl<'a> ServerLookup<'a> {
         }
         let server = described_server(&description, &parsed);
         if kind == ServerKind::Layout
-            && description.state != "blank"
+            && description.state != ServerState::Blank
             && !self.has_our_history(&server).await?
         {
             return Err(Precondition(format!(

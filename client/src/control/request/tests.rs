@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use milonga_wire::{
     DecidedLayout, Layout, LayoutRequest, Position, Role, ServerEntry, Span, Term, UnitRequest,
+    WriteMode,
 };
 
 use crate::control::*;
@@ -175,7 +176,13 @@ async fn servers_of_another_cluster_are_refused() {
     let (unit, decides) = (cluster.add_unit("n-0"), cluster.add_layout_server("l-9"));
     let calls = &log.calls;
     let start = Position::FIRST;
-    for request in [UnitRequest::Seal, UnitRequest::Announce { start }] {
+    for request in [
+        UnitRequest::Seal,
+        UnitRequest::Announce {
+            start,
+            writes: WriteMode::Chain,
+        },
+    ] {
         let done = calls.unit(&unit, elsewhere, request);
         done.await.unwrap();
     }
@@ -643,6 +650,7 @@ async fn what_only_an_evicted_unit_held_is_given_up_by_force_and_read_as_junk() 
     let decided = done(&log, evict("u-00", true)).await;
 
     assert_eq!(decided.layout.lost, [lost]);
+    assert_eq!(decided.layout.found_lost, [], "an admin gave them up");
     let again = plan(&log, &ChangeRequest::DeclareLost(lost)).await.unwrap();
     assert_eq!(again.lost, [lost], "a second loss is announced, too");
     assert!(
@@ -748,7 +756,7 @@ async fn settings_cost_a_term_only_if_they_are_new_and_possible() {
     for request in [
         ChangeRequest::Replicas(2),
         ChangeRequest::StripeWidth(4),
-        ChangeRequest::ParallelWrites(cluster.layout().is_parallel()),
+        ChangeRequest::Writes(cluster.layout().writes()),
     ] {
         assert_eq!(done(&log, request).await.layout.term, Term(0));
     }

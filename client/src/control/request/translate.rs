@@ -106,18 +106,13 @@ pub(crate) async fn translate(
             return Err(Invalid(why.to_owned()));
         }
         ChangeRequest::StripeWidth(width) => change.stripe_width = Some(stripe_width(*width)?),
-        ChangeRequest::ParallelWrites(parallel) => {
-            if *parallel {
-                servers.check_versions("parallel writes").await?;
-            }
-            change.parallel = Some(*parallel);
-        }
+        ChangeRequest::Writes(mode) => change.writes = Some(*mode),
         ChangeRequest::Replicas(count) => change.replicas = Some(replicas(*count, layout)?),
         ChangeRequest::MinReplicas(least) => {
             change.min_replicas = Some(min_replicas(*least, layout.settings.replicas)?);
         }
         ChangeRequest::TrustRestarted(trusted) => change.trust_restarted = Some(*trusted),
-        ChangeRequest::Spread(rule) => change.spread = Some(spread(servers, *rule).await?),
+        ChangeRequest::Spread(rule) => change.spread = Some(spread(*rule, layout)?),
     }
     check_sole_copies(log, layout, &change).await?;
     Ok(change)
@@ -189,15 +184,12 @@ fn min_replicas(least: u16, replicas: u16) -> Result<u16, ChangeRequestError> {
 }
 
 /// A rule that present chains violate is accepted: it guides the next changes.
-async fn spread(servers: &ServerLookup<'_>, spread: Spread) -> Result<Spread, ChangeRequestError> {
-    let (places, replicas) = (spread.places(), servers.layout.settings.replicas);
+fn spread(spread: Spread, layout: &Layout) -> Result<Spread, ChangeRequestError> {
+    let (places, replicas) = (spread.places(), layout.settings.replicas);
     if places > replicas {
         return Err(Invalid(format!(
             "`{spread}` takes {places} units in each chain, which have {replicas}; try `milonga cluster set replicas={places}` first"
         )));
-    }
-    if spread != Spread::default() {
-        servers.check_versions("a spread").await?;
     }
     Ok(spread)
 }

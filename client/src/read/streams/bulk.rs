@@ -387,7 +387,7 @@ mod tests {
                     request: position,
                     record: 0,
                 },
-                time_ms: None,
+                time_ms: 0,
                 streams: vec![StreamLink {
                     stream: STREAM,
                     backpointers: known(before),

@@ -54,6 +54,7 @@ impl TokenSource {
         let request = Request::Sequencer(SequencerRequest::Tokens {
             count: 1,
             streams: vec![],
+            bytes: 0,
         });
         let to = Some(RequestTarget::listed(sequencer));
         Self {

@@ -32,7 +32,7 @@ const UNSAVED_MAX: UpdateVolume = UpdateVolume {
 };
 /// Bytes of a batch in a snapshot, and those that a log unit adds to each record.
 const SAVED_BATCH_BYTES: u64 = 20;
-const RECORD_HEAD_BYTES: u64 = 64;
+const RECORD_HEAD_BYTES: u64 = 72;
 
 /// The partitions in use at this front end.
 pub(crate) struct Partitions {
