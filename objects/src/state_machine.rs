@@ -68,7 +68,8 @@ pub trait Object: Default + Send + 'static {
     /// nothing but the arguments.
     fn apply(&mut self, position: Position, update: Self::Update) -> Self::Outcome;
 
-    /// Writes the state as items, in an order that depends only on the state.
+    /// Writes the state as items, in an order that depends only on the state. If the type may
+    /// change, begin with an enum that has one variant for each version of the items.
     fn snapshot(&self, to: &mut ImageWriter);
 
     /// Reads the state that [`Object::snapshot`] wrote. Replaying from there must give the same

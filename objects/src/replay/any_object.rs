@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use milonga_wire::{Position, StreamId};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::Object;
 use crate::codec::{IdempotencyKey, ObjectId, OperationError, bytes_of, decode};
@@ -186,16 +187,23 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 
 /// Reads the runtime's own part, which precedes the object's items.
 fn read_header(image: &mut ImageReader) -> Result<(Option<Position>, KeyTable), ImageError> {
-    let missing = || ImageError {
-        why: "its header is missing".to_owned(),
-    };
-    let (changed, count): (Option<Position>, u64) = image.read()?.ok_or_else(missing)?;
+    let RuntimeHead::V1 { changed, keys } = image.read_required()?;
     let mut once = KeyTable::default();
-    for _ in 0..count {
-        let (key, entry): (Bytes, KeyedUpdate) = image.read()?.ok_or_else(missing)?;
+    for _ in 0..keys {
+        let (key, entry): (Bytes, KeyedUpdate) = image.read_required()?;
         once.insert(key, entry);
     }
     Ok((changed, once))
+}
+
+/// First item of every snapshot, before those of the object's own type.
+#[derive(Serialize, Deserialize)]
+enum RuntimeHead {
+    /// The position of the last change. This number of idempotency `keys` follows.
+    V1 {
+        changed: Option<Position>,
+        keys: u64,
+    },
 }
 
 impl<O: Object> AnyObject for TypedObject<O> {
@@ -301,7 +309,10 @@ impl<O: Object> AnyObject for TypedObject<O> {
 
     fn snapshot(&self) -> ImageWriter {
         let mut image = ImageWriter::default();
-        image.write(&(self.changed, self.once.len() as u64));
+        image.write(&RuntimeHead::V1 {
+            changed: self.changed,
+            keys: self.once.len() as u64,
+        });
         self.once.all().for_each(|entry| image.write(&entry));
         self.state.snapshot(&mut image);
         image

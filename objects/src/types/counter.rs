@@ -28,6 +28,13 @@ impl CounterState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The value.
+    V1(i64),
+}
+
 impl Object for CounterState {
     const KIND: &'static str = "counter";
     type Update = CounterUpdate;
@@ -42,11 +49,12 @@ impl Object for CounterState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&self.0);
+        to.write(&SnapshotHead::V1(self.0));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        Ok(Self(from.read()?.unwrap_or_default()))
+        let SnapshotHead::V1(value) = from.read_required()?;
+        Ok(Self(value))
     }
 }
 

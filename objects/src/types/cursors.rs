@@ -97,6 +97,13 @@ impl CursorsState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The cursors follow.
+    V1,
+}
+
 impl Object for CursorsState {
     const KIND: &'static str = "cursors";
     type Update = CursorUpdate;
@@ -119,10 +126,12 @@ impl Object for CursorsState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&SnapshotHead::V1);
         self.cursors.iter().for_each(|cursor| to.write(&cursor));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let SnapshotHead::V1 = from.read_required()?;
         let cursors = from.read_rest()?;
         Ok(Self { cursors })
     }

@@ -74,6 +74,13 @@ impl DirectoryState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The names follow.
+    V1,
+}
+
 impl Object for DirectoryState {
     const KIND: &'static str = "directory";
     type Update = DirectoryUpdate;
@@ -102,10 +109,12 @@ impl Object for DirectoryState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&SnapshotHead::V1);
         self.names.iter().for_each(|listed| to.write(&listed));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let SnapshotHead::V1 = from.read_required()?;
         let names: BTreeMap<String, DirectoryEntry> = from.read_rest()?;
         let created = names.values().map(|it| (it.stream, it.since)).collect();
         Ok(Self { names, created })

@@ -158,6 +158,13 @@ impl LockState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The holder; the waiting clients follow.
+    V1(Option<LockOwner>),
+}
+
 impl Object for LockState {
     const KIND: &'static str = "lock";
     type Update = LockUpdate;
@@ -199,12 +206,12 @@ impl Object for LockState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&self.holder);
+        to.write(&SnapshotHead::V1(self.holder.clone()));
         self.waiting.iter().for_each(|waiting| to.write(waiting));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let holder = from.read()?.unwrap_or_default();
+        let SnapshotHead::V1(holder) = from.read_required()?;
         let waiting = from.read_rest()?;
         Ok(Self { holder, waiting })
     }

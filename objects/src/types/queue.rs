@@ -152,6 +152,16 @@ impl QueueState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The `ready` elements follow, then the claims.
+    V1 {
+        ready: u64,
+        tries: BTreeMap<Position, u32>,
+    },
+}
+
 impl Object for QueueState {
     const KIND: &'static str = "queue";
     type Update = QueueUpdate;
@@ -186,26 +196,23 @@ impl Object for QueueState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&SnapshotHead::V1 {
+            ready: self.elements.len() as u64,
+            tries: self.tries.clone(),
+        });
         self.elements.iter().for_each(|element| to.write(element));
-        if !self.claims.is_empty() || !self.tries.is_empty() {
-            // No element has an empty encoding, so older programs that don't know claims stop here.
-            to.write(&());
-            to.write(&self.tries);
-            self.claims.iter().for_each(|claim| to.write(&claim));
-        }
+        self.claims.iter().for_each(|claim| to.write(&claim));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let mut state = Self::default();
-        while let Some(item) = from.read_bytes()? {
-            if !item.is_empty() {
-                state.elements.push_back(ImageReader::item(&item)?);
-                continue;
-            }
-            state.tries = from.read()?.unwrap_or_default();
-            state.claims = from.read_rest()?;
-        }
-        Ok(state)
+        let SnapshotHead::V1 { ready, tries } = from.read_required()?;
+        Ok(Self {
+            elements: (0..ready)
+                .map(|_| from.read_required())
+                .collect::<Result<_, _>>()?,
+            claims: from.read_rest()?,
+            tries,
+        })
     }
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {

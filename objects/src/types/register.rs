@@ -32,6 +32,13 @@ impl RegisterState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The value.
+    V1(Option<VersionedValue>),
+}
+
 impl Object for RegisterState {
     const KIND: &'static str = "register";
     type Update = RegisterUpdate;
@@ -53,11 +60,11 @@ impl Object for RegisterState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&self.held);
+        to.write(&SnapshotHead::V1(self.held.clone()));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let held = from.read()?.unwrap_or_default();
+        let SnapshotHead::V1(held) = from.read_required()?;
         Ok(Self { held })
     }
 

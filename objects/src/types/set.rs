@@ -56,6 +56,13 @@ impl SetState {
     }
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The elements follow.
+    V1,
+}
+
 impl Object for SetState {
     const KIND: &'static str = "set";
     type Update = SetUpdate;
@@ -76,10 +83,12 @@ impl Object for SetState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&SnapshotHead::V1);
         self.elements.iter().for_each(|element| to.write(&element));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let SnapshotHead::V1 = from.read_required()?;
         let elements = from.read_rest()?;
         Ok(Self { elements })
     }
