@@ -90,7 +90,9 @@ async fn snapshots_of_a_roll_back_are_kept_while_a_replica_may_need_them() {
     map.snapshot().await.unwrap();
     let need = async || {
         let needs = policy.needs().await.unwrap();
-        needs.into_iter().find(|need| need.what == "object m")
+        needs
+            .into_iter()
+            .find(|need| need.what.to_string() == "object m")
     };
     assert!(need().await.unwrap().from < back, "{:?}", need().await);
 

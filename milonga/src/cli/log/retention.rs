@@ -9,8 +9,8 @@ use milonga_host::clock::millis;
 use milonga_objects::cursors::CursorsState;
 use milonga_objects::directory::DirectoryState;
 use milonga_objects::retention::{
-    RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate, SnapshotInterval,
-    TrimResult,
+    RangeOwner, RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate,
+    SnapshotInterval, TrimResult,
 };
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
@@ -180,7 +180,7 @@ pub(super) async fn trim_by_force(
     for need in forced.lose {
         let (what, from) = (need.what, need.from);
         notice(format_args!("{what} needed positions from {from} on"));
-        if what.strip_prefix("cursor ").is_some_and(is_feed_cursor) {
+        if matches!(&what, RangeOwner::Cursor(name) if is_feed_cursor(name)) {
             notice(format_args!(
                 "that change feed may lose all changes that it lacks, also those above {to}; its consumers must read the map again"
             ));
@@ -223,21 +223,21 @@ pub(crate) fn print_trim(context: &CommandContext, kept: &TrimResult, hint: &str
 
 fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> String {
     let (what, from) = (&need.what, need.from);
-    let hint = match what.strip_prefix("cursor ") {
-        Some(name) if is_mirror_cursor(name) => {
+    let hint = match what {
+        RangeOwner::Cursor(name) if is_mirror_cursor(name) => {
             "let its `milonga cluster mirror` catch up, or give the mirror up with `milonga cursor delete`"
         }
-        Some(name) if is_feed_cursor(name) => {
+        RangeOwner::Cursor(name) if is_feed_cursor(name) => {
             "run `milonga kafka` until that change feed has caught up; with --force it may lose all changes that it lacks, also those above the position"
         }
-        Some(_) => "move it with `milonga cursor set`, or delete it",
-        None => hint,
+        RangeOwner::Cursor(_) => "move it with `milonga cursor set`, or delete it",
+        RangeOwner::Object(_) | RangeOwner::Pin(_) => hint,
     };
     let why = match need.until {
         Some(until) => format!(
             "{what} keeps positions from {from} on for a roll-back, until the log reaches {until}; --snapshots --force passes them, but also deletes the records of Kafka there, and those that cursors have not read"
         ),
-        None if what.starts_with("pin ") => format!(
+        None if matches!(what, RangeOwner::Pin(_)) => format!(
             "{what} keeps positions from {from} on for a roll-back or a reader of a snapshot; if its process has died, it expires within an hour"
         ),
         None => format!("{what} needs positions from {from} on; {hint}"),
