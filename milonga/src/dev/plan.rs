@@ -15,7 +15,7 @@ use milonga_client::control::Genesis;
 use milonga_host::Random;
 use milonga_logunit::store::FIRST_FILE_BYTES;
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
-use milonga_wire::{Address, Spread, WriteMode};
+use milonga_wire::{Address, Spread, UnreadableFormat, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::folder::{plan_file, write_file};
@@ -85,6 +85,9 @@ impl Default for ClusterShape {
     }
 }
 
+/// Format of the folder. It rises when the servers cannot read their earlier directories.
+const FOLDER_FORMAT: u32 = 2;
+
 /// A server of the plan. It uses one port for calls (UDP) and for its admin endpoint (TCP).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct PlannedServer {
@@ -101,10 +104,31 @@ impl PlannedServer {
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DevPlan {
+    /// Always [`FOLDER_FORMAT`].
+    format: u32,
     pub(crate) shape: ClusterShape,
     pub(crate) servers: Vec<PlannedServer>,
     /// The first layout has been decided.
     pub(crate) initialised: bool,
+}
+
+/// Refuses a folder of another format, before anything in it is changed. [`DevPlan::open`] deals
+/// with a plan that is missing or malformed.
+pub(super) fn check_format(dir: &Path) -> Outcome {
+    #[derive(Deserialize)]
+    struct PlanHead {
+        /// Plans of format 1 do not name it.
+        format: Option<u32>,
+    }
+    let text = milonga_host::fs::read_regular(&plan_file(dir)).unwrap_or_default();
+    match serde_json::from_str(&text).map(|head: PlanHead| head.format.unwrap_or(1)) {
+        Ok(FOLDER_FORMAT) | Err(_) => Ok(()),
+        Ok(found) => Err(Failure::failed(UnreadableFormat {
+            found,
+            known: FOLDER_FORMAT,
+        })
+        .about(dir.display())),
+    }
 }
 
 impl DevPlan {
@@ -168,6 +192,7 @@ impl DevPlan {
             .zip(ports)
             .map(|((role, name), port)| PlannedServer { name, role, port });
         Ok(Self {
+            format: FOLDER_FORMAT,
             shape,
             servers: servers.collect(),
             initialised: false,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{self, CaretakerOptions};
 use super::folder::{processes_file, write_file};
-use super::plan::{ClusterShape, DevPlan, PlannedServer};
+use super::plan::{ClusterShape, DevPlan, PlannedServer, check_format};
 use super::process::{self, ServerProcess};
 use super::thread::ServerThread;
 use crate::connect::CLUSTER_FILE;
@@ -126,6 +126,7 @@ impl DevSupervisor {
             _ => Failure::file(dir, why),
         })?;
         let dir = dir.canonicalize().map_err(|why| Failure::file(dir, why))?;
+        check_format(&dir)?;
         kill_leftovers(&dir, &clock).await;
         let free = disk.free_bytes().map_err(|why| Failure::file(&dir, why))?;
         let plan = DevPlan::open(&dir, shape, port_base, free, &random)?;
