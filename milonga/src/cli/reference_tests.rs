@@ -23,6 +23,17 @@ This page is generated from the code (`MILONGA_UPDATE_DOCS=1 cargo test -p milon
 A server reads a TOML file (`--config FILE`). Each key is also a flag, and flags override the file. Paths in a file are relative to its folder. A server
 with an unknown key or an invalid value does not start. [`deploy/config/`](../deploy/config/) has an example of each file. Certificates are reloaded while
 a server runs; other changes need a restart, which starts a new term and loses no data.
+
+Other pages explain the keys for [ports](ports.md), [quotas](security.md#restricting-clients), [removed units](operations.md#removed-units) and
+[leases of the end](regions.md#latency). A *scrub* slowly reads all records of a log unit, to find damage while other copies still exist.
+";
+
+const CLIENTS: &str = "
+## Clients
+
+Commands, front ends and your own programs read a *cluster file*, which says where the cluster is and which certificate to use.
+A command takes the file that `--cluster FILE` or the variable `MILONGA_CLUSTER` names. Without those, it takes the first that exists
+of `./milonga.toml`, `./milonga-dev/milonga.toml` and `~/.config/milonga/cluster.toml`.
 ";
 
 /// The servers, with their titles.
@@ -136,7 +147,7 @@ fn page() -> String {
         write!(page, "\n## {title}\n\n`milonga {}`\n", server.as_str()).unwrap();
         table(&mut page, *server, &own);
     }
-    page.push_str("\n## Clients\n\n`--cluster FILE`, `MILONGA_CLUSTER`, `./milonga.toml`, `./milonga-dev/milonga.toml` or `~/.config/milonga/cluster.toml`.\n");
+    page.push_str(CLIENTS);
     page.push_str("\n| key | value | default | meaning |\n|---|---|---|---|\n");
     for cells in of_clients() {
         row(&mut page, cells.each_ref().map(String::as_str));
