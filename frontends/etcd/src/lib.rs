@@ -7,34 +7,17 @@
 //! holds the keys with their revisions, history and leases; any number of them serve the same keys,
 //! each linearizable.
 
-mod bolt;
-mod changes;
-mod check;
-mod error;
-mod frontend;
-mod health;
-mod json;
-mod keyspace;
-mod kv;
-mod large_range;
-mod leases;
-mod locks;
-mod members;
-mod proto;
-mod quota;
+mod protocol;
 mod request_memory;
-mod routes;
-mod snapshot;
-mod unary;
-mod waiters;
-mod watch;
+mod service;
+mod state;
 
-pub use bolt::BoltError;
-pub use changes::{EtcdChange, KeyChanges, KeyChangesError};
-pub use frontend::{Frontend, FrontendInfo, FrontendLimits};
+pub use protocol::bolt::BoltError;
 pub use request_memory::{BodyError, MemoryShare, RequestMemory};
-pub use routes::EtcdRoutes;
-pub use snapshot::{EtcdSnapshot, ImportError, ImportedKeys};
+pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};
+pub use service::frontend::{Frontend, FrontendInfo, FrontendLimits};
+pub use service::routes::EtcdRoutes;
+pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// The version of etcd whose API this is. Kubernetes trusts progress responses from 3.5.13 on, and
 /// kubeadm 1.34 refuses versions before this one.

@@ -8,7 +8,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 
-use crate::keyspace::{KeyRange, shared_prefix_len};
+use crate::state::keyspace::{KeyRange, shared_prefix_len};
 
 /// Ids of watchers, by the prefix of their range.
 #[derive(Clone, Debug, Default)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{KeyRange, Keyspace};
-use crate::proto::{Event, EventType};
+use crate::protocol::{Event, EventType};
 
 /// The next change to read. One revision may have millions, so a reader can pause within it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

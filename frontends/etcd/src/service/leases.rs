@@ -7,13 +7,13 @@ use futures_util::stream::{StreamExt, iter};
 use milonga_host::Moment;
 use milonga_wire::Position;
 
-use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend, LOST_AFTER, Messages};
-use crate::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateAnswer};
-use crate::proto::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
     Done, Empty, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::service::frontend::{Answer, Frontend, LOST_AFTER, Messages};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateAnswer};
 
 /// Shortest lifetime that is granted, and longest, in seconds; as in etcd.
 const TTL_MIN: i64 = 2;

@@ -12,7 +12,7 @@ use milonga_host::sync::Mutex;
 use milonga_objects::View;
 use tokio::sync::Notify;
 
-use crate::keyspace::{HistoryCursor, Keyspace, SortedKeys};
+use crate::state::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 
 /// One wait for a change.
 pub(crate) struct KeyWaiter {
@@ -112,11 +112,11 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
-    use crate::frontend::Frontend;
-    use crate::keyspace::KeyRange;
-    use crate::kv::revision_of;
-    use crate::leases::tests::frontend;
-    use crate::proto::PutRequest;
+    use crate::protocol::PutRequest;
+    use crate::service::frontend::Frontend;
+    use crate::service::kv::revision_of;
+    use crate::service::leases::tests::frontend;
+    use crate::state::keyspace::KeyRange;
 
     async fn put(front: &Frontend, key: &'static str) -> i64 {
         let put = PutRequest {

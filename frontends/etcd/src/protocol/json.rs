@@ -137,7 +137,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::proto::{Operation, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
+    use crate::protocol::{Operation, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
 
     fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
         let value = serde_json::from_str(text).unwrap();

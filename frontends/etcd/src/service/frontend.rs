@@ -19,14 +19,14 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
-use crate::error::EtcdError;
-use crate::keyspace::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{Done, Member, ResponseHeader};
+use crate::request_memory::RequestMemory;
+use crate::service::leases::{LeaseClocks, MEMBER_TTL};
+use crate::service::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
+use crate::state::keyspace::{
     CompactedBytes, Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult,
 };
-use crate::leases::{LeaseClocks, MEMBER_TTL};
-use crate::proto::{Done, Member, ResponseHeader};
-use crate::request_memory::RequestMemory;
-use crate::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
 const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));

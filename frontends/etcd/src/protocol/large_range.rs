@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde::Serialize;
 
-use crate::proto::{KeyValue, RangeResponse};
+use crate::protocol::{KeyValue, RangeResponse};
 
 /// Bytes of keys and values after which a part ends.
 pub(crate) const PART_BYTES: usize = 256 << 10;

@@ -14,7 +14,7 @@
 mod copy;
 mod history;
 mod import;
-mod lease;
+mod lease_table;
 mod range;
 #[cfg(test)]
 mod tests;
@@ -29,13 +29,13 @@ use milonga_wire::Position;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::error::EtcdError;
-use crate::proto::{KeyValue, Member, TxnRequest, TxnResponse};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{KeyValue, Member, TxnRequest, TxnResponse};
 
 pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::history::{HistoryCursor, SortedKeys};
 pub(crate) use self::import::ImportStep;
-pub(crate) use self::lease::Lease;
+pub(crate) use self::lease_table::Lease;
 pub(crate) use self::range::{KeyRange, shared_prefix_len};
 pub(crate) use self::usage::CompactedBytes;
 

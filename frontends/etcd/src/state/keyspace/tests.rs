@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::proto::{
+use crate::protocol::{
     DeleteRangeRequest, EventType, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 

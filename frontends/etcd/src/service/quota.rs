@@ -4,9 +4,9 @@
 //! It decides before it appends, so front ends with different quotas still have the same keys.
 //! Requests in flight may exceed it.
 
-use crate::error::EtcdError;
-use crate::frontend::Frontend;
-use crate::keyspace::Keyspace;
+use crate::protocol::error::EtcdError;
+use crate::service::frontend::Frontend;
+use crate::state::keyspace::Keyspace;
 
 impl Frontend {
     /// Bytes that count for the quota.
@@ -68,13 +68,13 @@ mod tests {
 
     use super::*;
     use crate::FrontendLimits;
-    use crate::keyspace::KeyspaceUpdate;
-    use crate::kv::revision_of;
-    use crate::leases::tests::frontend;
-    use crate::proto::{
+    use crate::protocol::{
         AlarmRequest, CompactionRequest, DeleteRangeRequest, Empty, LeaseGrantRequest, LeaseId,
         Operation, PutRequest, RequestOp, TxnRequest,
     };
+    use crate::service::kv::revision_of;
+    use crate::service::leases::tests::frontend;
+    use crate::state::keyspace::KeyspaceUpdate;
 
     async fn limited(cluster: &Cluster, limits: FrontendLimits) -> Frontend {
         let plain = frontend(cluster).await;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::json::{is_default, read_name, write_name};
+use crate::protocol::json::{is_default, read_name, write_name};
 
 /// Declares messages. Every field becomes a field for prost and serde; one of a rare kind brings
 /// its attributes.
@@ -27,21 +27,21 @@ macro_rules! messages {
     (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: bytes, $($rest:tt)*) => {
         messages! { @field $name [$($done)*
             #[prost(bytes = "bytes", tag = $tag)]
-            #[serde(with = "crate::json::base64", skip_serializing_if = "Bytes::is_empty")]
+            #[serde(with = "crate::protocol::json::base64", skip_serializing_if = "Bytes::is_empty")]
             pub(crate) $field: Bytes,
         ] $($rest)* }
     };
     (@field $name:ident [$($done:tt)*] $tag:tt $field:ident $(as $json:literal)?: int64, $($rest:tt)*) => {
         messages! { @field $name [$($done)*
             #[prost(int64, tag = $tag)]
-            #[serde($(rename = $json,)? with = "crate::json::integer", skip_serializing_if = "is_default")]
+            #[serde($(rename = $json,)? with = "crate::protocol::json::integer", skip_serializing_if = "is_default")]
             pub(crate) $field: i64,
         ] $($rest)* }
     };
     (@field $name:ident [$($done:tt)*] $tag:tt $field:ident $(as $json:literal)?: uint64, $($rest:tt)*) => {
         messages! { @field $name [$($done)*
             #[prost(uint64, tag = $tag)]
-            #[serde($(rename = $json,)? with = "crate::json::integer", skip_serializing_if = "is_default")]
+            #[serde($(rename = $json,)? with = "crate::protocol::json::integer", skip_serializing_if = "is_default")]
             pub(crate) $field: u64,
         ] $($rest)* }
     };
@@ -312,7 +312,7 @@ messages! {
         3 ttl as "TTL": int64,
         4 granted_ttl as "grantedTTL": int64,
         #[prost(bytes = "bytes", repeated, tag = 5)]
-        #[serde(serialize_with = "crate::json::base64_list", skip_serializing_if = "Vec::is_empty")]
+        #[serde(serialize_with = "crate::protocol::json::base64_list", skip_serializing_if = "Vec::is_empty")]
         keys: Vec<Bytes>,
     }
     LeaseLeasesResponse {

@@ -15,14 +15,14 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use tokio::sync::oneshot;
 
 use crate::API_VERSION;
-use crate::bolt::{self, BoltError, BoltReader, Pair, Pairs};
-use crate::check::REQUEST_BYTES_MAX;
-use crate::error::EtcdError;
-use crate::frontend::{Frontend, Messages};
-use crate::keyspace::{
+use crate::protocol::bolt::{self, BoltError, BoltReader, Pair, Pairs};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{Empty, KeyValue, LeaseRecord, SnapshotResponse};
+use crate::service::frontend::{Frontend, Messages};
+use crate::state::check::REQUEST_BYTES_MAX;
+use crate::state::keyspace::{
     ImportStep, KeyVersion, Keyspace, KeyspaceCopy, KeyspaceUpdate, StoredKeyspace,
 };
-use crate::proto::{Empty, KeyValue, LeaseRecord, SnapshotResponse};
 
 /// Bytes of a file in one message, about.
 const BLOB_BYTES: usize = 64 << 10;
@@ -465,12 +465,12 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::frontend::SNAPSHOTS_MAX;
-    use crate::leases::tests::frontend;
-    use crate::proto::{
+    use crate::protocol::{
         Operation, PutRequest, RequestOp, TxnRequest, WatchCommand, WatchCreateRequest,
         WatchRequest,
     };
+    use crate::service::frontend::SNAPSHOTS_MAX;
+    use crate::service::leases::tests::frontend;
 
     fn put(key: usize, lease: i64) -> RequestOp {
         let put = PutRequest {

@@ -28,14 +28,14 @@ use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
 use crate::API_VERSION;
-use crate::check::REQUEST_BYTES_MAX;
-use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend, Messages};
-use crate::health::HealthScope;
-use crate::json::with_schema_names;
-use crate::large_range::LargeRange;
+use crate::protocol::error::EtcdError;
+use crate::protocol::json::with_schema_names;
+use crate::protocol::large_range::LargeRange;
 use crate::request_memory::{BodyError, MemoryShare};
-use crate::unary;
+use crate::service::frontend::{Answer, Frontend, Messages};
+use crate::service::health::HealthScope;
+use crate::service::unary;
+use crate::state::check::REQUEST_BYTES_MAX;
 
 /// Largest message that is read at all; smaller ones that are too large get etcd's answer.
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
@@ -462,9 +462,9 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
-    use crate::large_range::PART_BYTES;
-    use crate::leases::tests::frontend;
-    use crate::proto::{PutRequest, RangeRequest, RangeResponse};
+    use crate::protocol::large_range::PART_BYTES;
+    use crate::protocol::{PutRequest, RangeRequest, RangeResponse};
+    use crate::service::leases::tests::frontend;
 
     /// Returns once the status of the response is known.
     async fn post(front: &Frontend, path: &str, body: &Value) -> BodyDataStream {
@@ -653,7 +653,10 @@ mod tests {
         let busy = json!("etcdserver: too many requests");
         assert_eq!(after_grpc, (None, busy, Value::Null));
         assert_eq!(after_json, (Value::Null, Some(Code::ResourceExhausted)));
-        assert_eq!(front.read(crate::keyspace::Keyspace::revision).await, Ok(4));
+        assert_eq!(
+            front.read(crate::state::keyspace::Keyspace::revision).await,
+            Ok(4)
+        );
     }
 
     /// Regression: a script that misspelt the field was told that it had resigned.

@@ -5,9 +5,9 @@ use axum::response::{IntoResponse, Response};
 use milonga_client::control::{AppendObstacle, check_appendable};
 use serde_json::json;
 
-use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend, LOST_AFTER};
-use crate::proto::{Empty, HealthCheckResponse};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{Empty, HealthCheckResponse};
+use crate::service::frontend::{Answer, Frontend, LOST_AFTER};
 
 /// The requests that must work for a health check to pass.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

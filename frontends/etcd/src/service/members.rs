@@ -1,13 +1,13 @@
 //! The member list, status and alarms, as tools request them.
 
 use crate::API_VERSION;
-use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend};
-use crate::keyspace::Keyspace;
-use crate::proto::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Done, Empty, HashKvRequest,
     HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusResponse,
 };
+use crate::service::frontend::{Answer, Frontend};
+use crate::state::keyspace::Keyspace;
 
 impl Frontend {
     pub(crate) async fn list_members(self, _: MemberListRequest) -> Answer<MemberListResponse> {
@@ -113,7 +113,7 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
-    use crate::leases::tests::frontend;
+    use crate::service::leases::tests::frontend;
     use crate::{FrontendInfo, FrontendLimits};
 
     #[tokio::test(start_paused = true)]

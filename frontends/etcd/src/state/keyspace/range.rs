@@ -6,8 +6,10 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{KeyVersion, Keyspace};
-use crate::error::EtcdError;
-use crate::proto::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
+    KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
+};
 
 /// The keys that a request means.
 #[derive(Clone, Debug, Eq, PartialEq)]

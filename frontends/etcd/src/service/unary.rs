@@ -18,8 +18,8 @@ use http_body_util::StreamBody;
 use prost::Message;
 use tonic::Status;
 
-use crate::error::EtcdError;
-use crate::large_range::LargeRange;
+use crate::protocol::error::EtcdError;
+use crate::protocol::large_range::LargeRange;
 use crate::request_memory::{BodyError, MemoryShare, RequestMemory};
 
 const PREFIX_BYTES: usize = 5;
@@ -98,7 +98,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::proto::RangeRequest;
+    use crate::protocol::RangeRequest;
 
     const BYTES_MAX: usize = 64;
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use milonga_wire::Position;
 
 use super::{Keyspace, UpdateAnswer};
-use crate::error::EtcdError;
-use crate::proto::Member;
+use crate::protocol::Member;
+use crate::protocol::error::EtcdError;
 
 /// A lease, until a record ends it.
 #[derive(Clone, Debug)]

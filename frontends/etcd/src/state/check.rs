@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::error::EtcdError;
-use crate::keyspace::KeyRange;
-use crate::proto::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
     DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget,
     TxnRequest,
 };
+use crate::state::keyspace::KeyRange;
 
 /// Most conditions and operations of a transaction and all nested ones, unless one without nesting
 /// may have more. etcd allows some 70,000.

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::lease::Lease;
+use super::lease_table::Lease;
 use super::{KeyVersion, Keyspace, UpdateAnswer};
-use crate::error::EtcdError;
+use crate::protocol::error::EtcdError;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum ImportStep {

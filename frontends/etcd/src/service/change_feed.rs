@@ -9,9 +9,9 @@ use bytes::Bytes;
 use milonga_host::BoxFuture;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
 
-use crate::frontend::Frontend;
-use crate::keyspace::{Keyspace, KeyspaceUpdate};
-use crate::proto::EventType;
+use crate::protocol::EventType;
+use crate::service::frontend::Frontend;
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
 
 /// Bytes of events that are read at a time.
 const BYTES: usize = 256 << 10;
@@ -175,8 +175,8 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
-    use crate::leases::tests::frontend;
-    use crate::proto::{CompactionRequest, PutRequest};
+    use crate::protocol::{CompactionRequest, PutRequest};
+    use crate::service::leases::tests::frontend;
 
     /// ETCD-10.
     #[tokio::test(start_paused = true)]

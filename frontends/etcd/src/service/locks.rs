@@ -4,16 +4,16 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::oneshot;
 
-use crate::error::EtcdError;
-use crate::frontend::{Answer, Frontend, Messages};
-use crate::keyspace::{KeyRange, Keyspace};
-use crate::kv::revision_of;
-use crate::proto::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
     CampaignRequest, CampaignResponse, Compare, ComparedField, DeleteRangeRequest, Done, KeyValue,
     LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest, LockResponse,
     Operation, OperationResult, ProclaimRequest, PutRequest, RangeRequest, RequestOp,
     ResignRequest, TxnRequest, UnlockRequest,
 };
+use crate::service::frontend::{Answer, Frontend, Messages};
+use crate::service::kv::revision_of;
+use crate::state::keyspace::{KeyRange, Keyspace};
 
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
 const TTL: i64 = 60;
@@ -367,8 +367,8 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
-    use crate::leases::tests::frontend;
-    use crate::proto::LeaseId;
+    use crate::protocol::LeaseId;
+    use crate::service::leases::tests::frontend;
 
     /// Regression: a front end that resumed took locks again that their callers had released
     /// elsewhere.

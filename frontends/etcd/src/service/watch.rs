@@ -3,9 +3,6 @@
 //! - ETCD-11 A live watcher has all its events up to the revision in the header of a whole response
 //!   to it: clients resume from there. The exception is `created`, if the client chose the id.
 
-mod index;
-mod watchers;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +10,11 @@ use futures_util::stream::StreamExt;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use self::watchers::{NO_WATCHER, Watchers};
-use crate::error::EtcdError;
-use crate::frontend::{Frontend, Messages};
-use crate::keyspace::Keyspace;
-use crate::proto::{WatchCommand, WatchRequest, WatchResponse};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{WatchCommand, WatchRequest, WatchResponse};
+use crate::service::frontend::{Frontend, Messages};
+use crate::state::keyspace::Keyspace;
+use crate::state::watchers::{NO_WATCHER, Watchers};
 
 /// Responses that may wait for a slow client. It gets the rest from the history.
 const RESPONSES_WAITING: usize = 16;
@@ -238,14 +235,14 @@ mod tests {
     use futures_util::stream::{iter, poll_fn};
     use miniature::Cluster;
 
-    use super::watchers::tests::{revisions, watch};
-    use super::watchers::{EXAMINED_AT_ONCE, RESPONSE_BYTES};
     use super::*;
-    use crate::kv::revision_of;
-    use crate::leases::tests::frontend;
-    use crate::proto::{
+    use crate::protocol::{
         CompactionRequest, Empty, PutRequest, WatchCancelRequest, WatchCreateRequest,
     };
+    use crate::service::kv::revision_of;
+    use crate::service::leases::tests::frontend;
+    use crate::state::watchers::tests::{revisions, watch};
+    use crate::state::watchers::{EXAMINED_AT_ONCE, RESPONSE_BYTES};
 
     /// A client may go on from its revision with another watch.
     #[tokio::test(start_paused = true)]

@@ -1,19 +1,19 @@
 //! The watchers of one stream, and the responses that each gets (ETCD-11).
 //!
-//! Pure: `watch.rs` owns the stream and the clock.
+//! Pure: `service/watch.rs` owns the stream and the clock.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::index::PrefixIndex;
-use crate::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
-use crate::proto::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
+use super::prefix_index::PrefixIndex;
+use crate::protocol::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
+use crate::state::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 
 /// Bytes of events after which a response ends, with a whole revision.
-pub(super) const RESPONSE_BYTES: usize = 1 << 20;
+pub(crate) const RESPONSE_BYTES: usize = 1 << 20;
 /// Changes that a stream examines before other tasks run.
-pub(super) const EXAMINED_AT_ONCE: usize = 2_048;
+pub(crate) const EXAMINED_AT_ONCE: usize = 2_048;
 /// A watcher with events of at most so many revisions gets a response for each, as a synced one
 /// does in etcd: some programs read only the first event.
 const SYNCED_REVISIONS: usize = 16;
@@ -22,11 +22,11 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 /// Intervals between two progress responses that tell nothing new: ten minutes, as with etcd.
 const IDLE_ROUNDS: u64 = 120;
 /// The id in answers that concern no watcher, or all.
-pub(super) const NO_WATCHER: i64 = -1;
+pub(crate) const NO_WATCHER: i64 = -1;
 
 /// The watchers of one stream, by id. A change visits only those that it concerns.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Watchers {
+pub(crate) struct Watchers {
     all: BTreeMap<i64, Watcher>,
     index: PrefixIndex,
     next_id: i64,
@@ -35,7 +35,7 @@ pub(super) struct Watchers {
     /// Watchers that catch up, each with its next revision.
     unsynced: BTreeMap<i64, i64>,
     /// No watcher waits for a lower revision.
-    pub(super) lowest: Option<i64>,
+    pub(crate) lowest: Option<i64>,
     /// Events that wait for the rest of their revision.
     unfinished: Option<(Vec<Event>, HistoryCursor)>,
 }
@@ -51,7 +51,7 @@ struct Watcher {
 }
 
 impl Watchers {
-    pub(super) fn create(
+    pub(crate) fn create(
         &mut self,
         mut request: WatchCreateRequest,
         revision: i64,
@@ -113,7 +113,7 @@ impl Watchers {
         }
     }
 
-    pub(super) fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
+    pub(crate) fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
         self.index.remove(&self.all.remove(&id)?.range, id);
         self.unsynced.remove(&id);
         Some(WatchResponse {
@@ -124,13 +124,13 @@ impl Watchers {
     }
 
     /// The first revision whose events were not sent to this watcher yet.
-    pub(super) fn next_revision(&self, id: i64) -> Option<i64> {
+    pub(crate) fn next_revision(&self, id: i64) -> Option<i64> {
         let synced = self.all.get(&id)?.start.max(self.synced_next);
         Some(self.unsynced.get(&id).copied().unwrap_or(synced))
     }
 
     /// True if progress up to `revision` would make a client resume a watcher before its start.
-    pub(super) fn any_starts_after(&self, revision: i64) -> bool {
+    pub(crate) fn any_starts_after(&self, revision: i64) -> bool {
         self.all.keys().any(|id| self.starts_after(*id, revision))
     }
 
@@ -139,7 +139,7 @@ impl Watchers {
     }
 
     /// The watchers with one of `keys` in their range, in the order of their ids.
-    pub(super) fn concerned_by(&self, keys: &SortedKeys<'_>) -> Vec<i64> {
+    pub(crate) fn concerned_by(&self, keys: &SortedKeys<'_>) -> Vec<i64> {
         // Iterates over the smaller side: one deletion may have millions of keys.
         if self.all.len() <= keys.len() {
             let all = self.all.iter().filter(|(_, it)| keys.overlaps(&it.range));
@@ -163,7 +163,7 @@ impl Watchers {
 
     /// The next events that a watcher wants, from revision `from` on, and the last revision that
     /// they cover. `None` if it has paused within a revision: call it again.
-    pub(super) fn next_events(
+    pub(crate) fn next_events(
         &mut self,
         keyspace: &Keyspace,
         from: i64,
@@ -190,7 +190,7 @@ impl Watchers {
     }
 
     /// The watchers that get progress response number `round`.
-    pub(super) fn due_for_progress(&self, revision: i64, round: u64) -> Vec<i64> {
+    pub(crate) fn due_for_progress(&self, revision: i64, round: u64) -> Vec<i64> {
         // Older clients for Go resume at the revision of such a response, and repeat an event
         // there.
         let is_news = |it: &Watcher| it.last_event < revision || round.is_multiple_of(IDLE_ROUNDS);
@@ -201,7 +201,7 @@ impl Watchers {
     }
 
     /// Ends a watcher that needs events below `revision`. It may start again at `compacted`.
-    pub(super) fn end_if_before(
+    pub(crate) fn end_if_before(
         &mut self,
         id: i64,
         revision: i64,
@@ -215,7 +215,7 @@ impl Watchers {
     }
 
     /// Ends all watchers that need events below `dropped`.
-    pub(super) fn end_dropped(&mut self, dropped: i64, compacted: i64) -> Vec<WatchResponse> {
+    pub(crate) fn end_dropped(&mut self, dropped: i64, compacted: i64) -> Vec<WatchResponse> {
         let ids: Vec<i64> = if self.synced_next < dropped {
             self.all.keys().copied().collect()
         } else {
@@ -230,7 +230,7 @@ impl Watchers {
     /// Distributes `events`, which are all from the lowest awaited revision up to `revision`. The
     /// result has the revision for each header, and must be read to its end. It is lazy: each
     /// watcher may get a copy of all events.
-    pub(super) fn distribute<'a>(
+    pub(crate) fn distribute<'a>(
         &'a mut self,
         events: &'a [Event],
         revision: i64,
@@ -321,16 +321,16 @@ impl Watcher {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use bytes::Bytes;
     use milonga_objects::Object;
     use milonga_wire::Position;
 
     use super::*;
-    use crate::keyspace::KeyspaceUpdate;
-    use crate::proto::{
+    use crate::protocol::{
         DeleteRangeRequest, KeyValue, Operation, PutRequest, RequestOp, TxnRequest,
     };
+    use crate::state::keyspace::KeyspaceUpdate;
 
     fn put(key: &'static str, revision: i64) -> Event {
         let kv = |mod_revision| KeyValue {
@@ -345,7 +345,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::watch) fn watch(key: &'static str, start_revision: i64) -> WatchCreateRequest {
+    pub(crate) fn watch(key: &'static str, start_revision: i64) -> WatchCreateRequest {
         WatchCreateRequest {
             key: Bytes::from_static(key.as_bytes()),
             start_revision,
@@ -353,7 +353,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::watch) fn revisions(responses: &[WatchResponse]) -> Vec<(i64, Vec<i64>)> {
+    pub(crate) fn revisions(responses: &[WatchResponse]) -> Vec<(i64, Vec<i64>)> {
         let events = |response: &WatchResponse| {
             let all = response.events.iter().flat_map(|event| &event.kv);
             all.map(|kv| kv.mod_revision).collect()

@@ -2,15 +2,15 @@
 
 use std::collections::VecDeque;
 
-use crate::check;
-use crate::error::EtcdError;
-use crate::frontend::{Answer, COMPACTIONS_PER_AGE, Frontend};
-use crate::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer};
-use crate::proto::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
     CompactionRequest, Compare, ComparedField, DeleteRangeRequest, DeleteRangeResponse, Done,
     Operation, OperationResult, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
 };
+use crate::service::frontend::{Answer, COMPACTIONS_PER_AGE, Frontend};
+use crate::state::check;
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer};
 
 /// Changes that one record of a compaction removes. Every front end stops for about a microsecond
 /// for each.
@@ -224,7 +224,7 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
-    use crate::leases::tests::frontend;
+    use crate::service::leases::tests::frontend;
 
     fn request_of(operations: impl Iterator<Item = Operation>) -> TxnRequest {
         let success = operations.map(Some).map(|request| RequestOp { request });

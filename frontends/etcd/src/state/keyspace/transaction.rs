@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use super::range::counted;
 use super::{KeyRange, Keyspace};
-use crate::error::EtcdError;
-use crate::proto::{
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
     Compare, CompareResult, ComparedField, DeleteRangeRequest, DeleteRangeResponse, Operation,
     OperationResult, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
