@@ -136,6 +136,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("tests/miniature", &["milonga-host", "milonga-wire"]),
     ("tests/model", &[]),
     ("tests/fuzz", &["milonga-kafka", "tests"]),
+    ("frontends/etcd/proto/generator", &[]),
 ];
 
 /// Pure places whose files do not all say "Pure" in their headers. A path that ends in `/` is a

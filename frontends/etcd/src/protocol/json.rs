@@ -1,147 +1,115 @@
-//! Fields of etcd's messages in JSON: 64-bit numbers as text, bytes as base64, enumerations by
-//! name. Numbers, names and camelCase are accepted, too.
+//! Requests in JSON, as lenient as etcd's gateway: camelCase, `null` and unknown fields are
+//! accepted. Pure.
 
-use std::fmt::Display;
-use std::str::FromStr;
-
-use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serializer};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tonic::Status;
+
+use super::error::EtcdError;
+
+/// Values that a body may have for each condition or operation: twice those of the largest one.
+const VALUES_PER_ITEM: usize = 32;
+
+/// Decodes a sequence of requests, unless it has more values than any transaction with `items_max`
+/// conditions and operations needs (ETCD-14).
+pub(crate) fn decode<M: DeserializeOwned>(body: &[u8], items_max: usize) -> Result<Vec<M>, Status> {
+    let values_max = items_max.saturating_mul(VALUES_PER_ITEM);
+    if body.len() > values_max && count_values(body) > values_max {
+        return Err(EtcdError::RequestTooLarge.into());
+    }
+    serde_json::Deserializer::from_slice(body)
+        .into_iter::<Value>()
+        .map(|value| serde_json::from_value(with_schema_names(value?)))
+        .collect::<Result<_, _>>()
+        .map_err(|why| Status::invalid_argument(why.to_string()))
+}
+
+/// Counts the places in objects and lists at which a value can begin.
+fn count_values(body: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = body.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b'{' | b'[' | b',' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
 
 /// Turns names of fields from camelCase into those of the schema; `ID` and `TTL` stay. Leaves out
 /// fields that are `null`, which means not set.
-pub(crate) fn with_schema_names(value: Value) -> Value {
+fn with_schema_names(value: Value) -> Value {
     match value {
-        Value::Object(fields) => {
-            let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-            let renamed =
-                fields.map(|(name, value)| (schema_name(&name), with_schema_names(value)));
-            Value::Object(renamed.collect())
-        }
+        Value::Object(fields) => fields
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(|(name, value)| (schema_name(name), with_schema_names(value)))
+            .collect(),
         Value::Array(items) => items.into_iter().map(with_schema_names).collect(),
         other => other,
     }
 }
 
-fn schema_name(name: &str) -> String {
-    if name.starts_with(|first: char| first.is_ascii_uppercase()) {
-        return name.to_owned();
+fn schema_name(name: String) -> String {
+    if let None | Some(0) = name.find(|letter: char| letter.is_ascii_uppercase()) {
+        return name;
     }
     let mut schema = String::with_capacity(name.len() + 4);
+    let mut follows_capital = false;
     for letter in name.chars() {
-        if letter.is_ascii_uppercase() {
+        if letter.is_ascii_uppercase() && !follows_capital {
             schema.push('_');
         }
+        follows_capital = letter.is_ascii_uppercase();
         schema.push(letter.to_ascii_lowercase());
     }
     schema
 }
 
-/// A number, or its text.
-fn number<N: FromStr<Err: Display>, E: serde::de::Error>(value: &Value) -> Result<N, E> {
-    let text = match value {
-        Value::String(text) => text.clone(),
-        Value::Number(number) => number.to_string(),
-        other => return Err(E::custom(format!("{other} is not an integer"))),
-    };
-    text.parse()
-        .map_err(|why| E::custom(format!("`{text}` is not an integer of that field: {why}")))
-}
-
-pub(crate) mod integer {
-    use super::{Deserialize, Deserializer, Display, FromStr, Serializer, Value, number};
-
-    pub(crate) fn serialize<S: Serializer, N: Display>(
-        value: &N,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        to.collect_str(value)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>, N: FromStr<Err: Display>>(
-        from: D,
-    ) -> Result<N, D::Error> {
-        number(&Value::deserialize(from)?)
-    }
-}
-
-pub(crate) mod base64 {
-    use ::base64::Engine;
-    use ::base64::alphabet;
-    use ::base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-    use bytes::Bytes;
-    use serde::de::Error;
-
-    use super::{Deserialize, Deserializer, Serializer};
-
-    const LENIENT: GeneralPurposeConfig =
-        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
-    const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
-    const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
-
-    pub(crate) fn encode(bytes: &[u8]) -> String {
-        STANDARD.encode(bytes)
-    }
-
-    pub(crate) fn serialize<S: Serializer>(value: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&encode(value))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        let mut text = String::deserialize(from)?;
-        // Some encoders break lines.
-        text.retain(|letter| !matches!(letter, '\r' | '\n'));
-        let is_url_safe = text.contains(['-', '_']);
-        let alphabet = if is_url_safe { &URL_SAFE } else { &STANDARD };
-        let decoded = alphabet.decode(&text);
-        decoded
-            .map(Bytes::from)
-            .map_err(|why| D::Error::custom(format!("`{text}` is not base64: {why}")))
-    }
-}
-
-pub(crate) fn base64_list<S: Serializer>(values: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(values.iter().map(|value| base64::encode(value)))
-}
-
-/// Writes the name of an enumeration's value, which counts from 0.
-pub(crate) fn write_name<S: Serializer>(
-    value: i32,
-    names: &[&str],
-    to: S,
-) -> Result<S::Ok, S::Error> {
-    match usize::try_from(value)
-        .ok()
-        .and_then(|value| names.get(value))
-    {
-        Some(name) => to.serialize_str(name),
-        None => to.serialize_i32(value),
-    }
-}
-
-/// Reads a value of an enumeration by name or number.
-pub(crate) fn read_name<E: serde::de::Error>(value: &Value, names: &[&str]) -> Result<i32, E> {
-    let named = value
-        .as_str()
-        .and_then(|name| names.iter().position(|known| *known == name));
-    match named.and_then(|value| i32::try_from(value).ok()) {
-        Some(value) => Ok(value),
-        None => number(value),
-    }
-}
-
-/// Fields with their default are left out.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::protocol::{Operation, RangeRequest, RangeResponse, ResponseHeader, TxnRequest};
+    use super::*;
+    use crate::protocol::{
+        AlarmRequest, Compare, Member, Operand, Operation, RangeRequest, RangeResponse,
+        ResponseHeader, TxnRequest,
+    };
 
-    fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
-        let value = serde_json::from_str(text).unwrap();
-        serde_json::from_value(super::with_schema_names(value)).unwrap()
+    fn read<T: DeserializeOwned>(text: &str) -> T {
+        decode(text.as_bytes(), 9).unwrap().remove(0)
+    }
+
+    /// ETCD-14.
+    #[test]
+    fn values_are_counted_outside_of_strings_before_they_are_decoded() {
+        let is_read = |count| {
+            let body = r#"{"note":"\",[{\\","list":[1,2]}"#.repeat(count);
+            decode::<RangeRequest>(body.as_bytes(), 1).is_ok()
+        };
+        assert!(is_read(VALUES_PER_ITEM / 4));
+        assert!(!is_read(VALUES_PER_ITEM / 4 + 1));
+    }
+
+    #[test]
+    fn of_several_operands_a_condition_keeps_the_one_that_is_compared() {
+        let compare: Compare =
+            read(r#"{"target":"MOD","mod_revision":2,"value":"YQ==","lease":7}"#);
+        assert_eq!(compare.operand, Some(Operand::ModRevision(2)));
+    }
+
+    #[test]
+    fn names_with_capitals_are_those_of_etcd() {
+        let member = Member {
+            id: 1,
+            client_urls: vec!["a".to_owned()],
+            ..Member::default()
+        };
+        let text = serde_json::to_string(&member).unwrap();
+        assert_eq!(text, r#"{"ID":"1","clientURLs":["a"]}"#);
+        assert_eq!(read::<AlarmRequest>(r#"{"memberID":"7"}"#).member_id, 7);
     }
 
     #[test]
@@ -172,7 +140,7 @@ mod tests {
             r#"{"compare":[{"target":"CREATE","key":"Zm9v","createRevision":"3"}],
                 "success":[{"requestPut":{"key":"Zm9v","lease":7587869134698888209}}]}"#,
         );
-        assert_eq!(txn.compare[0].create_revision, 3);
+        assert_eq!(txn.compare[0].operand, Some(Operand::CreateRevision(3)));
         let Some(Operation::Put(put)) = &txn.success[0].request else {
             panic!("{txn:?}");
         };
@@ -191,8 +159,7 @@ mod tests {
             r#"{"compare":[{"target":"VALUE","key":"Zm9v","value":"!"}]}"#,
             r#"{"success":[{"request_put":{"key":"Zm9v","value":"!"}}]}"#,
         ] {
-            let value = super::with_schema_names(serde_json::from_str(text).unwrap());
-            let error = serde_json::from_value::<TxnRequest>(value).unwrap_err();
+            let error = decode::<TxnRequest>(text.as_bytes(), 9).unwrap_err();
             assert!(error.to_string().contains("not base64"), "{error}");
         }
     }

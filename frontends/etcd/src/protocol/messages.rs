@@ -1,448 +1,1060 @@
-//! The messages of etcd's API, version 3.5, as protobuf and as JSON.
-//!
-//! Each field has its number, name and type as in etcd's schema; `[T]` is a list. Messages of the
-//! same form are one.
+//! The messages of etcd's API. Generated from `proto/etcd.proto`, which says how to change them.
 
-use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::Value;
+#![allow(dead_code, unreachable_pub, clippy::pedantic, reason = "generated")]
 
-use crate::protocol::json::{is_default, read_name, write_name};
+use super::json_fields as json;
 
-/// Declares messages. Every field becomes a field for prost and serde; one of a rare kind brings
-/// its attributes.
-macro_rules! messages {
-    ($($name:ident { $($fields:tt)* })*) => { $( messages! { @field $name [] $($fields)* } )* };
-    (@field $name:ident [$($done:tt)*]) => {
-        #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-        #[serde(default)]
-        pub(crate) struct $name { $($done)* }
-    };
-    (@field $name:ident [$($done:tt)*] $(#[$attribute:meta])+ $field:ident: $of:ty, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            $(#[$attribute])+
-            pub(crate) $field: $of,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: bytes, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(bytes = "bytes", tag = $tag)]
-            #[serde(with = "crate::protocol::json::base64", skip_serializing_if = "Bytes::is_empty")]
-            pub(crate) $field: Bytes,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident $(as $json:literal)?: int64, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(int64, tag = $tag)]
-            #[serde($(rename = $json,)? with = "crate::protocol::json::integer", skip_serializing_if = "is_default")]
-            pub(crate) $field: i64,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident $(as $json:literal)?: uint64, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(uint64, tag = $tag)]
-            #[serde($(rename = $json,)? with = "crate::protocol::json::integer", skip_serializing_if = "is_default")]
-            pub(crate) $field: u64,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: enum $of:literal, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(int32, tag = $tag)]
-            #[serde(with = $of, skip_serializing_if = "is_default")]
-            pub(crate) $field: i32,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: string, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(string, tag = $tag)]
-            #[serde(skip_serializing_if = "String::is_empty")]
-            pub(crate) $field: String,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: bool, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(bool, tag = $tag)]
-            #[serde(skip_serializing_if = "is_default")]
-            pub(crate) $field: bool,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: [$of:ident], $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(message, repeated, tag = $tag)]
-            #[serde(skip_serializing_if = "Vec::is_empty")]
-            pub(crate) $field: Vec<$of>,
-        ] $($rest)* }
-    };
-    (@field $name:ident [$($done:tt)*] $tag:tt $field:ident: $of:ident, $($rest:tt)*) => {
-        messages! { @field $name [$($done)*
-            #[prost(message, optional, tag = $tag)]
-            #[serde(skip_serializing_if = "Option::is_none")]
-            pub(crate) $field: Option<$of>,
-        ] $($rest)* }
-    };
+/// The request of a method without arguments.
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EmptyRequest {}
+/// The answer of a method that says only that it is done.
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeaderResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
 }
-
-/// Declares choices between messages, each with its number and its name in JSON.
-macro_rules! choices {
-    ($($name:ident { $($tag:literal $json:literal $choice:ident: $of:ident,)* })*) => { $(
-        #[derive(Clone, PartialEq, prost::Oneof, Serialize)]
-        pub(crate) enum $name { $(
-            #[prost(message, tag = $tag)]
-            #[serde(rename = $json)]
-            $choice($of),
-        )* }
-
-        impl $name {
-            /// Reads it from the fields of its message. Derived code takes a malformed choice for
-            /// none.
-            fn read<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
-                let mut fields = serde_json::Map::deserialize(from)?;
-                $( if let Some(value) = fields.remove($json) {
-                    let choice = serde_json::from_value(value).map_err(serde::de::Error::custom)?;
-                    return Ok(Some(Self::$choice(choice)));
-                } )*
-                Ok(None)
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResponseHeader {
+    #[prost(uint64, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub member_id: u64,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub revision: i64,
+    #[prost(uint64, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub raft_term: u64,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyValue {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub create_revision: i64,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub mod_revision: i64,
+    #[prost(int64, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub version: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "6")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub lease: i64,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Event {
+    #[prost(enumeration = "event::EventType", tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_enum::<event::EventType, _>")]
+    pub r#type: i32,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub kv: ::core::option::Option<KeyValue>,
+    #[prost(message, optional, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub prev_kv: ::core::option::Option<KeyValue>,
+}
+/// Nested message and enum types in `Event`.
+pub mod event {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum EventType {
+        Put = 0,
+        Delete = 1,
+    }
+    impl EventType {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Put => "PUT",
+                Self::Delete => "DELETE",
             }
         }
-    )* };
-}
-
-/// Declares enumerations, whose values count from 0. Messages hold them as numbers, since a newer
-/// client may send others.
-macro_rules! enumerations {
-    ($($name:ident { $($value:ident),* })*) => { $(
-        #[allow(dead_code, non_camel_case_types, clippy::upper_case_acronyms, reason = "names of the protocol")]
-        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-        pub(crate) enum $name { $($value),* }
-
-        #[allow(dead_code, reason = "each enumeration needs some")]
-        impl $name {
-            const NAMES: &[&str] = &[$(stringify!($value)),*];
-
-            pub(crate) fn of(value: i32) -> Option<Self> {
-                let all = [$(Self::$value),*];
-                all.get(usize::try_from(value).ok()?).copied()
-            }
-
-            fn serialize<S: Serializer>(value: &i32, to: S) -> Result<S::Ok, S::Error> {
-                write_name(*value, Self::NAMES, to)
-            }
-
-            fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<i32, D::Error> {
-                read_name(&Value::deserialize(from)?, Self::NAMES)
-            }
-
-            fn deserialize_list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<i32>, D::Error> {
-                let values = Vec::<Value>::deserialize(from)?;
-                values.iter().map(|value| read_name(value, Self::NAMES)).collect()
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PUT" => Some(Self::Put),
+                "DELETE" => Some(Self::Delete),
+                _ => None,
             }
         }
-    )* };
-}
-
-enumerations! {
-    SortOrder { NONE, ASCEND, DESCEND }
-    SortTarget { KEY, VERSION, CREATE, MOD, VALUE }
-    CompareResult { EQUAL, GREATER, LESS, NOT_EQUAL }
-    ComparedField { VERSION, CREATE, MOD, VALUE, LEASE }
-    EventType { PUT, DELETE }
-    FilterType { NOPUT, NODELETE }
-    AlarmAction { GET, ACTIVATE, DEACTIVATE }
-    AlarmType { NONE, NOSPACE, CORRUPT }
-}
-
-messages! {
-    Empty {}
-    HealthCheckResponse {
-        1 status: int64,
-    }
-    Done {
-        1 header: ResponseHeader,
-    }
-    LeaseId {
-        1 id as "ID": int64,
-    }
-
-    ResponseHeader {
-        1 cluster_id: uint64,
-        2 member_id: uint64,
-        3 revision: int64,
-        4 raft_term: uint64,
-    }
-    KeyValue {
-        1 key: bytes,
-        2 create_revision: int64,
-        3 mod_revision: int64,
-        4 version: int64,
-        5 value: bytes,
-        6 lease: int64,
-    }
-    Event {
-        1 r#type: enum "EventType",
-        2 kv: KeyValue,
-        3 prev_kv: KeyValue,
-    }
-
-    RangeRequest {
-        1 key: bytes,
-        2 range_end: bytes,
-        3 limit: int64,
-        4 revision: int64,
-        5 sort_order: enum "SortOrder",
-        6 sort_target: enum "SortTarget",
-        7 serializable: bool,
-        8 keys_only: bool,
-        9 count_only: bool,
-        10 min_mod_revision: int64,
-        11 max_mod_revision: int64,
-        12 min_create_revision: int64,
-        13 max_create_revision: int64,
-    }
-    RangeResponse {
-        1 header: ResponseHeader,
-        2 kvs: [KeyValue],
-        3 more: bool,
-        4 count: int64,
-    }
-    PutRequest {
-        1 key: bytes,
-        2 value: bytes,
-        3 lease: int64,
-        4 prev_kv: bool,
-        5 ignore_value: bool,
-        6 ignore_lease: bool,
-    }
-    PutResponse {
-        1 header: ResponseHeader,
-        2 prev_kv: KeyValue,
-    }
-    DeleteRangeRequest {
-        1 key: bytes,
-        2 range_end: bytes,
-        3 prev_kv: bool,
-    }
-    DeleteRangeResponse {
-        1 header: ResponseHeader,
-        2 deleted: int64,
-        3 prev_kvs: [KeyValue],
-    }
-    Compare {
-        1 result: enum "CompareResult",
-        2 target: enum "ComparedField",
-        3 key: bytes,
-        4 version: int64,
-        5 create_revision: int64,
-        6 mod_revision: int64,
-        7 value: bytes,
-        8 lease: int64,
-        64 range_end: bytes,
-    }
-    RequestOp {
-        #[prost(oneof = "Operation", tags = "1, 2, 3, 4")]
-        #[serde(flatten, deserialize_with = "Operation::read")]
-        request: Option<Operation>,
-    }
-    ResponseOp {
-        #[prost(oneof = "OperationResult", tags = "1, 2, 3, 4")]
-        #[serde(flatten, deserialize_with = "OperationResult::read")]
-        response: Option<OperationResult>,
-    }
-    TxnRequest {
-        1 compare: [Compare],
-        2 success: [RequestOp],
-        3 failure: [RequestOp],
-    }
-    TxnResponse {
-        1 header: ResponseHeader,
-        2 succeeded: bool,
-        3 responses: [ResponseOp],
-    }
-    CompactionRequest {
-        1 revision: int64,
-        2 physical: bool,
-    }
-
-    WatchRequest {
-        #[prost(oneof = "WatchCommand", tags = "1, 2, 3")]
-        #[serde(flatten, deserialize_with = "WatchCommand::read")]
-        request: Option<WatchCommand>,
-    }
-    WatchCreateRequest {
-        1 key: bytes,
-        2 range_end: bytes,
-        3 start_revision: int64,
-        4 progress_notify: bool,
-        #[prost(int32, repeated, tag = 5)]
-        #[serde(deserialize_with = "FilterType::deserialize_list")]
-        filters: Vec<i32>,
-        6 prev_kv: bool,
-        7 watch_id: int64,
-        8 fragment: bool,
-    }
-    WatchCancelRequest {
-        1 watch_id: int64,
-    }
-    WatchResponse {
-        1 header: ResponseHeader,
-        2 watch_id: int64,
-        3 created: bool,
-        4 canceled: bool,
-        5 compact_revision: int64,
-        6 cancel_reason: string,
-        7 fragment: bool,
-        11 events: [Event],
-    }
-
-    LeaseGrantRequest {
-        1 ttl as "TTL": int64,
-        2 id as "ID": int64,
-    }
-    LeaseResponse {
-        1 header: ResponseHeader,
-        2 id as "ID": int64,
-        3 ttl as "TTL": int64,
-    }
-    LeaseTimeToLiveRequest {
-        1 id as "ID": int64,
-        2 keys: bool,
-    }
-    LeaseTimeToLiveResponse {
-        1 header: ResponseHeader,
-        2 id as "ID": int64,
-        3 ttl as "TTL": int64,
-        4 granted_ttl as "grantedTTL": int64,
-        #[prost(bytes = "bytes", repeated, tag = 5)]
-        #[serde(serialize_with = "crate::protocol::json::base64_list", skip_serializing_if = "Vec::is_empty")]
-        keys: Vec<Bytes>,
-    }
-    LeaseLeasesResponse {
-        1 header: ResponseHeader,
-        2 leases: [LeaseId],
-    }
-
-    MemberListRequest {
-        1 linearizable: bool,
-    }
-    Member {
-        1 id as "ID": uint64,
-        2 name: string,
-        #[prost(string, repeated, tag = 3)]
-        #[serde(rename = "peerURLs", skip_serializing_if = "Vec::is_empty")]
-        peer_urls: Vec<String>,
-        #[prost(string, repeated, tag = 4)]
-        #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
-        client_urls: Vec<String>,
-    }
-    MemberListResponse {
-        1 header: ResponseHeader,
-        2 members: [Member],
-    }
-
-    AlarmRequest {
-        1 action: enum "AlarmAction",
-        2 member_id: uint64,
-        3 alarm: enum "AlarmType",
-    }
-    AlarmMember {
-        1 member_id as "memberID": uint64,
-        2 alarm: enum "AlarmType",
-    }
-    AlarmResponse {
-        1 header: ResponseHeader,
-        2 alarms: [AlarmMember],
-    }
-    StatusResponse {
-        1 header: ResponseHeader,
-        2 version: string,
-        3 db_size as "dbSize": int64,
-        4 leader: uint64,
-        5 raft_index as "raftIndex": uint64,
-        6 raft_term as "raftTerm": uint64,
-        7 raft_applied_index as "raftAppliedIndex": uint64,
-        #[prost(string, repeated, tag = 8)]
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        errors: Vec<String>,
-        9 db_size_in_use as "dbSizeInUse": int64,
-    }
-    SnapshotResponse {
-        1 header: ResponseHeader,
-        2 remaining_bytes: uint64,
-        3 blob: bytes,
-        4 version: string,
-    }
-    LeaseRecord {
-        1 id: int64,
-        2 ttl: int64,
-    }
-    HashKvRequest {
-        1 revision: int64,
-    }
-    HashKvResponse {
-        1 header: ResponseHeader,
-        #[prost(uint32, tag = 2)]
-        #[serde(skip_serializing_if = "is_default")]
-        hash: u32,
-        3 compact_revision: int64,
-    }
-
-    LockRequest {
-        1 name: bytes,
-        2 lease: int64,
-    }
-    LockResponse {
-        1 header: ResponseHeader,
-        2 key: bytes,
-    }
-    UnlockRequest {
-        1 key: bytes,
-    }
-    LeaderKey {
-        1 name: bytes,
-        2 key: bytes,
-        3 rev: int64,
-        4 lease: int64,
-    }
-    CampaignRequest {
-        1 name: bytes,
-        2 lease: int64,
-        3 value: bytes,
-    }
-    CampaignResponse {
-        1 header: ResponseHeader,
-        2 leader: LeaderKey,
-    }
-    ProclaimRequest {
-        1 leader: LeaderKey,
-        2 value: bytes,
-    }
-    LeaderRequest {
-        1 name: bytes,
-    }
-    LeaderResponse {
-        1 header: ResponseHeader,
-        2 kv: KeyValue,
-    }
-    ResignRequest {
-        1 leader: LeaderKey,
     }
 }
+// --- KV ---
 
-choices! {
-    Operation {
-        1 "request_range" Range: RangeRequest,
-        2 "request_put" Put: PutRequest,
-        3 "request_delete_range" DeleteRange: DeleteRangeRequest,
-        4 "request_txn" Txn: TxnRequest,
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub limit: i64,
+    #[prost(int64, tag = "4")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub revision: i64,
+    #[prost(enumeration = "range_request::SortOrder", tag = "5")]
+    #[serde(deserialize_with = "json::read_enum::<range_request::SortOrder, _>")]
+    pub sort_order: i32,
+    #[prost(enumeration = "range_request::SortTarget", tag = "6")]
+    #[serde(deserialize_with = "json::read_enum::<range_request::SortTarget, _>")]
+    pub sort_target: i32,
+    #[prost(bool, tag = "7")]
+    pub serializable: bool,
+    #[prost(bool, tag = "8")]
+    pub keys_only: bool,
+    #[prost(bool, tag = "9")]
+    pub count_only: bool,
+    #[prost(int64, tag = "10")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub min_mod_revision: i64,
+    #[prost(int64, tag = "11")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub max_mod_revision: i64,
+    #[prost(int64, tag = "12")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub min_create_revision: i64,
+    #[prost(int64, tag = "13")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub max_create_revision: i64,
+}
+/// Nested message and enum types in `RangeRequest`.
+pub mod range_request {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum SortOrder {
+        None = 0,
+        Ascend = 1,
+        Descend = 2,
     }
-    OperationResult {
-        1 "response_range" Range: RangeResponse,
-        2 "response_put" Put: PutResponse,
-        3 "response_delete_range" DeleteRange: DeleteRangeResponse,
-        4 "response_txn" Txn: TxnResponse,
+    impl SortOrder {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::Ascend => "ASCEND",
+                Self::Descend => "DESCEND",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "ASCEND" => Some(Self::Ascend),
+                "DESCEND" => Some(Self::Descend),
+                _ => None,
+            }
+        }
     }
-    WatchCommand {
-        1 "create_request" Create: WatchCreateRequest,
-        2 "cancel_request" Cancel: WatchCancelRequest,
-        3 "progress_request" Progress: Empty,
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum SortTarget {
+        Key = 0,
+        Version = 1,
+        Create = 2,
+        Mod = 3,
+        Value = 4,
+    }
+    impl SortTarget {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Key => "KEY",
+                Self::Version => "VERSION",
+                Self::Create => "CREATE",
+                Self::Mod => "MOD",
+                Self::Value => "VALUE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KEY" => Some(Self::Key),
+                "VERSION" => Some(Self::Version),
+                "CREATE" => Some(Self::Create),
+                "MOD" => Some(Self::Mod),
+                "VALUE" => Some(Self::Value),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct RangeResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub kvs: ::prost::alloc::vec::Vec<KeyValue>,
+    #[prost(bool, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub more: bool,
+    #[prost(int64, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub count: i64,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub lease: i64,
+    #[prost(bool, tag = "4")]
+    pub prev_kv: bool,
+    #[prost(bool, tag = "5")]
+    pub ignore_value: bool,
+    #[prost(bool, tag = "6")]
+    pub ignore_lease: bool,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub prev_kv: ::core::option::Option<KeyValue>,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRangeRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub prev_kv: bool,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct DeleteRangeResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(int64, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub deleted: i64,
+    #[prost(message, repeated, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub prev_kvs: ::prost::alloc::vec::Vec<KeyValue>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Compare {
+    #[prost(enumeration = "compare::CompareResult", tag = "1")]
+    pub result: i32,
+    #[prost(enumeration = "compare::CompareTarget", tag = "2")]
+    pub target: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "64")]
+    pub range_end: ::prost::bytes::Bytes,
+    /// An operand for another target counts as zero, or as empty.
+    #[prost(oneof = "compare::Operand", tags = "4, 5, 6, 7, 8")]
+    pub operand: ::core::option::Option<compare::Operand>,
+}
+/// Nested message and enum types in `Compare`.
+pub mod compare {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum CompareResult {
+        Equal = 0,
+        Greater = 1,
+        Less = 2,
+        NotEqual = 3,
+    }
+    impl CompareResult {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Equal => "EQUAL",
+                Self::Greater => "GREATER",
+                Self::Less => "LESS",
+                Self::NotEqual => "NOT_EQUAL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "EQUAL" => Some(Self::Equal),
+                "GREATER" => Some(Self::Greater),
+                "LESS" => Some(Self::Less),
+                "NOT_EQUAL" => Some(Self::NotEqual),
+                _ => None,
+            }
+        }
+    }
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum CompareTarget {
+        Version = 0,
+        Create = 1,
+        Mod = 2,
+        Value = 3,
+        Lease = 4,
+    }
+    impl CompareTarget {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Version => "VERSION",
+                Self::Create => "CREATE",
+                Self::Mod => "MOD",
+                Self::Value => "VALUE",
+                Self::Lease => "LEASE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "VERSION" => Some(Self::Version),
+                "CREATE" => Some(Self::Create),
+                "MOD" => Some(Self::Mod),
+                "VALUE" => Some(Self::Value),
+                "LEASE" => Some(Self::Lease),
+                _ => None,
+            }
+        }
+    }
+    /// An operand for another target counts as zero, or as empty.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Operand {
+        #[prost(int64, tag = "4")]
+        Version(i64),
+        #[prost(int64, tag = "5")]
+        CreateRevision(i64),
+        #[prost(int64, tag = "6")]
+        ModRevision(i64),
+        #[prost(bytes, tag = "7")]
+        Value(::prost::bytes::Bytes),
+        #[prost(int64, tag = "8")]
+        Lease(i64),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RequestOp {
+    #[prost(oneof = "request_op::Request", tags = "1, 2, 3, 4")]
+    pub request: ::core::option::Option<request_op::Request>,
+}
+/// Nested message and enum types in `RequestOp`.
+pub mod request_op {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "1")]
+        Range(super::RangeRequest),
+        #[prost(message, tag = "2")]
+        Put(super::PutRequest),
+        #[prost(message, tag = "3")]
+        DeleteRange(super::DeleteRangeRequest),
+        #[prost(message, tag = "4")]
+        Txn(super::TxnRequest),
+    }
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct ResponseOp {
+    #[prost(oneof = "response_op::Response", tags = "1, 2, 3, 4")]
+    #[serde(flatten)]
+    pub response: ::core::option::Option<response_op::Response>,
+}
+/// Nested message and enum types in `ResponseOp`.
+pub mod response_op {
+    #[derive(serde::Serialize, Clone, PartialEq, ::prost::Oneof)]
+    pub enum Response {
+        #[prost(message, tag = "1")]
+        #[serde(rename(serialize = "response_range"))]
+        Range(super::RangeResponse),
+        #[prost(message, tag = "2")]
+        #[serde(rename(serialize = "response_put"))]
+        Put(super::PutResponse),
+        #[prost(message, tag = "3")]
+        #[serde(rename(serialize = "response_delete_range"))]
+        DeleteRange(super::DeleteRangeResponse),
+        #[prost(message, tag = "4")]
+        #[serde(rename(serialize = "response_txn"))]
+        Txn(super::TxnResponse),
+    }
+}
+/// The log stores this message. A front end skips fields that it does not know, so a new field
+/// that changes the effect of a transaction needs a new variant of `KeyspaceUpdate`.
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub compare: ::prost::alloc::vec::Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    pub success: ::prost::alloc::vec::Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    pub failure: ::prost::alloc::vec::Vec<RequestOp>,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct TxnResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(bool, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub responses: ::prost::alloc::vec::Vec<ResponseOp>,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactionRequest {
+    #[prost(int64, tag = "1")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub revision: i64,
+    #[prost(bool, tag = "2")]
+    pub physical: bool,
+}
+// --- Watch ---
+
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchRequest {
+    #[prost(oneof = "watch_request::Request", tags = "1, 2, 3")]
+    pub request: ::core::option::Option<watch_request::Request>,
+}
+/// Nested message and enum types in `WatchRequest`.
+pub mod watch_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "1")]
+        Create(super::WatchCreateRequest),
+        #[prost(message, tag = "2")]
+        Cancel(super::WatchCancelRequest),
+        #[prost(message, tag = "3")]
+        Progress(super::EmptyRequest),
+    }
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchCreateRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub start_revision: i64,
+    #[prost(bool, tag = "4")]
+    pub progress_notify: bool,
+    #[prost(enumeration = "watch_create_request::FilterType", repeated, tag = "5")]
+    #[serde(deserialize_with = "json::read_enum_list::<watch_create_request::FilterType, _>")]
+    pub filters: ::prost::alloc::vec::Vec<i32>,
+    #[prost(bool, tag = "6")]
+    pub prev_kv: bool,
+    #[prost(int64, tag = "7")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub watch_id: i64,
+    #[prost(bool, tag = "8")]
+    pub fragment: bool,
+}
+/// Nested message and enum types in `WatchCreateRequest`.
+pub mod watch_create_request {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum FilterType {
+        Noput = 0,
+        Nodelete = 1,
+    }
+    impl FilterType {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Noput => "NOPUT",
+                Self::Nodelete => "NODELETE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NOPUT" => Some(Self::Noput),
+                "NODELETE" => Some(Self::Nodelete),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchCancelRequest {
+    #[prost(int64, tag = "1")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub watch_id: i64,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct WatchResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(int64, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub watch_id: i64,
+    #[prost(bool, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub created: bool,
+    #[prost(bool, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub canceled: bool,
+    #[prost(int64, tag = "5")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub compact_revision: i64,
+    #[prost(string, tag = "6")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub cancel_reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub fragment: bool,
+    #[prost(message, repeated, tag = "11")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub events: ::prost::alloc::vec::Vec<Event>,
+}
+// --- Lease ---
+
+/// The request of `LeaseRevoke` and `LeaseKeepAlive`.
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseRequest {
+    #[prost(int64, tag = "1")]
+    #[serde(rename(deserialize = "ID"))]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub id: i64,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseGrantRequest {
+    #[prost(int64, tag = "1")]
+    #[serde(rename(deserialize = "TTL"))]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub ttl: i64,
+    #[prost(int64, tag = "2")]
+    #[serde(rename(deserialize = "ID"))]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub id: i64,
+}
+/// The answer of `LeaseGrant` and `LeaseKeepAlive`.
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(int64, tag = "2")]
+    #[serde(rename(serialize = "ID"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub id: i64,
+    #[prost(int64, tag = "3")]
+    #[serde(rename(serialize = "TTL"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub ttl: i64,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseTimeToLiveRequest {
+    #[prost(int64, tag = "1")]
+    #[serde(rename(deserialize = "ID"))]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub id: i64,
+    #[prost(bool, tag = "2")]
+    pub keys: bool,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseTimeToLiveResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(int64, tag = "2")]
+    #[serde(rename(serialize = "ID"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub id: i64,
+    #[prost(int64, tag = "3")]
+    #[serde(rename(serialize = "TTL"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub ttl: i64,
+    #[prost(int64, tag = "4")]
+    #[serde(rename(serialize = "grantedTTL"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub granted_ttl: i64,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64_list")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseStatus {
+    #[prost(int64, tag = "1")]
+    #[serde(rename(serialize = "ID"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub id: i64,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct LeaseLeasesResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub leases: ::prost::alloc::vec::Vec<LeaseStatus>,
+}
+// --- Cluster ---
+
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberListRequest {
+    #[prost(bool, tag = "1")]
+    pub linearizable: bool,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Member {
+    #[prost(uint64, tag = "1")]
+    #[serde(rename(serialize = "ID"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    #[serde(rename(serialize = "peerURLs"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    #[serde(rename(serialize = "clientURLs"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct MemberListResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub members: ::prost::alloc::vec::Vec<Member>,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlarmRequest {
+    #[prost(enumeration = "alarm_request::AlarmAction", tag = "1")]
+    #[serde(deserialize_with = "json::read_enum::<alarm_request::AlarmAction, _>")]
+    pub action: i32,
+    #[prost(uint64, tag = "2")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub member_id: u64,
+    #[prost(enumeration = "AlarmType", tag = "3")]
+    #[serde(deserialize_with = "json::read_enum::<AlarmType, _>")]
+    pub alarm: i32,
+}
+/// Nested message and enum types in `AlarmRequest`.
+pub mod alarm_request {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum AlarmAction {
+        Get = 0,
+        Activate = 1,
+        Deactivate = 2,
+    }
+    impl AlarmAction {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Get => "GET",
+                Self::Activate => "ACTIVATE",
+                Self::Deactivate => "DEACTIVATE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "GET" => Some(Self::Get),
+                "ACTIVATE" => Some(Self::Activate),
+                "DEACTIVATE" => Some(Self::Deactivate),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlarmMember {
+    #[prost(uint64, tag = "1")]
+    #[serde(rename(serialize = "memberID"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub member_id: u64,
+    #[prost(enumeration = "AlarmType", tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_enum::<AlarmType, _>")]
+    pub alarm: i32,
+}
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct AlarmResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub alarms: ::prost::alloc::vec::Vec<AlarmMember>,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(string, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(int64, tag = "3")]
+    #[serde(rename(serialize = "dbSize"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub db_size: i64,
+    #[prost(uint64, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub leader: u64,
+    #[prost(uint64, tag = "5")]
+    #[serde(rename(serialize = "raftIndex"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub raft_index: u64,
+    #[prost(uint64, tag = "6")]
+    #[serde(rename(serialize = "raftTerm"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub raft_term: u64,
+    #[prost(uint64, tag = "7")]
+    #[serde(rename(serialize = "raftAppliedIndex"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub raft_applied_index: u64,
+    #[prost(string, repeated, tag = "8")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(int64, tag = "9")]
+    #[serde(rename(serialize = "dbSizeInUse"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub db_size_in_use: i64,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(uint64, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub remaining_bytes: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64")]
+    pub blob: ::prost::bytes::Bytes,
+    #[prost(string, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub version: ::prost::alloc::string::String,
+}
+/// A lease in a snapshot file.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseRecord {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashKvRequest {
+    #[prost(int64, tag = "1")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub revision: i64,
+}
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashKvResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(uint32, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub hash: u32,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub compact_revision: i64,
+}
+// --- Lock and Election ---
+
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub lease: i64,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlockRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_base64")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub rev: i64,
+    #[prost(int64, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub lease: i64,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CampaignRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    #[serde(deserialize_with = "json::read_integer")]
+    pub lease: i64,
+    #[prost(bytes = "bytes", tag = "3")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub value: ::prost::bytes::Bytes,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CampaignResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub leader: ::core::option::Option<LeaderKey>,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProclaimRequest {
+    #[prost(message, optional, tag = "1")]
+    pub leader: ::core::option::Option<LeaderKey>,
+    #[prost(bytes = "bytes", tag = "2")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub value: ::prost::bytes::Bytes,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    #[serde(deserialize_with = "json::read_base64")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(message, optional, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub kv: ::core::option::Option<KeyValue>,
+}
+#[derive(serde::Deserialize)]
+#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResignRequest {
+    #[prost(message, optional, tag = "1")]
+    pub leader: ::core::option::Option<LeaderKey>,
+}
+// --- gRPC's health check ---
+
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthCheckResponse {
+    #[prost(enumeration = "health_check_response::ServingStatus", tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_enum::<health_check_response::ServingStatus, _>")]
+    pub status: i32,
+}
+/// Nested message and enum types in `HealthCheckResponse`.
+pub mod health_check_response {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum ServingStatus {
+        Unknown = 0,
+        Serving = 1,
+    }
+    impl ServingStatus {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::Serving => "SERVING",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "SERVING" => Some(Self::Serving),
+                _ => None,
+            }
+        }
+    }
+}
+// --- Maintenance ---
+
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AlarmType {
+    None = 0,
+    Nospace = 1,
+    Corrupt = 2,
+}
+impl AlarmType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "NONE",
+            Self::Nospace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NONE" => Some(Self::None),
+            "NOSPACE" => Some(Self::Nospace),
+            "CORRUPT" => Some(Self::Corrupt),
+            _ => None,
+        }
     }
 }

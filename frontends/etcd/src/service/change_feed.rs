@@ -133,8 +133,8 @@ impl KeyChanges {
                 let last = last.map_or(revision, |kv| kv.mod_revision);
                 self.next = self.next.max(last + 1);
                 let wanted = events.into_iter().filter_map(|event| {
+                    let is_put = event.r#type() == EventType::Put;
                     let kv = event.kv.filter(|kv| kv.key.starts_with(&self.prefix))?;
-                    let is_put = event.r#type == EventType::PUT as i32;
                     Some(EtcdChange {
                         revision: kv.mod_revision,
                         key: kv.key,

@@ -20,7 +20,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
 use crate::protocol::error::EtcdError;
-use crate::protocol::{Done, Member, ResponseHeader};
+use crate::protocol::{HeaderResponse, Member, ResponseHeader};
 use crate::request_memory::RequestMemory;
 use crate::service::leases::{LeaseClocks, MEMBER_TTL};
 use crate::service::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
@@ -386,9 +386,9 @@ impl Frontend {
     }
 
     /// The answer of a method that says only that it is done.
-    pub(crate) fn done(&self, revision: i64) -> Done {
+    pub(crate) fn done(&self, revision: i64) -> HeaderResponse {
         let header = Some(self.header(revision));
-        Done { header }
+        HeaderResponse { header }
     }
 
     /// Reads the keyspace with everything acknowledged before this call.

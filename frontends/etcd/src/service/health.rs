@@ -6,7 +6,7 @@ use milonga_client::control::{AppendObstacle, check_appendable};
 use serde_json::json;
 
 use crate::protocol::error::EtcdError;
-use crate::protocol::{Empty, HealthCheckResponse};
+use crate::protocol::{EmptyRequest, HealthCheckResponse, ServingStatus};
 use crate::service::frontend::{Answer, Frontend, LOST_AFTER};
 
 /// The requests that must work for a health check to pass.
@@ -25,10 +25,11 @@ pub(crate) enum HealthScope {
 
 impl Frontend {
     /// The health check of gRPC, whatever service it names.
-    pub(crate) async fn check_health(self, _: Empty) -> Answer<HealthCheckResponse> {
-        const SERVING: i64 = 1;
+    pub(crate) async fn check_health(self, _: EmptyRequest) -> Answer<HealthCheckResponse> {
         self.check_scope(HealthScope::Writes).await?;
-        Ok(HealthCheckResponse { status: SERVING })
+        Ok(HealthCheckResponse {
+            status: ServingStatus::Serving.into(),
+        })
     }
 
     /// Answers `/health`, with the parameters that etcd knows.

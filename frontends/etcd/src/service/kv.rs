@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    CompactionRequest, Compare, ComparedField, DeleteRangeRequest, DeleteRangeResponse, Done,
-    Operation, OperationResult, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, Operation,
+    OperationResult, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
     ResponseHeader, TxnRequest, TxnResponse,
 };
 use crate::service::frontend::{Answer, COMPACTIONS_PER_AGE, Frontend};
@@ -82,8 +82,7 @@ impl Frontend {
         self.commit(request)
     }
 
-    pub(crate) async fn txn(self, mut request: TxnRequest) -> Answer<TxnResponse> {
-        keep_compared(&mut request);
+    pub(crate) async fn txn(self, request: TxnRequest) -> Answer<TxnResponse> {
         check::size(&request)?;
         check::txn(&request, self.shared.info.limits.operations_max)?;
         let mut ranges = vec![];
@@ -120,7 +119,7 @@ impl Frontend {
 
     /// Compacts in steps, between which other requests are served. After an error, some steps may
     /// have taken place.
-    pub(crate) async fn compact(self, request: CompactionRequest) -> Answer<Done> {
+    pub(crate) async fn compact(self, request: CompactionRequest) -> Answer<HeaderResponse> {
         let revision = request.revision;
         let next_step = |keys: &Keyspace| keys.compaction_step(revision, COMPACTION_STEP_CHANGES);
         while let Some(revision) = self.read(next_step).await? {
@@ -181,34 +180,6 @@ impl Frontend {
 /// The result of a transaction with one operation.
 fn only_result(mut response: TxnResponse) -> Option<OperationResult> {
     response.responses.pop()?.response
-}
-
-/// Drops the fields of conditions that are not compared: front ends of other versions would take
-/// one of them for the number.
-fn keep_compared(request: &mut TxnRequest) {
-    for compare in &mut request.compare {
-        let given = std::mem::take(compare);
-        *compare = Compare {
-            result: given.result,
-            target: given.target,
-            key: given.key,
-            range_end: given.range_end,
-            ..Compare::default()
-        };
-        match ComparedField::of(given.target) {
-            Some(ComparedField::VERSION) => compare.version = given.version,
-            Some(ComparedField::CREATE) => compare.create_revision = given.create_revision,
-            Some(ComparedField::MOD) => compare.mod_revision = given.mod_revision,
-            Some(ComparedField::VALUE) => compare.value = given.value,
-            Some(ComparedField::LEASE) => compare.lease = given.lease,
-            None => {}
-        }
-    }
-    for operation in request.success.iter_mut().chain(&mut request.failure) {
-        if let Some(Operation::Txn(nested)) = &mut operation.request {
-            keep_compared(nested);
-        }
-    }
 }
 
 pub(crate) fn revision_of(header: Option<ResponseHeader>) -> i64 {
@@ -407,34 +378,5 @@ mod tests {
 
         assert_eq!(compacted_after(5 * MINUTE).await, -1);
         assert_eq!(compacted_after(2 * MINUTE).await, old);
-    }
-
-    /// Found by a test of two versions: they decided a transaction with two numbers differently.
-    #[test]
-    fn a_condition_goes_to_the_log_with_the_number_that_is_compared() {
-        let odd = Compare {
-            target: ComparedField::MOD as i32,
-            mod_revision: 2,
-            value: "a".into(),
-            lease: 7,
-            ..Compare::default()
-        };
-        let mut nested = TxnRequest::default();
-        nested.compare.push(odd.clone());
-        let request = Some(Operation::Txn(nested));
-        let mut outer = TxnRequest::default();
-        outer.compare.push(odd.clone());
-        outer.failure.push(RequestOp { request });
-        keep_compared(&mut outer);
-        let kept = Compare {
-            value: "".into(),
-            lease: 0,
-            ..odd
-        };
-        assert_eq!(outer.compare, std::slice::from_ref(&kept));
-        let Some(Operation::Txn(nested)) = &outer.failure[0].request else {
-            panic!("it was a transaction");
-        };
-        assert_eq!(nested.compare, [kept]);
     }
 }

@@ -9,8 +9,8 @@ use milonga_wire::Position;
 
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    Done, Empty, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    EmptyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,
+    LeaseResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::service::frontend::{Answer, Frontend, LOST_AFTER, Messages};
 use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateAnswer};
@@ -181,13 +181,13 @@ impl Frontend {
         })
     }
 
-    pub(crate) async fn revoke_lease(self, request: LeaseId) -> Answer<Done> {
+    pub(crate) async fn revoke_lease(self, request: LeaseRequest) -> Answer<HeaderResponse> {
         let lease = request.id;
         let (revision, _) = self.update(&KeyspaceUpdate::Revoke { lease }).await?;
         Ok(self.done(revision))
     }
 
-    pub(crate) fn keep_leases(self, requests: Messages<LeaseId>) -> Messages<LeaseResponse> {
+    pub(crate) fn keep_leases(self, requests: Messages<LeaseRequest>) -> Messages<LeaseResponse> {
         // Clients renew all their leases here, and each renewal is an append.
         let renewed = requests.map(move |request| {
             let front = self.clone();
@@ -196,7 +196,7 @@ impl Frontend {
         renewed.buffered(UPDATES_MAX).boxed()
     }
 
-    async fn keep_lease(&self, request: LeaseId) -> Answer<LeaseResponse> {
+    async fn keep_lease(&self, request: LeaseRequest) -> Answer<LeaseResponse> {
         let lease = request.id;
         let (revision, ttl) = match self.update(&KeyspaceUpdate::Renew { lease }).await {
             Ok((revision, UpdateAnswer::Lease { ttl })) => (revision, ttl),
@@ -241,11 +241,11 @@ impl Frontend {
         })
     }
 
-    pub(crate) async fn list_leases(self, _: Empty) -> Answer<LeaseLeasesResponse> {
+    pub(crate) async fn list_leases(self, _: EmptyRequest) -> Answer<LeaseLeasesResponse> {
         let read = |keyspace: &Keyspace| {
             let leases = keyspace.leases();
             let leases = leases.filter(|(_, lease)| lease.member.is_none());
-            let leases = leases.map(|(id, _)| LeaseId { id });
+            let leases = leases.map(|(id, _)| LeaseStatus { id });
             (keyspace.revision(), leases.collect())
         };
         let (revision, leases) = self.read(read).await?;
@@ -311,7 +311,7 @@ pub(crate) mod tests {
         front.clone().grant_lease(grant).await.unwrap();
         front.host().clock.sleep(Duration::from_secs(7)).await;
 
-        front.keep_lease(LeaseId { id: 7 }).await.unwrap();
+        front.keep_lease(LeaseRequest { id: 7 }).await.unwrap();
 
         let asked = LeaseTimeToLiveRequest { id: 7, keys: false };
         assert!(front.show_lease(asked).await.unwrap().ttl >= 9);
@@ -371,7 +371,7 @@ pub(crate) mod tests {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
         let clock = front.host().clock.clone();
         for polls in 1..20 {
-            let ended = iter([Ok(LeaseId { id: 7 })]).chain(pending());
+            let ended = iter([Ok(LeaseRequest { id: 7 })]).chain(pending());
             let mut renewals = front.clone().keep_leases(ended.boxed());
             for _ in 0..polls {
                 clock.sleep(Duration::from_millis(1)).await;

@@ -6,10 +6,10 @@ use tokio::sync::oneshot;
 
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    CampaignRequest, CampaignResponse, Compare, ComparedField, DeleteRangeRequest, Done, KeyValue,
-    LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest, LockResponse,
-    Operation, OperationResult, ProclaimRequest, PutRequest, RangeRequest, RequestOp,
-    ResignRequest, TxnRequest, UnlockRequest,
+    CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, HeaderResponse,
+    KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest,
+    LockResponse, Operand, Operation, OperationResult, ProclaimRequest, PutRequest, RangeRequest,
+    RequestOp, ResignRequest, TxnRequest, UnlockRequest,
 };
 use crate::service::frontend::{Answer, Frontend, Messages};
 use crate::service::kv::revision_of;
@@ -79,9 +79,9 @@ impl Frontend {
         })
     }
 
-    pub(crate) async fn unlock(self, request: UnlockRequest) -> Answer<Done> {
+    pub(crate) async fn unlock(self, request: UnlockRequest) -> Answer<HeaderResponse> {
         let header = self.delete_range(delete(&request.key)).await?.header;
-        Ok(Done { header })
+        Ok(HeaderResponse { header })
     }
 
     pub(crate) async fn campaign(self, request: CampaignRequest) -> Answer<CampaignResponse> {
@@ -102,7 +102,7 @@ impl Frontend {
         })
     }
 
-    pub(crate) async fn proclaim(self, request: ProclaimRequest) -> Answer<Done> {
+    pub(crate) async fn proclaim(self, request: ProclaimRequest) -> Answer<HeaderResponse> {
         let leader = request.leader.ok_or(EtcdError::MissingLeaderKey)?;
         let put = Operation::Put(PutRequest {
             key: leader.key.clone(),
@@ -117,7 +117,7 @@ impl Frontend {
         Ok(self.done(revision_of(put.header)))
     }
 
-    pub(crate) async fn resign(self, request: ResignRequest) -> Answer<Done> {
+    pub(crate) async fn resign(self, request: ResignRequest) -> Answer<HeaderResponse> {
         let leader = request.leader.ok_or(EtcdError::MissingLeaderKey)?;
         let delete = Operation::DeleteRange(delete(&leader.key));
         let deleted = self.change_if(vec![leader.holds()], delete).await?;
@@ -243,9 +243,9 @@ impl Frontend {
     async fn leave(&self, queue: &KeyRange, own: QueuePlace, written: i64) -> Answer<()> {
         for _ in 0..LEAVING_TRIES {
             let mut conditions = vec![Compare {
-                target: ComparedField::MOD as i32,
+                target: CompareTarget::Mod as i32,
                 key: own.1.clone(),
-                mod_revision: written,
+                operand: Some(Operand::ModRevision(written)),
                 ..Compare::default()
             }];
             let is_repeated = own.0 < written;
@@ -312,9 +312,9 @@ impl LeaderKey {
 
 fn created_at(key: Bytes, create_revision: i64) -> Compare {
     Compare {
-        target: ComparedField::CREATE as i32,
+        target: CompareTarget::Create as i32,
         key,
-        create_revision,
+        operand: Some(Operand::CreateRevision(create_revision)),
         ..Compare::default()
     }
 }
@@ -367,7 +367,7 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
-    use crate::protocol::LeaseId;
+    use crate::protocol::LeaseRequest;
     use crate::service::leases::tests::frontend;
 
     /// Regression: a front end that resumed took locks again that their callers had released
@@ -548,7 +548,11 @@ mod tests {
             (3, [true, true, false, false]),
             (4, [true, true, true, false]),
         ] {
-            front.clone().revoke_lease(LeaseId { id }).await.unwrap();
+            front
+                .clone()
+                .revoke_lease(LeaseRequest { id })
+                .await
+                .unwrap();
             pause().await;
             let ended: Vec<_> = calls.iter().map(JoinHandle::is_finished).collect();
             assert_eq!(ended, expected);

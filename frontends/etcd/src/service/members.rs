@@ -3,8 +3,8 @@
 use crate::API_VERSION;
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Done, Empty, HashKvRequest,
-    HashKvResponse, Member, MemberListRequest, MemberListResponse, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, EmptyRequest, HashKvRequest,
+    HashKvResponse, HeaderResponse, Member, MemberListRequest, MemberListResponse, StatusResponse,
 };
 use crate::service::frontend::{Answer, Frontend};
 use crate::state::keyspace::Keyspace;
@@ -38,7 +38,7 @@ impl Frontend {
 
     /// There is no leader among front ends; each does all that etcd's leader does, unless it is cut
     /// off.
-    pub(crate) async fn status(self, _: Empty) -> Answer<StatusResponse> {
+    pub(crate) async fn status(self, _: EmptyRequest) -> Answer<StatusResponse> {
         let read = |keys: &Keyspace| (keys.revision(), keys.bytes as u64, self.bytes_in_use(keys));
         let lost = self.is_cut_off().then(|| EtcdError::LogLost.to_string());
         let (revision, bytes, in_use) = match lost {
@@ -73,11 +73,11 @@ impl Frontend {
     /// Lists `NOSPACE` while space is lacking. No request raises or ends an alarm.
     pub(crate) async fn alarms(self, request: AlarmRequest) -> Answer<AlarmResponse> {
         let revision = self.read(Keyspace::revision).await?;
-        let is_asked = AlarmAction::of(request.action) == Some(AlarmAction::GET)
-            && AlarmType::of(request.alarm) != Some(AlarmType::CORRUPT);
+        let is_asked = AlarmAction::try_from(request.action) == Ok(AlarmAction::Get)
+            && request.alarm() != AlarmType::Corrupt;
         let alarm = (is_asked && self.lacks_space().await?).then_some(AlarmMember {
             member_id: self.shared.member_id,
-            alarm: AlarmType::NOSPACE as i32,
+            alarm: AlarmType::Nospace as i32,
         });
         Ok(AlarmResponse {
             header: Some(self.header(revision)),
@@ -100,7 +100,7 @@ impl Frontend {
 
     /// Answers with a header alone: there is nothing to defragment, and there are no users to
     /// authenticate.
-    pub(crate) async fn do_nothing(self, _: Empty) -> Answer<Done> {
+    pub(crate) async fn do_nothing(self, _: EmptyRequest) -> Answer<HeaderResponse> {
         Ok(self.done(self.read(Keyspace::revision).await?))
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_empty_keyspace_has_a_size() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
-        assert!(front.status(Empty::default()).await.unwrap().db_size > 0);
+        assert!(front.status(EmptyRequest::default()).await.unwrap().db_size > 0);
     }
 
     /// Regression: clients that follow the list left a promoted mirror for its source.
@@ -159,9 +159,12 @@ mod tests {
     async fn a_health_check_fails_soon_without_the_log() {
         let cluster = Cluster::new(1, 1, 8, 1);
         let front = frontend(&cluster).await;
-        assert!(front.clone().check_health(Empty {}).await.is_ok());
+        assert!(front.clone().check_health(EmptyRequest {}).await.is_ok());
         cluster.rule(|_, _| Some(Fault::LoseRequest));
 
-        assert_eq!(front.check_health(Empty {}).await, Err(EtcdError::LogLost));
+        assert_eq!(
+            front.check_health(EmptyRequest {}).await,
+            Err(EtcdError::LogLost)
+        );
     }
 }

@@ -69,8 +69,8 @@ mod tests {
     use super::*;
     use crate::FrontendLimits;
     use crate::protocol::{
-        AlarmRequest, CompactionRequest, DeleteRangeRequest, Empty, LeaseGrantRequest, LeaseId,
-        Operation, PutRequest, RequestOp, TxnRequest,
+        AlarmRequest, CompactionRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest,
+        LeaseRequest, Operation, PutRequest, RequestOp, TxnRequest,
     };
     use crate::service::kv::revision_of;
     use crate::service::leases::tests::frontend;
@@ -113,7 +113,10 @@ mod tests {
         let grant = |id| front.clone().grant_lease(LeaseGrantRequest { ttl: 60, id });
         let alarms = async || {
             let listed = front.clone().alarms(AlarmRequest::default()).await;
-            let (listed, status) = (listed.unwrap().alarms.len(), front.clone().status(Empty {}));
+            let (listed, status) = (
+                listed.unwrap().alarms.len(),
+                front.clone().status(EmptyRequest {}),
+            );
             assert_eq!(status.await.unwrap().errors.len(), listed);
             assert_eq!(
                 front.clone().health("").await.status().is_success(),
@@ -141,7 +144,11 @@ mod tests {
             assert_eq!(front.clone().put(put(0)).await.err(), full);
             assert_eq!(front.clone().txn(txn([nested])).await.err(), full);
             assert_eq!(grant(8).await.err(), full);
-            front.clone().revoke_lease(LeaseId { id: 7 }).await.unwrap();
+            front
+                .clone()
+                .revoke_lease(LeaseRequest { id: 7 })
+                .await
+                .unwrap();
             let all = DeleteRangeRequest {
                 key: vec![0].into(),
                 range_end: vec![0].into(),
@@ -156,7 +163,7 @@ mod tests {
                 .compact(CompactionRequest { revision, physical });
             compacted.await.unwrap();
             front.check_quota().await.unwrap();
-            let status = front.clone().status(Empty {}).await.unwrap();
+            let status = front.clone().status(EmptyRequest {}).await.unwrap();
             assert!(status.db_size_in_use < 10 && status.db_size > 10_000);
         }
     }

@@ -20,7 +20,7 @@ use milonga_wire::{Caller, Role};
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use tonic::codec::CompressionEncoding;
 use tonic::server::Grpc;
 use tonic::{Code, Status, Streaming};
@@ -29,16 +29,14 @@ use tower::{Service, service_fn};
 
 use crate::API_VERSION;
 use crate::protocol::error::EtcdError;
-use crate::protocol::json::with_schema_names;
+use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
+use crate::protocol::limits::DecodeLimits;
 use crate::request_memory::{BodyError, MemoryShare};
 use crate::service::frontend::{Answer, Frontend, Messages};
 use crate::service::health::HealthScope;
 use crate::service::unary;
-use crate::state::check::REQUEST_BYTES_MAX;
 
-/// Largest message that is read at all; smaller ones that are too large get etcd's answer.
-const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 /// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
 /// is cut off.
 const REQUIRE_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -46,10 +44,15 @@ const REQUIRE_LEADER_JSON: HeaderName = HeaderName::from_static("grpc-metadata-h
 /// Prefixes of the JSON paths.
 const VERSIONS: [&str; 2] = ["/v3", "/v3beta"];
 
-/// A message of the API, for protobuf and JSON.
-trait ApiMessage: Message + Default + Serialize + DeserializeOwned + 'static {}
+/// A request of the API, in protobuf and JSON.
+pub(super) trait ApiRequest: Message + Default + DeserializeOwned + 'static {}
 
-impl<M: Message + Default + Serialize + DeserializeOwned + 'static> ApiMessage for M {}
+impl<M: Message + Default + DeserializeOwned + 'static> ApiRequest for M {}
+
+/// An answer of the API, in protobuf and JSON.
+pub(super) trait ApiResponse: Message + Serialize + 'static {}
+
+impl<M: Message + Serialize + 'static> ApiResponse for M {}
 
 type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
 type GrpcMethod = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
@@ -92,7 +95,7 @@ struct Methods {
 
 impl Methods {
     /// Adds a method with one request and one answer, by its gRPC name and its JSON paths.
-    fn unary<Q: ApiMessage, P: ApiMessage, F>(
+    fn unary<Q: ApiRequest, P: ApiResponse, F>(
         &mut self,
         name: &'static str,
         paths: &[&str],
@@ -108,7 +111,11 @@ impl Methods {
             // Hundreds of requests wait at a time, so each keeps as little as possible.
             let (durations, body) = (Arc::clone(&grpc_durations), request.into_body());
             Box::pin(async move {
-                let read = unary::read_message(front.request_memory(), body, MESSAGE_BYTES_MAX);
+                let read = unary::read_message(
+                    front.request_memory(),
+                    body,
+                    DecodeLimits::new(front.shared.info.limits.operations_max),
+                );
                 let (request, _share) = match read.await {
                     Ok(read) => read,
                     Err(refused) => return Ok(refused.into_http()),
@@ -146,7 +153,7 @@ impl Methods {
     }
 
     /// Adds a method with streams of requests and answers.
-    fn streaming<Q: ApiMessage, P: ApiMessage>(
+    fn streaming<Q: ApiRequest, P: ApiResponse>(
         &mut self,
         name: &str,
         paths: &[&str],
@@ -162,7 +169,10 @@ impl Methods {
                 let codec = ProstCodec::<P, Q>::default();
                 let mut server = Grpc::new(codec)
                     .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(MESSAGE_BYTES_MAX);
+                    .max_decoding_message_size(
+                        DecodeLimits::new(front.shared.info.limits.operations_max)
+                            .message_bytes_max,
+                    );
                 let method = service_fn(|request: tonic::Request<Streaming<Q>>| {
                     let mut answers =
                         front.until_stopping(call(front.clone(), request.into_inner().boxed()));
@@ -380,26 +390,23 @@ fn refuse(request: &Request, status: &Status) -> Response {
 }
 
 /// Reads a sequence of JSON objects.
-async fn read_json<M: ApiMessage>(
+async fn read_json<M: ApiRequest>(
     front: &Frontend,
     body: Body,
 ) -> Result<(Vec<M>, MemoryShare), Status> {
+    let limits = DecodeLimits::new(front.shared.info.limits.operations_max);
     let body = front
         .request_memory()
-        .read(body, 2 * MESSAGE_BYTES_MAX)
+        .read(body, 2 * limits.message_bytes_max)
         .await;
     let (body, share) = body.map_err(|why| match why {
         BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
         BodyError::TooLarge(_) | BodyError::Incomplete => Status::invalid_argument(why.to_string()),
     })?;
-    let values = serde_json::Deserializer::from_slice(&body).into_iter::<Value>();
-    let messages = values.map(|value| serde_json::from_value(with_schema_names(value?)));
-    let messages: Result<Vec<M>, serde_json::Error> = messages.collect();
-    let messages = messages.map_err(|why| Status::invalid_argument(why.to_string()))?;
-    Ok((messages, share))
+    Ok((json::decode(&body, limits.items_max)?, share))
 }
 
-fn json_response<P: ApiMessage>(mut answer: P) -> Response {
+fn json_response<P: ApiResponse>(mut answer: P) -> Response {
     match LargeRange::take_from(&mut answer) {
         Some(large) => json_stream(iter(large.into_json(&answer))),
         None => axum::Json(answer).into_response(),
@@ -460,6 +467,7 @@ mod tests {
 
     use axum::body::{BodyDataStream, Bytes, to_bytes};
     use miniature::{Cluster, Fault};
+    use serde_json::Value;
 
     use super::*;
     use crate::protocol::large_range::PART_BYTES;
@@ -551,7 +559,7 @@ mod tests {
 
         assert!(serde_json::from_slice::<Value>(&json).unwrap() == json!(expected));
         let memory = front.request_memory();
-        let read = unary::read_message::<RangeResponse>(memory, grpc.into(), MESSAGE_BYTES_MAX);
+        let read = unary::read_message::<RangeResponse>(memory, grpc.into(), DecodeLimits::new(1));
         assert!(read.await.unwrap().0 == expected);
     }
 

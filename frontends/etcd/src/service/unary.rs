@@ -20,17 +20,20 @@ use tonic::Status;
 
 use crate::protocol::error::EtcdError;
 use crate::protocol::large_range::LargeRange;
+use crate::protocol::limits::DecodeLimits;
+use crate::protocol::protobuf;
 use crate::request_memory::{BodyError, MemoryShare, RequestMemory};
 
 const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Reads the only message of a request.
-pub(crate) async fn read_message<M: Message + Default>(
+pub(crate) async fn read_message<M: Message + Default + 'static>(
     memory: &RequestMemory,
     body: Body,
-    bytes_max: usize,
+    limits: DecodeLimits,
 ) -> Result<(M, MemoryShare), Status> {
+    let bytes_max = limits.message_bytes_max;
     let too_large = || Status::resource_exhausted("grpc: received message larger than max");
     let refused = |why| match why {
         BodyError::TooLarge(_) => too_large(),
@@ -59,8 +62,7 @@ pub(crate) async fn read_message<M: Message + Default>(
         memory.grow(&mut share, plain.len()).map_err(refused)?;
         message = plain.into();
     }
-    let message = M::decode(message).map_err(|why| Status::internal(why.to_string()))?;
-    Ok((message, share))
+    Ok((protobuf::decode(message, limits.items_max)?, share))
 }
 
 /// An answer with a message, or with the reason why there is none.
@@ -104,7 +106,11 @@ mod tests {
 
     async fn read(request: impl Into<Body>) -> Result<RangeRequest, Status> {
         let memory = RequestMemory::new(&milonga_host::Clock::simulated(0, 0));
-        Ok(read_message(&memory, request.into(), BYTES_MAX).await?.0)
+        let limits = DecodeLimits {
+            message_bytes_max: BYTES_MAX,
+            items_max: 1,
+        };
+        Ok(read_message(&memory, request.into(), limits).await?.0)
     }
 
     /// A message behind the five bytes that say how it is sent, and how long it is.

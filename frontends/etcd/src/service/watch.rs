@@ -237,7 +237,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::{
-        CompactionRequest, Empty, PutRequest, WatchCancelRequest, WatchCreateRequest,
+        CompactionRequest, EmptyRequest, PutRequest, WatchCancelRequest, WatchCreateRequest,
     };
     use crate::service::kv::revision_of;
     use crate::service::leases::tests::frontend;
@@ -262,7 +262,7 @@ mod tests {
         };
         front.put(put).await.unwrap();
         // It finds the event and this request at once.
-        to.try_send(command(WatchCommand::Progress(Empty::default())))
+        to.try_send(command(WatchCommand::Progress(EmptyRequest::default())))
             .unwrap();
         for (id, events) in [(0, 1), (NO_WATCHER, 0)] {
             let answer = answers.next().await.unwrap().unwrap();
@@ -285,7 +285,7 @@ mod tests {
         assert!(answers.next().await.unwrap().unwrap().created);
         assert!(!answers.next().await.unwrap().unwrap().events.is_empty());
 
-        send(WatchCommand::Progress(Empty::default()));
+        send(WatchCommand::Progress(EmptyRequest::default()));
         send(WatchCommand::Cancel(WatchCancelRequest { watch_id: 0 }));
 
         let mut events = 1;
@@ -328,7 +328,7 @@ mod tests {
         let late = || command(WatchCommand::Create(watch("a", 2)));
         let requests = [
             late(),
-            command(WatchCommand::Progress(Empty::default())),
+            command(WatchCommand::Progress(EmptyRequest::default())),
             late(),
         ];
 
@@ -351,7 +351,7 @@ mod tests {
             .clone()
             .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
         let ask = || {
-            to.try_send(command(WatchCommand::Progress(Empty::default())))
+            to.try_send(command(WatchCommand::Progress(EmptyRequest::default())))
                 .unwrap();
         };
         put_large(&front, 2 * RESPONSES_WAITING).await;
@@ -388,7 +388,7 @@ mod tests {
             }));
             Ok(WatchRequest { request })
         });
-        let request = Some(WatchCommand::Progress(Empty::default()));
+        let request = Some(WatchCommand::Progress(EmptyRequest::default()));
         let requests = iter(requests).chain(iter([Ok(WatchRequest { request })]));
         let clock = front.host().clock.clone();
         let mut answers = front.watch(requests.boxed()).skip(2);
@@ -409,7 +409,7 @@ mod tests {
 
         for (header, events) in [(2, vec![]), (3, vec![3]), (4, vec![4]), (5, vec![5])] {
             let answer = answers.next().await.unwrap().unwrap();
-            assert_eq!(revision_of(answer.header.clone()), header);
+            assert_eq!(revision_of(answer.header), header);
             assert_eq!(revisions(&[answer]), [(0, events)]);
         }
 

@@ -6,20 +6,17 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::protocol::error::EtcdError;
+use crate::protocol::limits::{DecodeLimits, REQUEST_BYTES_MAX};
 use crate::protocol::{
     DeleteRangeRequest, Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget,
     TxnRequest,
 };
 use crate::state::keyspace::KeyRange;
 
-/// Most conditions and operations of a transaction and all nested ones, unless one without nesting
-/// may have more. etcd allows some 70,000.
-const NESTED_OPERATIONS_MAX: usize = 1_024;
-
 pub(crate) fn range(request: &RangeRequest) -> Result<(), EtcdError> {
     has_key(&request.key)?;
-    SortOrder::of(request.sort_order).ok_or(EtcdError::InvalidSortOption)?;
-    SortTarget::of(request.sort_target).ok_or(EtcdError::InvalidSortOption)?;
+    SortOrder::try_from(request.sort_order).or(Err(EtcdError::InvalidSortOption))?;
+    SortTarget::try_from(request.sort_target).or(Err(EtcdError::InvalidSortOption))?;
     Ok(())
 }
 
@@ -40,7 +37,7 @@ pub(crate) fn delete(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
 
 pub(crate) fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
     operations(request, operations_max)?;
-    if count_nested(request) > NESTED_OPERATIONS_MAX.max(operations_max.saturating_mul(3)) {
+    if count_nested(request) > DecodeLimits::new(operations_max).items_max {
         return Err(EtcdError::TooManyOperations);
     }
     writes(&request.success)?;
@@ -164,9 +161,6 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
     }
     Ok(all)
 }
-
-/// Largest request, as in etcd.
-pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
 
 pub(crate) fn size(request: &impl Message) -> Result<(), EtcdError> {
     if request.encoded_len() > REQUEST_BYTES_MAX {

@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use crate::API_VERSION;
 use crate::protocol::bolt::{self, BoltError, BoltReader, Pair, Pairs};
 use crate::protocol::error::EtcdError;
-use crate::protocol::{Empty, KeyValue, LeaseRecord, SnapshotResponse};
+use crate::protocol::limits::REQUEST_BYTES_MAX;
+use crate::protocol::{EmptyRequest, KeyValue, LeaseRecord, SnapshotResponse};
 use crate::service::frontend::{Frontend, Messages};
-use crate::state::check::REQUEST_BYTES_MAX;
 use crate::state::keyspace::{
     ImportStep, KeyVersion, Keyspace, KeyspaceCopy, KeyspaceUpdate, StoredKeyspace,
 };
@@ -397,7 +397,7 @@ fn not_empty(has: i64, wanted: i64) -> ImportError {
 }
 
 impl Frontend {
-    pub(crate) fn snapshot(self, _: Messages<Empty>) -> Messages<SnapshotResponse> {
+    pub(crate) fn snapshot(self, _: Messages<EmptyRequest>) -> Messages<SnapshotResponse> {
         let front = self.clone();
         self.answer_from(BLOBS_AHEAD, |to| async move {
             let permit = front.shared.snapshots.try_acquire();
@@ -418,7 +418,7 @@ impl Frontend {
             let (clock, (reply, prepared)) = (&front.host().clock, oneshot::channel());
             milonga_host::run_blocking(clock, move || drop(reply.send(blobs(copy.finish())))).await;
             for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
-                let header = Some(header.clone());
+                let header = Some(header);
                 let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
                 if !matches!(clock.within(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {
                     return Err(EtcdError::TimedOut.into());

@@ -57,7 +57,7 @@ impl Watchers {
         revision: i64,
     ) -> WatchResponse {
         // The list is searched for each event, and a client may repeat its entries.
-        let known = [FilterType::NOPUT as i32, FilterType::NODELETE as i32].into_iter();
+        let known = [FilterType::Noput as i32, FilterType::Nodelete as i32].into_iter();
         request.filters = known.filter(|it| request.filters.contains(it)).collect();
         let id = if request.watch_id == 0 {
             while self.all.contains_key(&self.next_id) {
@@ -271,9 +271,9 @@ fn revision_of_event(event: &Event) -> i64 {
 impl Watcher {
     fn take(&self, event: &Event, next: i64) -> Option<Event> {
         let kv = event.kv.as_ref()?;
-        let unwanted = match EventType::of(event.r#type) {
-            Some(EventType::DELETE) => FilterType::NODELETE,
-            Some(EventType::PUT) | None => FilterType::NOPUT,
+        let unwanted = match event.r#type() {
+            EventType::Delete => FilterType::Nodelete,
+            EventType::Put => FilterType::Noput,
         };
         let is_wanted =
             kv.mod_revision >= next && !self.request.filters.contains(&(unwanted as i32));
@@ -339,7 +339,7 @@ pub(crate) mod tests {
             ..KeyValue::default()
         };
         Event {
-            r#type: EventType::PUT as i32,
+            r#type: EventType::Put as i32,
             kv: Some(kv(revision)),
             prev_kv: Some(kv(1)),
         }

@@ -135,9 +135,9 @@ impl Keyspace {
         let now = &versions[index];
         let before = index.checked_sub(1).map(|before| &versions[before]);
         let kind = if now.value.is_some() {
-            EventType::PUT
+            EventType::Put
         } else {
-            EventType::DELETE
+            EventType::Delete
         };
         Some(Event {
             r#type: kind as i32,

@@ -156,15 +156,15 @@ impl Keyspace {
         }
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let limit = if limit == 0 { usize::MAX } else { limit };
-        let order = SortOrder::of(request.sort_order).unwrap_or(SortOrder::NONE);
-        let target = SortTarget::of(request.sort_target).unwrap_or(SortTarget::KEY);
+        let order = request.sort_order();
+        let target = request.sort_target();
         let within = |value: i64, (min, max): (i64, i64)| {
             (min == 0 || value >= min) && (max == 0 || value <= max)
         };
         let changed = (request.min_mod_revision, request.max_mod_revision);
         let created = (request.min_create_revision, request.max_create_revision);
         // Without an order, etcd sorts only the first keys, one more than the limit.
-        let is_cut = order == SortOrder::NONE && (changed, created) == ((0, 0), (0, 0));
+        let is_cut = order == SortOrder::None && (changed, created) == ((0, 0), (0, 0));
         let mut found = vec![];
         for (key, version) in self.at(&range, revision) {
             response.count += 1;
@@ -200,13 +200,13 @@ pub(super) fn counted(keys: usize) -> i64 {
 fn sort(found: &mut [(&Bytes, &KeyVersion)], target: SortTarget, order: SortOrder) {
     found.sort_by(|(one_key, one), (other_key, other)| {
         let ordering = match target {
-            SortTarget::KEY => one_key.cmp(other_key),
-            SortTarget::VERSION => one.version.cmp(&other.version),
-            SortTarget::CREATE => one.created.cmp(&other.created),
-            SortTarget::MOD => one.revision.cmp(&other.revision),
-            SortTarget::VALUE => one.value.cmp(&other.value),
+            SortTarget::Key => one_key.cmp(other_key),
+            SortTarget::Version => one.version.cmp(&other.version),
+            SortTarget::Create => one.created.cmp(&other.created),
+            SortTarget::Mod => one.revision.cmp(&other.revision),
+            SortTarget::Value => one.value.cmp(&other.value),
         };
-        if order == SortOrder::DESCEND {
+        if order == SortOrder::Descend {
             ordering.reverse()
         } else {
             ordering

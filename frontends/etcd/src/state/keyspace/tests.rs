@@ -6,7 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::protocol::{
-    DeleteRangeRequest, EventType, Operation, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, CompareTarget, DeleteRangeRequest, EventType, Operand, Operation, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 
 fn txn(operations: Vec<Operation>) -> KeyspaceUpdate {
@@ -86,6 +87,26 @@ fn a_refused_transaction_changes_nothing() {
     assert_eq!(refused.revision, 1);
     assert_eq!(refused.result.unwrap_err(), EtcdError::LeaseNotFound);
     assert!(all(&keyspace, 0).unwrap().is_empty());
+}
+
+/// etcd ignores an operand that is not of the condition's target.
+#[test]
+fn a_condition_compares_only_with_the_operand_of_its_target() {
+    let mut keyspace = Keyspace::default();
+    apply(&mut keyspace, 1, txn(vec![put("a", "1", 0)]));
+
+    let holds = [Operand::ModRevision(2), Operand::Lease(2)].map(|operand| {
+        let mut request = TxnRequest::default();
+        request.compare.push(Compare {
+            key: "a".into(),
+            target: CompareTarget::Mod.into(),
+            operand: Some(operand),
+            ..Compare::default()
+        });
+        keyspace.read(&request).unwrap().succeeded
+    });
+
+    assert_eq!(holds, [true, false]);
 }
 
 /// ETCD-4.
@@ -208,7 +229,7 @@ proptest! {
                 for event in keyspace.events(revision, 1) {
                     let kv = event.kv.unwrap();
                     prop_assert!(kv.mod_revision >= revision);
-                    if kv.mod_revision == revision && event.r#type == EventType::PUT as i32 {
+                    if kv.mod_revision == revision && event.r#type == EventType::Put as i32 {
                         replayed.insert(kv.key, kv.value);
                     } else if kv.mod_revision == revision {
                         replayed.remove(&kv.key);

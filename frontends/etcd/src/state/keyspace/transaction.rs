@@ -6,9 +6,9 @@ use super::range::counted;
 use super::{KeyRange, Keyspace};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    Compare, CompareResult, ComparedField, DeleteRangeRequest, DeleteRangeResponse, Operation,
-    OperationResult, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
-    TxnResponse,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Operand,
+    Operation, OperationResult, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
 };
 
 /// A transaction that can change something is refused if the ranges it reads have so many keys.
@@ -76,19 +76,21 @@ impl Keyspace {
         let mut found = self.at(&range, current).peekable();
         if found.peek().is_none() {
             // A key that does not exist has no value, and zeros for the rest.
-            let is_value = compare.target == ComparedField::VALUE as i32;
-            return !is_value && is_met(compare.result, 0.cmp(&number(compare)));
+            let is_value = compare.target() == CompareTarget::Value;
+            return !is_value && is_met(compare.result(), 0.cmp(&number(compare)));
         }
         found.all(|(_, version)| {
             let number = number(compare);
-            let ordering = match ComparedField::of(compare.target) {
-                Some(ComparedField::VERSION) => version.version.cmp(&number),
-                Some(ComparedField::CREATE) => version.created.cmp(&number),
-                Some(ComparedField::MOD) => version.revision.cmp(&number),
-                Some(ComparedField::LEASE) => version.lease.cmp(&number),
-                _ => version.value.as_deref().cmp(&Some(&compare.value)),
+            let ordering = match CompareTarget::try_from(compare.target) {
+                Ok(CompareTarget::Version) => version.version.cmp(&number),
+                Ok(CompareTarget::Create) => version.created.cmp(&number),
+                Ok(CompareTarget::Mod) => version.revision.cmp(&number),
+                Ok(CompareTarget::Lease) => version.lease.cmp(&number),
+                Ok(CompareTarget::Value) | Err(_) => {
+                    version.value.as_deref().cmp(&Some(value(compare)))
+                }
             };
-            is_met(compare.result, ordering)
+            is_met(compare.result(), ordering)
         })
     }
 
@@ -213,19 +215,30 @@ fn collect<'a>(
     }
 }
 
-/// The number that a condition has: clients set one at most.
+/// The number with which a condition compares: 0 unless its operand fits its target, as in etcd.
 fn number(compare: &Compare) -> i64 {
-    let (created, changed) = (compare.create_revision, compare.mod_revision);
-    let numbers = [compare.version, created, changed, compare.lease];
-    let given = numbers.into_iter().rfind(|number| *number != 0);
-    given.unwrap_or_default()
+    match (CompareTarget::try_from(compare.target), &compare.operand) {
+        (Ok(CompareTarget::Version), Some(Operand::Version(number)))
+        | (Ok(CompareTarget::Create), Some(Operand::CreateRevision(number)))
+        | (Ok(CompareTarget::Mod), Some(Operand::ModRevision(number)))
+        | (Ok(CompareTarget::Lease), Some(Operand::Lease(number))) => *number,
+        _ => 0,
+    }
 }
 
-fn is_met(result: i32, ordering: Ordering) -> bool {
-    match CompareResult::of(result) {
-        Some(CompareResult::GREATER) => ordering == Ordering::Greater,
-        Some(CompareResult::LESS) => ordering == Ordering::Less,
-        Some(CompareResult::NOT_EQUAL) => ordering != Ordering::Equal,
-        _ => ordering == Ordering::Equal,
+/// The value with which a condition compares: empty unless its operand fits its target.
+fn value(compare: &Compare) -> &[u8] {
+    match (compare.target(), &compare.operand) {
+        (CompareTarget::Value, Some(Operand::Value(value))) => value,
+        _ => &[],
+    }
+}
+
+fn is_met(result: CompareResult, ordering: Ordering) -> bool {
+    match result {
+        CompareResult::Equal => ordering.is_eq(),
+        CompareResult::Greater => ordering.is_gt(),
+        CompareResult::Less => ordering.is_lt(),
+        CompareResult::NotEqual => ordering.is_ne(),
     }
 }
