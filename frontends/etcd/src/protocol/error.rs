@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 
+/// A refusal or failure. The outcome of an update may be stored, so new variants go at the end.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum EtcdError {
     #[error("etcdserver: key is not provided")]

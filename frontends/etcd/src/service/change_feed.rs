@@ -74,7 +74,7 @@ impl KeyChanges {
             };
             if from == 0 {
                 // First, since loading the keys may take seconds.
-                let (object, from) = (object.clone(), Some(0));
+                let object = object.clone();
                 let retained = view.append(&KeyspaceUpdate::Retain { object, from }).await;
                 retained.map_err(|error| OpenError::Decide(error.into()))?;
             }
@@ -98,7 +98,7 @@ impl KeyChanges {
     async fn retain(&self) -> Result<(), DecideError> {
         let retain = KeyspaceUpdate::Retain {
             object: self.object.clone(),
-            from: Some(self.next),
+            from: self.next,
         };
         self.view.update(&retain).await.map(drop)
     }
@@ -118,7 +118,7 @@ impl KeyChanges {
                 }
                 let is_compacted = self.view.read_stale(|keyspace| {
                     let retained = keyspace.retained.get(&self.object);
-                    retained.is_some_and(|from| *from < self.next.min(keyspace.compacted))
+                    retained.is_some_and(|from| *from < self.next.min(keyspace.readable_from()))
                 });
                 if is_compacted && let Err(error) = self.retain().await {
                     tracing::debug!(%error, "history is kept for longer");
@@ -161,9 +161,8 @@ impl Frontend {
         let retained = view.read_stale(|keyspace| keyspace.retained.clone());
         for object in retained.into_keys() {
             if let Ok(None) = view.objects().look_up(&object).await {
-                let from = None;
                 // The next compaction tries again.
-                let _ = view.update(&KeyspaceUpdate::Retain { object, from }).await;
+                let _ = view.update(&KeyspaceUpdate::Release { object }).await;
             }
         }
     }

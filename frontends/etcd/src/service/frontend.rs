@@ -20,12 +20,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
 use crate::protocol::error::EtcdError;
-use crate::protocol::{HeaderResponse, Member, ResponseHeader};
+use crate::protocol::{HeaderResponse, ResponseHeader};
 use crate::request_memory::RequestMemory;
 use crate::service::leases::{LeaseClocks, MEMBER_TTL};
 use crate::service::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 use crate::state::keyspace::{
-    CompactedBytes, Keyspace, KeyspaceUpdate, SortedKeys, UpdateAnswer, UpdateResult,
+    CompactedBytes, Keyspace, KeyspaceOutcome, KeyspaceUpdate, SortedKeys, UpdateEffect,
 };
 
 /// Shortest and longest pause between two syncs with the log while there are watchers.
@@ -117,7 +117,7 @@ pub(crate) struct FrontendState {
     pub(crate) view: View<Keyspace>,
     pub(crate) info: FrontendInfo,
     pub(crate) member_id: u64,
-    cluster_id: u64,
+    pub(crate) cluster_id: u64,
     term: AtomicU64,
     /// The last sync was fast.
     is_near: AtomicBool,
@@ -377,14 +377,6 @@ impl Frontend {
         }
     }
 
-    /// False for a front end of the cluster that this log was restored or mirrored from: clients
-    /// that follow the list of members would go on to write there.
-    pub(crate) fn is_of_this_cluster(&self, member: &Member) -> bool {
-        // The ids of earlier versions do not depend on the cluster.
-        let ids = [self.shared.cluster_id, 0].map(|id| member_id(id, &member.client_urls));
-        ids.contains(&member.id)
-    }
-
     /// The answer of a method that says only that it is done.
     pub(crate) fn done(&self, revision: i64) -> HeaderResponse {
         let header = Some(self.header(revision));
@@ -422,7 +414,7 @@ impl Frontend {
     pub(crate) async fn update(
         &self,
         update: &KeyspaceUpdate,
-    ) -> Result<(i64, UpdateAnswer), EtcdError> {
+    ) -> Result<(i64, UpdateEffect), EtcdError> {
         if !self.may_write() {
             return Err(EtcdError::PermissionDenied);
         }
@@ -442,7 +434,7 @@ impl Frontend {
     async fn update_in_halves(
         &self,
         update: &KeyspaceUpdate,
-    ) -> Result<(Position, UpdateResult), DecideError> {
+    ) -> Result<(Position, KeyspaceOutcome), DecideError> {
         let view = &self.shared.view;
         let [first, second] = update.halves(self.host().random.next());
         let records = [view.record(&first)?, view.record(&second)?];

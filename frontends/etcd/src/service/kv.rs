@@ -10,7 +10,7 @@ use crate::protocol::{
 };
 use crate::service::frontend::{Answer, COMPACTIONS_PER_AGE, Frontend};
 use crate::state::check;
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateAnswer};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateEffect};
 
 /// Changes that one record of a compaction removes. Every front end stops for about a microsecond
 /// for each.
@@ -110,8 +110,8 @@ impl Frontend {
             self.check_quota().await?;
         }
         match self.update(&KeyspaceUpdate::Txn(request)).await?.1 {
-            UpdateAnswer::Txn(response) => Ok(response),
-            UpdateAnswer::Lease { .. } | UpdateAnswer::Done => {
+            UpdateEffect::Txn(response) => Ok(response),
+            UpdateEffect::Lease { .. } | UpdateEffect::Done => {
                 unreachable!("a transaction is answered by one")
             }
         }
@@ -155,7 +155,7 @@ impl Frontend {
     /// One round of automatic compaction: notes the present revision among the `revisions` of
     /// earlier rounds, and compacts up to that of [`COMPACTIONS_PER_AGE`] rounds ago.
     pub(crate) async fn compact_oldest(self, revisions: &mut VecDeque<i64>) {
-        let known = |keys: &Keyspace| (keys.revision(), keys.compacted);
+        let known = |keys: &Keyspace| (keys.revision(), keys.readable_from());
         let (present, compacted) = self.shared.view.read_stale(known);
         revisions.push_back(present);
         let is_due = revisions.len() > COMPACTIONS_PER_AGE as usize;
@@ -273,12 +273,12 @@ mod tests {
             compact(&front, last + 1).await,
             Err(EtcdError::FutureRevision)
         );
-        assert_eq!(history().await, (-1, -1));
+        assert_eq!(history().await, (None, 0));
 
         let both = tokio::join!(compact(&other, 3 * step / 2), compact(&front, last));
         assert!(both.1.is_ok(), "{both:?}");
         let (compacted, dropped) = history().await;
-        assert_eq!(compacted, last);
+        assert_eq!(compacted, Some(last));
         let kept = last - dropped;
         assert!((step - 1..=2 * step).contains(&kept), "{kept}");
     }
@@ -371,12 +371,12 @@ mod tests {
             log.host().clock.sleep(time).await;
             front.read(|keys| keys.compacted).await.unwrap()
         };
-        assert_eq!(compacted_after(30 * MINUTE).await, -1);
+        assert_eq!(compacted_after(30 * MINUTE).await, None);
         let old = put_key(&front).await;
-        assert_eq!(compacted_after(5 * MINUTE).await, -1);
+        assert_eq!(compacted_after(5 * MINUTE).await, None);
         put_key(&front).await;
 
-        assert_eq!(compacted_after(5 * MINUTE).await, -1);
-        assert_eq!(compacted_after(2 * MINUTE).await, old);
+        assert_eq!(compacted_after(5 * MINUTE).await, None);
+        assert_eq!(compacted_after(2 * MINUTE).await, Some(old));
     }
 }

@@ -13,7 +13,7 @@ use crate::protocol::{
     LeaseResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::service::frontend::{Answer, Frontend, LOST_AFTER, Messages};
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateAnswer};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateEffect};
 
 /// Shortest lifetime that is granted, and longest, in seconds; as in etcd.
 const TTL_MIN: i64 = 2;
@@ -199,7 +199,7 @@ impl Frontend {
     async fn keep_lease(&self, request: LeaseRequest) -> Answer<LeaseResponse> {
         let lease = request.id;
         let (revision, ttl) = match self.update(&KeyspaceUpdate::Renew { lease }).await {
-            Ok((revision, UpdateAnswer::Lease { ttl })) => (revision, ttl),
+            Ok((revision, UpdateEffect::Lease { ttl })) => (revision, ttl),
             Ok((revision, _)) => (revision, 0),
             // Clients learn from a lifetime of 0 that the lease has ended.
             Err(EtcdError::LeaseNotFound) => (self.read(Keyspace::revision).await?, 0),

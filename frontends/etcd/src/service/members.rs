@@ -7,31 +7,32 @@ use crate::protocol::{
     HashKvResponse, HeaderResponse, Member, MemberListRequest, MemberListResponse, StatusResponse,
 };
 use crate::service::frontend::{Answer, Frontend};
-use crate::state::keyspace::Keyspace;
+use crate::state::keyspace::{Keyspace, MemberInfo};
 
 impl Frontend {
     pub(crate) async fn list_members(self, _: MemberListRequest) -> Answer<MemberListResponse> {
         let read = |keyspace: &Keyspace| {
-            let members: Vec<Member> = keyspace.members().cloned().collect();
+            let members: Vec<MemberInfo> = keyspace.members().cloned().collect();
             (keyspace.revision(), members)
         };
         let (revision, mut members) = self.read(read).await?;
         let this = self.member();
-        members.retain(|it| it.client_urls != this.client_urls && self.is_of_this_cluster(it));
+        // Clients that follow the list would go on to write at the source of a copied log.
+        members.retain(|it| it.client_urls != this.client_urls && it.cluster_id == this.cluster_id);
         // Some clients take the first one.
         members.insert(0, this);
         Ok(MemberListResponse {
             header: Some(self.header(revision)),
-            members,
+            members: members.into_iter().map(to_message).collect(),
         })
     }
 
-    pub(crate) fn member(&self) -> Member {
+    pub(crate) fn member(&self) -> MemberInfo {
         let info = &self.shared.info;
-        Member {
+        MemberInfo {
             id: self.shared.member_id,
             name: info.name.clone(),
-            peer_urls: info.client_urls.clone(),
+            cluster_id: self.shared.cluster_id,
             client_urls: info.client_urls.clone(),
         }
     }
@@ -90,11 +91,12 @@ impl Frontend {
             let sum = keyspace.checksum(request.revision)?;
             Ok((keyspace.revision(), keyspace.compacted, sum))
         };
-        let (revision, compact_revision, hash) = self.read(read).await??;
+        let (revision, compacted, hash) = self.read(read).await??;
         Ok(HashKvResponse {
             header: Some(self.header(revision)),
             hash,
-            compact_revision,
+            // etcd's number for none.
+            compact_revision: compacted.unwrap_or(-1),
         })
     }
 
@@ -102,6 +104,15 @@ impl Frontend {
     /// authenticate.
     pub(crate) async fn do_nothing(self, _: EmptyRequest) -> Answer<HeaderResponse> {
         Ok(self.done(self.read(Keyspace::revision).await?))
+    }
+}
+
+fn to_message(member: MemberInfo) -> Member {
+    Member {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.client_urls.clone(),
+        client_urls: member.client_urls,
     }
 }
 

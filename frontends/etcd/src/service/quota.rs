@@ -179,7 +179,7 @@ mod tests {
         let objects = front.shared.view.objects();
         Map::open(objects, "topic").await.unwrap();
         let in_use_from = async |from| {
-            let (object, from) = ("topic".to_owned(), Some(from));
+            let object = "topic".to_owned();
             let retain = KeyspaceUpdate::Retain { object, from };
             front.update(&retain).await.unwrap();
             front.read(|keys| front.bytes_in_use(keys)).await.unwrap()

@@ -107,7 +107,7 @@ impl WatchSession {
                 let read = |keyspace: &Keyspace| {
                     // During an import, all its history would count as new.
                     keyspace.check_revision(0)?;
-                    Ok::<_, EtcdError>((keyspace.revision(), keyspace.compacted))
+                    Ok::<_, EtcdError>((keyspace.revision(), keyspace.readable_from()))
                 };
                 let (revision, compacted) = self.front.read(read).await??;
                 // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
@@ -157,7 +157,7 @@ impl WatchSession {
             let watchers = Arc::make_mut(&mut self.watchers);
             let step = self.front.shared.view.read_stale(|keyspace| {
                 let (events, reached) = watchers.next_events(keyspace, lowest)?;
-                let ended = watchers.end_dropped(keyspace.dropped, keyspace.compacted);
+                let ended = watchers.end_dropped(keyspace.dropped, keyspace.readable_from());
                 Some((events, reached, ended, keyspace.revision()))
             });
             // No watcher may be added within a revision: it would lack the events found so far.

@@ -13,31 +13,37 @@
 
 mod copy;
 mod history;
+mod image;
 mod import;
 mod lease_table;
 mod range;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod update;
 mod usage;
+mod version;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroI64;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
 use milonga_wire::Position;
-use prost::Message;
-use serde::{Deserialize, Serialize};
 
+use self::version::{existing, newest_content};
+use crate::protocol::KeyValue;
 use crate::protocol::error::EtcdError;
-use crate::protocol::{KeyValue, Member, TxnRequest, TxnResponse};
 
 pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::history::{HistoryCursor, SortedKeys};
-pub(crate) use self::import::ImportStep;
 pub(crate) use self::lease_table::Lease;
 pub(crate) use self::range::{KeyRange, shared_prefix_len};
+pub(crate) use self::update::{
+    ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, MemberInfo, UpdateEffect,
+};
 pub(crate) use self::usage::CompactedBytes;
+pub(crate) use self::version::{KeyContent, KeyVersion};
 
 /// First halves that are kept. One stays only if its front end failed before the second.
 const HALVES_MAX: usize = 8;
@@ -46,8 +52,8 @@ const HALVES_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Keyspace {
     revision: i64,
-    /// Lowest revision that can be read; -1 at first.
-    pub(crate) compacted: i64,
+    /// The revision of the last compaction, if there was one.
+    pub(crate) compacted: Option<i64>,
     /// History below this revision was removed: that of the last `Compact` record but one, or less
     /// if `retained` needs more. The history up to `compacted` is for watchers that lack it.
     pub(crate) dropped: i64,
@@ -65,87 +71,12 @@ pub(crate) struct Keyspace {
     halves: VecDeque<(u64, Bytes)>,
 }
 
-/// A key's value from one revision on; `None` if it was deleted.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct KeyVersion {
-    pub(crate) revision: i64,
-    pub(crate) created: i64,
-    /// Number of puts since the key was created.
-    pub(crate) version: i64,
-    pub(crate) lease: i64,
-    pub(crate) value: Option<Bytes>,
-}
-
-/// A change of the keyspace, as stored in the log.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum KeyspaceUpdate {
-    /// A checked transaction; single puts and deletes are transactions of one operation.
-    Txn(#[serde(with = "protobuf")] TxnRequest),
-    /// Grants a lease with an id that the caller chose.
-    Grant { lease: i64, ttl: i64 },
-    /// Renews a lease.
-    Renew { lease: i64 },
-    /// Ends a lease with its keys.
-    Revoke { lease: i64 },
-    /// Ends a lease that was not renewed since its renewal at `renewed`.
-    Expire { lease: i64, renewed: Position },
-    /// Removes the history below a revision.
-    Compact { revision: i64 },
-    /// Grants or renews the lease of a front end, which is in the list of members until it ends.
-    Join {
-        lease: i64,
-        ttl: i64,
-        #[serde(with = "protobuf")]
-        member: Member,
-    },
-    /// A step of the import `id`.
-    Import { id: u64, step: ImportStep },
-    /// Keeps the history from a revision on for an object that gets the changes; `None` ends that.
-    Retain { object: String, from: Option<i64> },
-    /// The beginning of an update that is too large for one record. It has no effect yet.
-    FirstHalf { id: u64, bytes: Bytes },
-    /// The rest of that update, which takes place here.
-    SecondHalf { id: u64, bytes: Bytes },
-    /// Jumps to a revision and compacts all below it, unless it has been reached.
-    RaiseRevision { revision: i64 },
-}
-
-impl KeyspaceUpdate {
-    /// Cuts this update in two. `id` must be unique.
-    pub(crate) fn halves(&self, id: u64) -> [Self; 2] {
-        let mut bytes = Bytes::from(postcard::to_stdvec(self).expect("plain data"));
-        let first = bytes.split_to(bytes.len() / 2);
-        [
-            Self::FirstHalf { id, bytes: first },
-            Self::SecondHalf { id, bytes },
-        ]
-    }
-}
-
-/// The result of an update, and the revision after it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct UpdateResult {
-    pub(crate) revision: i64,
-    pub(crate) result: Result<UpdateAnswer, EtcdError>,
-}
-
-/// Answer to an update that took place.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum UpdateAnswer {
-    Txn(#[serde(with = "protobuf")] TxnResponse),
-    /// Lifetime of the lease, in seconds.
-    Lease {
-        ttl: i64,
-    },
-    Done,
-}
-
 impl Default for Keyspace {
     fn default() -> Self {
         Self {
             revision: 1,
-            compacted: -1,
-            dropped: -1,
+            compacted: None,
+            dropped: 0,
             retained: BTreeMap::new(),
             keys: BTreeMap::new(),
             changes: VecDeque::new(),
@@ -167,9 +98,14 @@ impl Keyspace {
         self.revision
     }
 
+    /// Revisions below this one cannot be read.
+    pub(crate) fn readable_from(&self) -> i64 {
+        self.compacted.unwrap_or(0)
+    }
+
     /// The revision at which `key` was created, if it exists.
     pub(crate) fn created(&self, key: &[u8]) -> Option<i64> {
-        self.newest(key).map(|newest| newest.created)
+        newest_content(self.keys.get(key)?).map(|newest| newest.created)
     }
 
     /// The next value of a key, if it was put again before it was deleted.
@@ -177,13 +113,13 @@ impl Keyspace {
         let versions = self.keys.get(&known.key)?;
         let index = versions.partition_point(|version| version.revision <= known.mod_revision);
         let next = versions.get(index)?;
-        (next.created == known.create_revision).then(|| next.to_kv(&known.key))
+        (next.content.as_ref()?.created == known.create_revision).then(|| next.to_kv(&known.key))
     }
 
     /// The existing keys of a range, each with the revision that created it.
     pub(crate) fn by_creation(&self, range: &KeyRange) -> impl Iterator<Item = (i64, &Bytes)> {
         let keys = self.at(range, self.revision);
-        keys.map(|(key, version)| (version.created, key))
+        keys.map(|(key, _, content)| (content.created, key))
     }
 
     /// The newest version of `key`, if it exists.
@@ -191,36 +127,42 @@ impl Keyspace {
         existing(self.keys.get(key)?)
     }
 
-    /// Writes a version of `key` at the revision after the current one.
-    fn change(&mut self, key: &Bytes, value: Option<Bytes>, lease: i64) {
+    /// Puts `key` at the revision after the current one.
+    fn put_key(&mut self, key: &Bytes, value: Bytes, lease: Option<NonZeroI64>) {
         let revision = self.revision + 1;
-        self.add(key, |newest| {
-            let (created, version) = match (&value, newest) {
-                (None, _) => (0, 0),
-                (Some(_), None) => (revision, 1),
-                (Some(_), Some(newest)) => (newest.created, newest.version + 1),
-            };
-            KeyVersion {
-                revision,
-                created,
-                version,
+        self.add(key, |newest| KeyVersion {
+            revision,
+            content: Some(KeyContent {
+                created: newest.map_or(revision, |it| it.created),
+                version: newest.map_or(1, |it| it.version.saturating_add(1)),
                 lease,
                 value,
-            }
+            }),
         });
     }
 
+    /// Deletes `key` at the revision after the current one.
+    fn delete_key(&mut self, key: &Bytes) {
+        let deletion = KeyVersion {
+            revision: self.revision + 1,
+            content: None,
+        };
+        self.add(key, |_| deletion);
+    }
+
     /// Adds the version that follows on the newest one of `key`, if it exists.
-    fn add(&mut self, key: &Bytes, next: impl FnOnce(Option<&KeyVersion>) -> KeyVersion) {
+    fn add(&mut self, key: &Bytes, next: impl FnOnce(Option<&KeyContent>) -> KeyVersion) {
         // A part of a record would keep all of it in memory.
         let entry = self.keys.entry(Bytes::copy_from_slice(key));
         let key = entry.key().clone();
         // Most keys are written once, and the first push would make room for four versions.
         let versions = entry.or_insert_with(|| Vec::with_capacity(1));
-        let mut version = next(existing(versions));
-        version.value = version.value.map(|value| Bytes::copy_from_slice(&value));
-        let lease_before = existing(versions).map_or(0, |newest| newest.lease);
-        let lease = version.lease;
+        let mut version = next(newest_content(versions));
+        if let Some(content) = &mut version.content {
+            content.value = Bytes::copy_from_slice(&content.value);
+        }
+        let lease_before = newest_content(versions).and_then(|it| it.lease);
+        let lease = version.content.as_ref().and_then(|it| it.lease);
         self.bytes += version.bytes(&key);
         self.changes.push_back((version.revision, key.clone()));
         versions.push(version);
@@ -241,21 +183,23 @@ impl Keyspace {
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
-        if revision <= self.compacted {
+        if revision < 0 || Some(revision) <= self.compacted {
             return Err(EtcdError::Compacted);
         }
         if revision > self.revision {
             return Err(EtcdError::FutureRevision);
         }
         self.drop_history(self.unneeded());
-        self.compacted = revision;
+        self.compacted = Some(revision);
         Ok(())
     }
 
     /// The revision below which the next compaction removes the history.
     fn unneeded(&self) -> i64 {
         let needed = self.retained.values().copied();
-        needed.fold(self.compacted, i64::min).max(self.dropped)
+        needed
+            .fold(self.readable_from(), i64::min)
+            .max(self.dropped)
     }
 
     /// The next revision to compact on the way to `revision`, so that each record removes about
@@ -263,7 +207,7 @@ impl Keyspace {
     pub(crate) fn compaction_step(&self, revision: i64, step_changes: usize) -> Option<i64> {
         let start = self
             .changes
-            .partition_point(|(at, _)| *at <= self.compacted);
+            .partition_point(|(at, _)| *at <= self.readable_from());
         let end = self.changes.partition_point(|(at, _)| *at < revision);
         // The last step is a whole one: its changes stay for watchers that have not got them.
         let is_long = revision <= self.revision && end >= start + 2 * step_changes;
@@ -281,7 +225,7 @@ impl Keyspace {
             // The last version up to `revision` stays, unless it deleted the key before.
             let above = versions.partition_point(|version| version.revision <= revision);
             let keeps = above.checked_sub(1).is_some_and(|last| {
-                versions[last].value.is_some() || versions[last].revision == revision
+                versions[last].content.is_some() || versions[last].revision == revision
             });
             let gone = versions.drain(..above - usize::from(keeps));
             self.bytes -= gone.map(|version| version.bytes(&key)).sum::<usize>();
@@ -293,23 +237,24 @@ impl Keyspace {
         }
     }
 
-    fn update(&mut self, at: Position, update: KeyspaceUpdate) -> Result<UpdateAnswer, EtcdError> {
+    fn update(&mut self, at: Position, update: KeyspaceUpdate) -> Result<UpdateEffect, EtcdError> {
         match update {
             KeyspaceUpdate::Import { id, step } => self.import(at, id, step),
             KeyspaceUpdate::Join { lease, ttl, member } => self.join(at, lease, ttl, member),
             KeyspaceUpdate::Retain { object, from } => {
-                match from {
-                    Some(from) => self.retained.insert(object, from),
-                    None => self.retained.remove(&object),
-                };
-                Ok(UpdateAnswer::Done)
+                self.retained.insert(object, from);
+                Ok(UpdateEffect::Done)
+            }
+            KeyspaceUpdate::Release { object } => {
+                self.retained.remove(&object);
+                Ok(UpdateEffect::Done)
             }
             KeyspaceUpdate::FirstHalf { id, bytes } => {
                 if self.halves.len() == HALVES_MAX {
                     self.halves.pop_front();
                 }
                 self.halves.push_back((id, bytes));
-                Ok(UpdateAnswer::Done)
+                Ok(UpdateEffect::Done)
             }
             KeyspaceUpdate::SecondHalf { id, bytes } => {
                 let index = self.halves.iter().position(|(first, _)| *first == id);
@@ -320,7 +265,7 @@ impl Keyspace {
                 self.update(at, whole.expect("an update that this version knows"))
             }
             _ if self.import.is_some() => Err(EtcdError::Importing),
-            KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateAnswer::Txn),
+            KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),
             KeyspaceUpdate::Grant { lease, ttl } => self.grant(at, lease, ttl),
             KeyspaceUpdate::Renew { lease } => self.renew(at, lease),
             KeyspaceUpdate::Revoke { lease } => match self.lease(lease) {
@@ -332,38 +277,15 @@ impl Keyspace {
                 Some(_) | None => Err(EtcdError::LeaseNotFound),
             },
             KeyspaceUpdate::Compact { revision } => {
-                self.compact(revision).map(|()| UpdateAnswer::Done)
+                self.compact(revision).map(|()| UpdateEffect::Done)
             }
             KeyspaceUpdate::RaiseRevision { revision } => {
                 if revision > self.revision {
                     self.revision = revision;
                     self.compact(revision)?;
                 }
-                Ok(UpdateAnswer::Done)
+                Ok(UpdateEffect::Done)
             }
-        }
-    }
-}
-
-/// The newest of a key's versions, unless it deleted the key.
-fn existing(versions: &[KeyVersion]) -> Option<&KeyVersion> {
-    versions.last().filter(|newest| newest.value.is_some())
-}
-
-impl KeyVersion {
-    fn bytes(&self, key: &Bytes) -> usize {
-        let value = self.value.as_ref().map_or(0, Bytes::len);
-        size_of::<Self>() + key.len() + value
-    }
-
-    pub(crate) fn to_kv(&self, key: &Bytes) -> KeyValue {
-        KeyValue {
-            key: key.clone(),
-            create_revision: self.created,
-            mod_revision: self.revision,
-            version: self.version,
-            value: self.value.clone().unwrap_or_default(),
-            lease: if self.value.is_some() { self.lease } else { 0 },
         }
     }
 }
@@ -371,105 +293,24 @@ impl KeyVersion {
 impl Object for Keyspace {
     const KIND: &'static str = "etcd";
     type Update = KeyspaceUpdate;
-    type Outcome = UpdateResult;
+    type Outcome = KeyspaceOutcome;
 
-    fn apply(&mut self, position: Position, update: KeyspaceUpdate) -> UpdateResult {
+    fn apply(&mut self, position: Position, update: KeyspaceUpdate) -> KeyspaceOutcome {
         let result = self.update(position, update);
         if self.import.is_none() {
             self.finish_revision();
         }
-        UpdateResult {
+        KeyspaceOutcome {
             revision: self.revision,
             result,
         }
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        let history = (self.compacted, self.dropped, &self.retained);
-        to.write(&(self.revision, history, self.import));
-        to.write(&(self.leases.len() as u64));
-        for (id, lease) in &self.leases {
-            let member = lease.member.as_ref().map(Message::encode_to_vec);
-            to.write(&(id, lease.ttl, lease.renewed, member));
-        }
-        to.write(&(self.keys.len() as u64));
-        for key in &self.keys {
-            to.write(&key);
-        }
-        // Within a revision, the order of changes is that of the transaction.
-        self.changes.iter().for_each(|change| to.write(change));
-        // First halves follow as changes of revision -1, so that earlier snapshots have the same
-        // form.
-        for half in &self.halves {
-            let half = postcard::to_stdvec(half).expect("plain data");
-            to.write(&(-1_i64, Bytes::from(half)));
-        }
+        self.write_image(to);
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let Some((revision, history, import)) = from.read()? else {
-            return Ok(Self::default());
-        };
-        let (compacted, dropped, retained) = history;
-        let mut restored = Self {
-            revision,
-            compacted,
-            dropped,
-            retained,
-            import,
-            ..Self::default()
-        };
-        for _ in 0..from.read::<u64>()?.unwrap_or_default() {
-            if let Some((id, ttl, renewed, member)) = from.read::<(_, _, _, Option<Bytes>)>()? {
-                let member = member.and_then(|member| Member::decode(member).ok());
-                let lease = Lease {
-                    member,
-                    ..Lease::new(ttl, renewed)
-                };
-                restored.leases.insert(id, lease);
-            }
-        }
-        for _ in 0..from.read::<u64>()?.unwrap_or_default() {
-            if let Some((key, versions)) = from.read::<(Bytes, Vec<KeyVersion>)>()? {
-                restored.bind(
-                    &key,
-                    0,
-                    existing(&versions).map_or(0, |newest| newest.lease),
-                );
-                let bytes = versions.iter().map(|version| version.bytes(&key));
-                restored.bytes += bytes.sum::<usize>();
-                restored.keys.insert(key, versions);
-            }
-        }
-        restored.changes = from.read_rest()?;
-        for (_, half) in restored.changes.iter().filter(|(at, _)| *at < 0) {
-            let half = postcard::from_bytes(half).map_err(|why| ImageError {
-                why: why.to_string(),
-            })?;
-            restored.halves.push_back(half);
-        }
-        restored.changes.retain(|(at, _)| *at >= 0);
-        Ok(restored)
-    }
-}
-
-/// Protobuf inside of records: clients' messages are stored as they came.
-mod protobuf {
-    use bytes::Bytes;
-    use prost::Message;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) fn serialize<S: Serializer, M: Message>(
-        message: &M,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        Bytes::from(message.encode_to_vec()).serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>, M: Message + Default>(
-        from: D,
-    ) -> Result<M, D::Error> {
-        M::decode(Bytes::deserialize(from)?).map_err(D::Error::custom)
+        Self::read_image(from)
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::iter::from_fn;
+use std::num::NonZeroI64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::protocol::limits::REQUEST_BYTES_MAX;
 use crate::protocol::{EmptyRequest, KeyValue, LeaseRecord, SnapshotResponse};
 use crate::service::frontend::{Frontend, Messages};
 use crate::state::keyspace::{
-    ImportStep, KeyVersion, Keyspace, KeyspaceCopy, KeyspaceUpdate, StoredKeyspace,
+    ImportStep, KeyContent, KeyVersion, Keyspace, KeyspaceCopy, KeyspaceUpdate, LeaseGrant,
+    StoredKeyspace,
 };
 
 /// Bytes of a file in one message, about.
@@ -164,12 +166,11 @@ impl StoredKeyspace {
         let mut reader = BoltReader::open(from)?;
         let mut stored = Self {
             revision: 1,
-            compacted: -1,
             ..Self::default()
         };
         reader.visit("meta", &mut |key: &[u8], value: &[u8]| {
             if COMPACTED.contains(&key) {
-                stored.compacted = stored.compacted.max(revision(value)?);
+                stored.compacted = stored.compacted.max(Some(revision(value)?));
             }
             Ok::<(), BoltError>(())
         })?;
@@ -178,7 +179,10 @@ impl StoredKeyspace {
             if lease.id == 0 || lease.ttl < 1 {
                 return Err(UNREADABLE);
             }
-            stored.leases.push((lease.id, lease.ttl));
+            stored.leases.push(LeaseGrant {
+                id: lease.id,
+                ttl: lease.ttl,
+            });
             Ok::<(), BoltError>(())
         })?;
         reader.visit("key", &mut |key: &[u8], value: &[u8]| {
@@ -192,10 +196,12 @@ impl StoredKeyspace {
             let is_deleted = key.get(REVISION_BYTES) == Some(&DELETED);
             let version = KeyVersion {
                 revision,
-                created: kv.create_revision,
-                version: kv.version,
-                lease: kv.lease,
-                value: (!is_deleted).then_some(kv.value),
+                content: (!is_deleted).then_some(KeyContent {
+                    created: kv.create_revision,
+                    version: kv.version,
+                    lease: NonZeroI64::new(kv.lease),
+                    value: kv.value,
+                }),
             };
             stored.versions.push((kv.key, version));
             Ok::<(), BoltError>(())
@@ -203,27 +209,30 @@ impl StoredKeyspace {
         keep_last_changes(&mut stored.versions);
         stored.detach_missing_leases();
         let last = stored.versions.last().map_or(1, |(_, last)| last.revision);
-        stored.revision = last.max(stored.compacted).max(1);
+        stored.revision = last.max(stored.compacted.unwrap_or(last)).max(1);
         Ok(stored)
     }
 
     /// Takes keys off leases that the database lacks; etcd keeps such keys, too. If a client
     /// granted that id again, only replicas that start from a later snapshot would attach them.
     fn detach_missing_leases(&mut self) {
-        let leases: BTreeSet<_> = self.leases.iter().map(|(id, _)| *id).collect();
+        let leases: BTreeSet<_> = self.leases.iter().map(|lease| lease.id).collect();
         let mut seen = BTreeSet::new();
         for (key, version) in self.versions.iter_mut().rev() {
-            if seen.insert(&*key) && !leases.contains(&version.lease) {
-                version.lease = 0;
+            if seen.insert(&*key)
+                && let Some(content) = &mut version.content
+            {
+                content.lease = content.lease.filter(|id| leases.contains(&id.get()));
             }
         }
     }
 
     /// An etcd with `--max-request-bytes` may hold values that can be imported, but not put.
     fn warn_of_large_value(&self) -> Option<String> {
-        let (key, _) = self.versions.iter().rfind(|(key, version)| {
-            key.len() + version.value.as_ref().map_or(0, Bytes::len) > REQUEST_BYTES_MAX
-        })?;
+        let (key, _) = self
+            .versions
+            .iter()
+            .rfind(|(key, version)| key.len() + version.value_len() > REQUEST_BYTES_MAX)?;
         let key = key.escape_ascii();
         Some(format!(
             "a version of the key {key} has over {REQUEST_BYTES_MAX} bytes; puts of that size will be refused"
@@ -237,7 +246,7 @@ impl StoredKeyspace {
         steps.extend(leases.map(|part| ImportStep::Leases(part.to_vec())));
         let (mut part, mut bytes) = (vec![], 0);
         for (key, version) in self.versions {
-            let size = key.len() + version.value.as_ref().map_or(0, Bytes::len);
+            let size = key.len() + version.value_len();
             if size > PAIR_BYTES_MAX {
                 let key = key.escape_ascii().to_string();
                 return Err(ImportError::TooLarge { key, bytes: size });
@@ -301,7 +310,7 @@ fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
             _ => (version.revision, 0),
         };
         let mut stored_key = stored_key(last.0, last.1);
-        let kv = if version.value.is_some() {
+        let kv = if version.content.is_some() {
             version.to_kv(key)
         } else {
             stored_key.push(DELETED);
@@ -315,7 +324,7 @@ fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
 }
 
 fn leases(stored: Arc<StoredKeyspace>) -> Pairs {
-    let records = stored.leases.clone().into_iter().map(|(id, ttl)| {
+    let records = stored.leases.iter().map(|&LeaseGrant { id, ttl }| {
         let record = LeaseRecord { id, ttl };
         (id.to_be_bytes().to_vec(), record.encode_to_vec())
     });
@@ -328,8 +337,8 @@ fn leases(stored: Arc<StoredKeyspace>) -> Pairs {
 fn meta(stored: Arc<StoredKeyspace>) -> Pairs {
     let one = 1_u64.to_be_bytes().to_vec();
     let mut pairs = vec![(b"consistent_index".to_vec(), one.clone())];
-    if stored.compacted > 0 {
-        let revision = stored_key(stored.compacted, 0);
+    if let Some(compacted @ 1..) = stored.compacted {
+        let revision = stored_key(compacted, 0);
         pairs.extend(COMPACTED.map(|key| (key.to_vec(), revision.clone())));
     }
     pairs.push((b"term".to_vec(), one));
@@ -484,6 +493,15 @@ mod tests {
         }
     }
 
+    fn content(value: Bytes, lease: i64) -> KeyContent {
+        KeyContent {
+            created: 2,
+            version: 1,
+            lease: NonZeroI64::new(lease),
+            value,
+        }
+    }
+
     fn filled() -> Keyspace {
         let mut keyspace = Keyspace::default();
         let mut apply = |update| drop(keyspace.apply(Position(1), update));
@@ -510,10 +528,7 @@ mod tests {
         let change = |revision, value: Option<&'static str>| {
             let version = KeyVersion {
                 revision,
-                created: revision,
-                version: 1,
-                lease: 0,
-                value: value.map(Bytes::from),
+                content: value.map(|value| content(value.into(), 0)),
             };
             (Bytes::from("k"), version)
         };
@@ -551,7 +566,7 @@ mod tests {
 
         let newest: BTreeMap<_, _> = before.versions.iter().cloned().collect();
         let stays = |(key, it): &&(Bytes, KeyVersion)| {
-            newest[key] == *it && (it.value.is_some() || it.revision == revision)
+            newest[key] == *it && (it.content.is_some() || it.revision == revision)
         };
         assert!(
             after
@@ -580,7 +595,7 @@ mod tests {
         assert_eq!(answer.unwrap_err().code(), Code::Unavailable);
         let step = ImportStep::End {
             revision: 2,
-            compacted: -1,
+            compacted: None,
         };
         front
             .update(&KeyspaceUpdate::Import { id, step })
@@ -650,14 +665,11 @@ mod tests {
     async fn the_largest_key_is_imported() {
         let version = KeyVersion {
             revision: 2,
-            created: 2,
-            version: 1,
-            lease: 0,
-            value: Some(vec![1; PAIR_BYTES_MAX - 1].into()),
+            content: Some(content(vec![1; PAIR_BYTES_MAX - 1].into(), 0)),
         };
         let stored = StoredKeyspace {
             revision: 2,
-            compacted: -1,
+            compacted: None,
             versions: vec![("k".into(), version)],
             leases: vec![],
         };
@@ -677,24 +689,25 @@ mod tests {
         let versions = versions.map(|((key, lease), revision)| {
             let version = KeyVersion {
                 revision,
-                created: 2,
-                version: 1,
-                lease,
-                value: Some(Bytes::new()),
+                content: Some(content(Bytes::new(), lease)),
             };
             (key.into(), version)
         });
         let stored = StoredKeyspace {
             revision: 4,
-            compacted: -1,
+            compacted: None,
             versions: versions.collect(),
-            leases: vec![(7, 60)],
+            leases: vec![LeaseGrant { id: 7, ttl: 60 }],
         };
         let file: Vec<_> = blobs(stored).flat_map(|blob| blob.blob).collect();
 
         let read = StoredKeyspace::read(Cursor::new(file)).unwrap();
 
-        let leases: Vec<_> = read.versions.iter().map(|(_, it)| it.lease).collect();
+        let leases: Vec<_> = read
+            .versions
+            .iter()
+            .map(|(key, it)| it.to_kv(key).lease)
+            .collect();
         assert_eq!(leases, [-5, 7, 0], "history stays as it was");
     }
 
@@ -719,7 +732,7 @@ mod tests {
             stored
                 .versions
                 .iter()
-                .any(|(_, version)| version.value.is_none())
+                .any(|(_, version)| version.content.is_none())
         );
         let blobs: Vec<SnapshotResponse> = blobs(stored.clone()).collect();
         assert_eq!(blobs.last().unwrap().remaining_bytes, 0);

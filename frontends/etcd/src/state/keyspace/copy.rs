@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{KeyVersion, Keyspace};
+use super::{KeyVersion, Keyspace, LeaseGrant};
 
 /// All that etcd stores of a keyspace.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct StoredKeyspace {
     pub(crate) revision: i64,
-    /// Lowest revision that can be read, if there is one.
-    pub(crate) compacted: i64,
-    /// Each lease with its lifetime in seconds.
-    pub(crate) leases: Vec<(i64, i64)>,
+    /// The revision of the last compaction, if there was one.
+    pub(crate) compacted: Option<i64>,
+    pub(crate) leases: Vec<LeaseGrant>,
     /// Keys and their versions, by revision, and within one in the order of the changes.
     pub(crate) versions: Vec<(Bytes, KeyVersion)>,
 }
@@ -37,7 +36,9 @@ impl KeyspaceCopy {
             stored: StoredKeyspace {
                 revision: keyspace.revision,
                 compacted: keyspace.compacted,
-                leases: leases.map(|(id, lease)| (id, lease.ttl)).collect(),
+                leases: leases
+                    .map(|(id, lease)| LeaseGrant { id, ttl: lease.ttl })
+                    .collect(),
                 versions: vec![],
             },
             known: keyspace.oldest_change(),
@@ -84,13 +85,15 @@ impl KeyspaceCopy {
     /// Sorts the whole copy, which takes long. Leaves out what is compacted, but still kept for
     /// watchers: etcd would never delete that.
     pub(crate) fn finish(mut self) -> StoredKeyspace {
-        let (versions, compacted) = (&mut self.stored.versions, self.stored.compacted);
+        let compacted = self.stored.compacted;
+        let versions = &mut self.stored.versions;
         versions.sort_by_key(|(_, it)| it.revision);
         let mut seen = BTreeSet::new();
         versions.reverse();
         versions.retain(|(key, it)| {
-            it.revision > compacted
-                || seen.insert(key.clone()) && (it.value.is_some() || it.revision == compacted)
+            Some(it.revision) > compacted
+                || seen.insert(key.clone())
+                    && (it.content.is_some() || Some(it.revision) == compacted)
         });
         versions.reverse();
         self.stored

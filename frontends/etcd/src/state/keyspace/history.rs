@@ -72,8 +72,8 @@ impl Keyspace {
         let rest = KeyRange::new(prefix, &Bytes::from_static(&[0]));
         let mut puts: Vec<_> = self
             .at(&rest, self.dropped)
-            .take_while(|(key, _)| key.starts_with(prefix))
-            .map(|(key, version)| (version.revision, key))
+            .take_while(|(key, ..)| key.starts_with(prefix))
+            .map(|(key, version, _)| (version.revision, key))
             .filter(|(revision, _)| revisions.contains(revision))
             .collect();
         puts.sort_unstable();
@@ -134,7 +134,7 @@ impl Keyspace {
             .ok()?;
         let now = &versions[index];
         let before = index.checked_sub(1).map(|before| &versions[before]);
-        let kind = if now.value.is_some() {
+        let kind = if now.content.is_some() {
             EventType::Put
         } else {
             EventType::Delete
@@ -143,7 +143,7 @@ impl Keyspace {
             r#type: kind as i32,
             kv: Some(now.to_kv(key)),
             prev_kv: before
-                .filter(|before| before.value.is_some())
+                .filter(|before| before.content.is_some())
                 .map(|before| before.to_kv(key)),
         })
     }

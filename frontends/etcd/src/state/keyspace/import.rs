@@ -3,21 +3,11 @@
 //! An import takes many records. Until the last one the keys cannot be used; one that was given up
 //! is replaced by the next.
 
-use bytes::Bytes;
 use milonga_wire::Position;
-use serde::{Deserialize, Serialize};
 
 use super::lease_table::Lease;
-use super::{KeyVersion, Keyspace, UpdateAnswer};
+use super::{ImportStep, Keyspace, UpdateEffect};
 use crate::protocol::error::EtcdError;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum ImportStep {
-    Begin,
-    Leases(Vec<(i64, i64)>),
-    Versions(Vec<(Bytes, KeyVersion)>),
-    End { revision: i64, compacted: i64 },
-}
 
 impl Keyspace {
     pub(super) fn import(
@@ -25,9 +15,9 @@ impl Keyspace {
         at: Position,
         id: u64,
         step: ImportStep,
-    ) -> Result<UpdateAnswer, EtcdError> {
+    ) -> Result<UpdateEffect, EtcdError> {
         if let ImportStep::Begin = step {
-            if self.import.is_none() && (self.revision > 1 || self.compacted > 0) {
+            if self.import.is_none() && (self.revision > 1 || self.readable_from() > 0) {
                 return Err(EtcdError::NotEmpty);
             }
             let mut leases = std::mem::take(&mut self.leases);
@@ -38,7 +28,7 @@ impl Keyspace {
                 import: Some(id),
                 ..Self::default()
             };
-            return Ok(UpdateAnswer::Done);
+            return Ok(UpdateEffect::Done);
         }
         if self.import != Some(id) {
             return Err(EtcdError::OtherImport);
@@ -46,9 +36,9 @@ impl Keyspace {
         match step {
             ImportStep::Begin => {}
             ImportStep::Leases(leases) => {
-                let leases = leases.into_iter();
-                self.leases
-                    .extend(leases.map(|(id, ttl)| (id, Lease::new(ttl, at))));
+                for lease in leases {
+                    self.leases.insert(lease.id, Lease::new(lease.ttl, at));
+                }
             }
             ImportStep::Versions(versions) => {
                 for (key, version) in versions {
@@ -59,11 +49,12 @@ impl Keyspace {
                 revision,
                 compacted,
             } => {
-                (self.revision, self.compacted) = (revision, compacted);
-                self.dropped = compacted;
+                self.revision = revision;
+                self.compacted = compacted;
+                self.dropped = self.readable_from();
                 self.import = None;
             }
         }
-        Ok(UpdateAnswer::Done)
+        Ok(UpdateEffect::Done)
     }
 }

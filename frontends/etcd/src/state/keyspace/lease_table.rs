@@ -1,12 +1,13 @@
 //! Leases, and the keys that end with them.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroI64;
 
 use bytes::Bytes;
 use milonga_wire::Position;
 
-use super::{Keyspace, UpdateAnswer};
-use crate::protocol::Member;
+use super::{Keyspace, MemberInfo, UpdateEffect};
+
 use crate::protocol::error::EtcdError;
 
 /// A lease, until a record ends it.
@@ -18,7 +19,7 @@ pub(crate) struct Lease {
     pub(crate) renewed: Position,
     pub(crate) keys: BTreeSet<Bytes>,
     /// The front end that holds it. Clients see no such lease.
-    pub(crate) member: Option<Member>,
+    pub(crate) member: Option<MemberInfo>,
 }
 
 impl Lease {
@@ -49,7 +50,7 @@ impl Keyspace {
     }
 
     /// The front ends that serve these keys.
-    pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &MemberInfo> {
         self.leases
             .values()
             .filter_map(|lease| lease.member.as_ref())
@@ -60,8 +61,8 @@ impl Keyspace {
         at: Position,
         id: i64,
         ttl: i64,
-        member: Member,
-    ) -> Result<UpdateAnswer, EtcdError> {
+        member: MemberInfo,
+    ) -> Result<UpdateEffect, EtcdError> {
         if self.lease(id).is_some() {
             return Err(EtcdError::LeaseExists);
         }
@@ -70,7 +71,7 @@ impl Keyspace {
             ..Lease::new(ttl, at)
         };
         self.leases.insert(id, lease);
-        Ok(UpdateAnswer::Lease { ttl })
+        Ok(UpdateEffect::Lease { ttl })
     }
 
     pub(super) fn grant(
@@ -78,35 +79,40 @@ impl Keyspace {
         at: Position,
         id: i64,
         ttl: i64,
-    ) -> Result<UpdateAnswer, EtcdError> {
+    ) -> Result<UpdateEffect, EtcdError> {
         if self.leases.contains_key(&id) {
             return Err(EtcdError::LeaseExists);
         }
         self.leases.insert(id, Lease::new(ttl, at));
-        Ok(UpdateAnswer::Lease { ttl })
+        Ok(UpdateEffect::Lease { ttl })
     }
 
-    pub(super) fn renew(&mut self, at: Position, id: i64) -> Result<UpdateAnswer, EtcdError> {
+    pub(super) fn renew(&mut self, at: Position, id: i64) -> Result<UpdateEffect, EtcdError> {
         let lease = self.lease_mut(id).ok_or(EtcdError::LeaseNotFound)?;
         lease.renewed = at;
-        Ok(UpdateAnswer::Lease { ttl: lease.ttl })
+        Ok(UpdateEffect::Lease { ttl: lease.ttl })
     }
 
     /// Ends a lease and deletes its keys.
-    pub(super) fn end_lease(&mut self, id: i64) -> Result<UpdateAnswer, EtcdError> {
+    pub(super) fn end_lease(&mut self, id: i64) -> Result<UpdateEffect, EtcdError> {
         let lease = self.leases.remove(&id).ok_or(EtcdError::LeaseNotFound)?;
-        lease.keys.iter().for_each(|key| self.change(key, None, 0));
-        Ok(UpdateAnswer::Done)
+        lease.keys.iter().for_each(|key| self.delete_key(key));
+        Ok(UpdateEffect::Done)
     }
 
-    /// Binds `key` to `lease` instead of the one `before`; 0 stands for none.
-    pub(super) fn bind(&mut self, key: &Bytes, before: i64, lease: i64) {
+    /// Binds `key` to `lease` instead of the one `before`.
+    pub(super) fn bind(
+        &mut self,
+        key: &Bytes,
+        before: Option<NonZeroI64>,
+        lease: Option<NonZeroI64>,
+    ) {
         if before != lease
-            && let Some(found) = self.lease_mut(before)
+            && let Some(found) = before.and_then(|id| self.lease_mut(id.get()))
         {
             found.keys.remove(key);
         }
-        if let Some(found) = self.lease_mut(lease) {
+        if let Some(found) = lease.and_then(|id| self.lease_mut(id.get())) {
             found.keys.insert(key.clone());
         }
     }

@@ -5,11 +5,14 @@ use std::ops::Bound;
 use bytes::Bytes;
 use prost::Message;
 
-use super::{KeyVersion, Keyspace};
+use super::{KeyContent, KeyVersion, Keyspace};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
     KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
 };
+
+/// A key with its version at some revision, and the content of that version.
+type ExistingKey<'a> = (&'a Bytes, &'a KeyVersion, &'a KeyContent);
 
 /// The keys that a request means.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -76,12 +79,12 @@ impl Keyspace {
         &self,
         range: &KeyRange,
         revision: i64,
-    ) -> impl Iterator<Item = (&Bytes, &KeyVersion)> {
+    ) -> impl Iterator<Item = ExistingKey<'_>> {
         let keys = self.keys.range::<Bytes, _>(range.bounds());
         keys.filter_map(move |(key, versions)| {
             let above = versions.partition_point(|version| version.revision <= revision);
             let version = versions[..above].last()?;
-            version.value.as_ref().map(|_| (key, version))
+            Some((key, version, version.content.as_ref()?))
         })
     }
 
@@ -108,7 +111,7 @@ impl Keyspace {
         if revision > self.revision {
             return Err(EtcdError::FutureRevision);
         }
-        if revision > 0 && revision < self.compacted {
+        if revision > 0 && revision < self.readable_from() {
             return Err(EtcdError::Compacted);
         }
         Ok(())
@@ -127,7 +130,7 @@ impl Keyspace {
             end: None,
         };
         let mut sum = crc32fast::Hasher::new();
-        for (key, version) in self.at(&everything, revision) {
+        for (key, version, _) in self.at(&everything, revision) {
             sum.update(&version.to_kv(key).encode_length_delimited_to_vec());
         }
         Ok(sum.finalize())
@@ -166,17 +169,17 @@ impl Keyspace {
         // Without an order, etcd sorts only the first keys, one more than the limit.
         let is_cut = order == SortOrder::None && (changed, created) == ((0, 0), (0, 0));
         let mut found = vec![];
-        for (key, version) in self.at(&range, revision) {
+        for (key, version, content) in self.at(&range, revision) {
             response.count += 1;
-            let is_wanted = within(version.revision, changed) && within(version.created, created);
+            let is_wanted = within(version.revision, changed) && within(content.created, created);
             if is_wanted && !(is_cut && found.len() > limit) {
-                found.push((key, version));
+                found.push((key, version, content));
             }
         }
         sort(&mut found, target, order);
         response.more = found.len() > limit;
         found.truncate(limit);
-        let shown = |(key, version): (&Bytes, &KeyVersion)| {
+        let shown = |(key, version, _): ExistingKey<'_>| {
             let kv = version.to_kv(key);
             if request.keys_only {
                 return KeyValue {
@@ -197,19 +200,21 @@ pub(super) fn counted(keys: usize) -> i64 {
 }
 
 /// Keys that are equal in `target` stay in their order, whatever `order` is.
-fn sort(found: &mut [(&Bytes, &KeyVersion)], target: SortTarget, order: SortOrder) {
-    found.sort_by(|(one_key, one), (other_key, other)| {
-        let ordering = match target {
-            SortTarget::Key => one_key.cmp(other_key),
-            SortTarget::Version => one.version.cmp(&other.version),
-            SortTarget::Create => one.created.cmp(&other.created),
-            SortTarget::Mod => one.revision.cmp(&other.revision),
-            SortTarget::Value => one.value.cmp(&other.value),
-        };
-        if order == SortOrder::Descend {
-            ordering.reverse()
-        } else {
-            ordering
-        }
-    });
+fn sort(found: &mut [ExistingKey<'_>], target: SortTarget, order: SortOrder) {
+    found.sort_by(
+        |(one_key, one_version, one), (other_key, other_version, other)| {
+            let ordering = match target {
+                SortTarget::Key => one_key.cmp(other_key),
+                SortTarget::Version => one.version.cmp(&other.version),
+                SortTarget::Create => one.created.cmp(&other.created),
+                SortTarget::Mod => one_version.revision.cmp(&other_version.revision),
+                SortTarget::Value => one.value.cmp(&other.value),
+            };
+            if order == SortOrder::Descend {
+                ordering.reverse()
+            } else {
+                ordering
+            }
+        },
+    );
 }

@@ -36,7 +36,7 @@ fn delete(key: &str) -> Operation {
     })
 }
 
-fn apply(keyspace: &mut Keyspace, at: u64, update: KeyspaceUpdate) -> UpdateResult {
+fn apply(keyspace: &mut Keyspace, at: u64, update: KeyspaceUpdate) -> KeyspaceOutcome {
     keyspace.apply(Position(at), update)
 }
 
@@ -109,6 +109,85 @@ fn a_condition_compares_only_with_the_operand_of_its_target() {
     assert_eq!(holds, [true, false]);
 }
 
+/// One update of each kind, in an order in which all take place.
+fn sample_updates() -> Vec<KeyspaceUpdate> {
+    let import = |step| KeyspaceUpdate::Import { id: 9, step };
+    let content = Some(KeyContent {
+        created: 2,
+        version: 3,
+        lease: NonZeroI64::new(7),
+        value: "v".into(),
+    });
+    let version = KeyVersion {
+        revision: 4,
+        content,
+    };
+    let member = MemberInfo {
+        id: 1,
+        cluster_id: 2,
+        name: "n".to_owned(),
+        client_urls: vec!["u".to_owned()],
+    };
+    let [first, second] = KeyspaceUpdate::Grant { lease: 6, ttl: 2 }.halves(3);
+    vec![
+        import(ImportStep::Begin),
+        import(ImportStep::Leases(vec![LeaseGrant { id: 7, ttl: 5 }])),
+        import(ImportStep::Versions(vec![("a".into(), version)])),
+        import(ImportStep::End {
+            revision: 4,
+            compacted: None,
+        }),
+        txn(vec![delete("a")]),
+        KeyspaceUpdate::Grant { lease: 8, ttl: 5 },
+        KeyspaceUpdate::Renew { lease: 8 },
+        KeyspaceUpdate::Revoke { lease: 8 },
+        KeyspaceUpdate::Expire {
+            lease: 7,
+            renewed: Position(1),
+        },
+        KeyspaceUpdate::Compact { revision: 3 },
+        KeyspaceUpdate::Join {
+            lease: 1,
+            ttl: 30,
+            member,
+        },
+        KeyspaceUpdate::Retain {
+            object: "t".to_owned(),
+            from: 4,
+        },
+        KeyspaceUpdate::Release {
+            object: "s".to_owned(),
+        },
+        first.clone(),
+        second,
+        first,
+        KeyspaceUpdate::RaiseRevision { revision: 9 },
+    ]
+}
+
+/// If this fails, stored bytes have changed their meaning: see `docs/formats.md`.
+#[test]
+fn updates_and_snapshots_keep_their_bytes() {
+    let hex = |bytes: &[u8]| -> String { bytes.iter().map(|it| format!("{it:02x}")).collect() };
+    let mut keyspace = Keyspace::default();
+    let mut lines = vec![];
+    for update in sample_updates() {
+        lines.push(hex(&postcard::to_stdvec(&update).unwrap()));
+        apply(&mut keyspace, 1, update).result.unwrap();
+    }
+    let mut image = ImageWriter::default();
+    keyspace.snapshot(&mut image);
+    let image = image.finish().0.remove(0);
+    lines.push(hex(&image));
+
+    let expected = include_str!("../../../tests/stored.hex");
+    assert_eq!(lines, expected.lines().collect::<Vec<_>>());
+    for end in 1..=image.len() {
+        let restored = Keyspace::restore(&mut ImageReader::new(vec![image.slice(..end)]));
+        assert_eq!(restored.is_ok(), end == image.len(), "{end} bytes");
+    }
+}
+
 /// ETCD-4.
 #[test]
 fn a_lease_takes_its_keys_along_at_one_revision() {
@@ -144,7 +223,7 @@ fn the_lease_of_a_front_end_is_not_for_clients() {
     let join = KeyspaceUpdate::Join {
         lease: 7,
         ttl: 30,
-        member: Member::default(),
+        member: MemberInfo::default(),
     };
     apply(&mut keyspace, 1, join);
     for update in [

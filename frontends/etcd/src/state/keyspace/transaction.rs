@@ -1,6 +1,7 @@
 //! Transactions: conditions, then the operations of one branch.
 
 use std::cmp::Ordering;
+use std::num::NonZeroI64;
 
 use super::range::counted;
 use super::{KeyRange, Keyspace};
@@ -79,16 +80,14 @@ impl Keyspace {
             let is_value = compare.target() == CompareTarget::Value;
             return !is_value && is_met(compare.result(), 0.cmp(&number(compare)));
         }
-        found.all(|(_, version)| {
+        found.all(|(_, version, content)| {
             let number = number(compare);
             let ordering = match CompareTarget::try_from(compare.target) {
-                Ok(CompareTarget::Version) => version.version.cmp(&number),
-                Ok(CompareTarget::Create) => version.created.cmp(&number),
+                Ok(CompareTarget::Version) => content.version.cmp(&number),
+                Ok(CompareTarget::Create) => content.created.cmp(&number),
                 Ok(CompareTarget::Mod) => version.revision.cmp(&number),
-                Ok(CompareTarget::Lease) => version.lease.cmp(&number),
-                Ok(CompareTarget::Value) | Err(_) => {
-                    version.value.as_deref().cmp(&Some(value(compare)))
-                }
+                Ok(CompareTarget::Lease) => content.lease_number().cmp(&number),
+                Ok(CompareTarget::Value) | Err(_) => content.value[..].cmp(value(compare)),
             };
             is_met(compare.result(), ordering)
         })
@@ -134,16 +133,17 @@ impl Keyspace {
         let needs_newest = request.prev_kv || request.ignore_value || request.ignore_lease;
         let newest = needs_newest.then(|| self.newest(&request.key));
         let before = newest.flatten().cloned();
-        let (mut value, mut lease) = (request.value.clone(), request.lease);
-        if let Some(before) = &before {
+        let mut value = request.value.clone();
+        let mut lease = NonZeroI64::new(request.lease);
+        if let Some(before) = before.as_ref().and_then(|it| it.content.as_ref()) {
             if request.ignore_value {
-                value = before.value.clone().unwrap_or_default();
+                value = before.value.clone();
             }
             if request.ignore_lease {
                 lease = before.lease;
             }
         }
-        self.change(&request.key, Some(value), lease);
+        self.put_key(&request.key, value, lease);
         let before = before.filter(|_| request.prev_kv);
         PutResponse {
             header: Some(self.header()),
@@ -154,8 +154,8 @@ impl Keyspace {
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let range = KeyRange::new(&request.key, &request.range_end);
         let found = self.at(&range, self.revision + 1);
-        let found: Vec<_> = found.map(|(key, version)| version.to_kv(key)).collect();
-        found.iter().for_each(|kv| self.change(&kv.key, None, 0));
+        let found: Vec<_> = found.map(|(key, version, _)| version.to_kv(key)).collect();
+        found.iter().for_each(|kv| self.delete_key(&kv.key));
         DeleteRangeResponse {
             header: Some(self.header()),
             deleted: counted(found.len()),

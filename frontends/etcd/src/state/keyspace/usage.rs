@@ -19,7 +19,7 @@ impl CompactedBytes {
     /// Bytes that count for the quota. The keyspace holds compacted history until the next
     /// compaction, which needs a new revision: if that counted, a full keyspace would stay full.
     pub(crate) fn bytes_in_use(&mut self, keyspace: &Keyspace) -> u64 {
-        let history = (keyspace.dropped, keyspace.compacted);
+        let history = (keyspace.dropped, keyspace.readable_from());
         let next = keyspace.unneeded() + 1;
         if self.history != history || self.next > next {
             *self = Self {
@@ -46,7 +46,7 @@ impl Keyspace {
             let (earlier, [version, ..]) = versions.split_at(found.ok()?) else {
                 return None;
             };
-            let deletion = Some(version).filter(|it| it.value.is_none());
+            let deletion = Some(version).filter(|it| it.content.is_none());
             let replaced = existing(earlier).into_iter().chain(deletion);
             Some(replaced.map(|it| it.bytes(key)).sum::<usize>())
         });
