@@ -87,8 +87,8 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
 
 fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
     let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
-    let file = milonga_host::fs::open_regular(path).map_err(|why| named(why.to_string()))?;
-    let snapshot = EtcdSnapshot::read(file).map_err(|error| named(error.to_string()))?;
+    let file = milonga_host::fs::map_closed_file(path).map_err(|why| named(why.to_string()))?;
+    let snapshot = EtcdSnapshot::read(&file).map_err(|error| named(error.to_string()))?;
     for warning in snapshot.warnings() {
         notice(format_args!("warning: {warning}"));
     }

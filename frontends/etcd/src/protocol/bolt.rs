@@ -5,7 +5,6 @@
 //!
 //! Source: the format of bbolt, version 2.
 
-use std::io::{self, Read, Seek, SeekFrom};
 use std::iter::{Peekable, once, repeat_n};
 
 /// Size of the pages that are written.
@@ -14,6 +13,7 @@ const PAGE_BYTES: usize = 4_096;
 const PAGE_SIZES: [u32; 5] = [4_096, 8_192, 16_384, 32_768, 65_536];
 const PAGE_HEAD_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
+const BUCKET_HEAD_BYTES: usize = 16;
 const META_BYTES: usize = 64;
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
@@ -43,9 +43,6 @@ pub enum BoltError {
     /// The file contradicts itself.
     #[error("it is damaged: {0}")]
     Damaged(&'static str),
-    /// The file cannot be read.
-    #[error(transparent)]
-    Io(#[from] io::Error),
 }
 
 /// The bytes of a file with these buckets: their number, and the pages in order. The names ascend.
@@ -207,40 +204,29 @@ impl Iterator for Tree {
     }
 }
 
-pub(crate) struct BoltReader<R> {
-    from: R,
-    page_bytes: u64,
-    /// Pages that may still be read: none belongs to two trees.
-    pages_left: u64,
+/// Reads a file in place, such as one that is mapped into memory.
+pub(crate) struct BoltReader<'a> {
+    file: &'a [u8],
+    page_bytes: usize,
     root: u64,
 }
 
 type PairSlices<'a> = (&'a [u8], &'a [u8]);
-type PairVisitor<'a, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'a;
+type PairVisitor<'a, 'v> = dyn FnMut(&'a [u8], &'a [u8]) -> Result<(), BoltError> + 'v;
 
-/// Where the pairs of a bucket are.
-enum Bucket {
-    Tree(u64),
-    /// A small bucket is one page inside of its parent's.
-    Inside(Vec<u8>),
-}
-
-impl<R: Read + Seek> BoltReader<R> {
+impl<'a> BoltReader<'a> {
     /// Opens the newest state in the file.
-    pub(crate) fn open(mut from: R) -> Result<Self, BoltError> {
-        let bytes = from.seek(SeekFrom::End(0))?;
+    pub(crate) fn open(file: &'a [u8]) -> Result<Self, BoltError> {
         let mut newest = None;
-        for at in once(0).chain(PAGE_SIZES.map(u64::from)) {
-            let mut meta = [0; META_BYTES];
-            if at + (PAGE_HEAD_BYTES + META_BYTES) as u64 > bytes {
+        for at in once(0).chain(PAGE_SIZES) {
+            let start = at as usize + PAGE_HEAD_BYTES;
+            let Some(meta) = file.get(start..start + META_BYTES) else {
                 break;
-            }
-            from.seek(SeekFrom::Start(at + PAGE_HEAD_BYTES as u64))?;
-            from.read_exact(&mut meta)?;
+            };
             let (fields, sum) = meta.split_at(META_BYTES - 8);
             let [magic, version, page_bytes] = [0, 4, 8].map(|at| u32_at(fields, at));
             let is_meta = (magic, version, u64_at(sum, 0)) == (MAGIC, VERSION, checksum(fields));
-            let is_place = at == 0 || at == u64::from(page_bytes);
+            let is_place = at == 0 || at == page_bytes;
             if is_meta && is_place && PAGE_SIZES.contains(&page_bytes) {
                 let (root, written) = (u64_at(fields, 16), u64_at(fields, 48));
                 newest = newest.max(Some((written, page_bytes, root)));
@@ -248,72 +234,74 @@ impl<R: Read + Seek> BoltReader<R> {
         }
         let (_, page_bytes, root) = newest.ok_or(BoltError::OtherKind)?;
         Ok(Self {
-            from,
-            page_bytes: page_bytes.into(),
-            pages_left: bytes / u64::from(page_bytes),
+            file,
+            page_bytes: page_bytes as usize,
             root,
         })
     }
 
     /// Visits the pairs of the bucket `name` in order. There are none if there is no such bucket.
-    pub(crate) fn visit<E: From<BoltError>>(
-        &mut self,
+    /// Together they are no larger than the file (ETCD-14).
+    pub(crate) fn visit(
+        &self,
         name: &str,
-        visit: &mut PairVisitor<'_, E>,
-    ) -> Result<(), E> {
+        visit: &mut PairVisitor<'a, '_>,
+    ) -> Result<(), BoltError> {
+        let mut bytes_left = self.file.len();
         let mut found = None;
-        self.walk(self.root, DEPTH_MAX, &mut |key, value| {
+        let root = self.page(self.root)?;
+        self.walk(root, DEPTH_MAX, &mut bytes_left, &mut |key, value| {
             if key == name.as_bytes() {
-                let (head, inside) = value.split_at_checked(16).ok_or(SHORT)?;
-                found = Some(match u64_at(head, 0) {
-                    0 => Bucket::Inside(inside.to_vec()),
-                    root => Bucket::Tree(root),
-                });
+                found = Some(value);
             }
-            Ok::<(), BoltError>(())
+            Ok(())
         })?;
-        match found {
-            Some(Bucket::Tree(root)) => self.walk(root, DEPTH_MAX, visit),
-            Some(Bucket::Inside(page)) => {
-                let pairs = elements(&page)?;
-                pairs.iter().try_for_each(|(key, value)| visit(key, value))
-            }
-            None => Ok(()),
-        }
+        let Some(bucket) = found else {
+            return Ok(());
+        };
+        let (head, inside) = bucket.split_at_checked(BUCKET_HEAD_BYTES).ok_or(SHORT)?;
+        let page = match u64_at(head, 0) {
+            // A small bucket is one page inside of its parent's.
+            0 => inside,
+            root => self.page(root)?,
+        };
+        self.walk(page, DEPTH_MAX, &mut bytes_left, visit)
     }
 
-    fn walk<E: From<BoltError>>(
-        &mut self,
-        id: u64,
+    /// Visits the tree below `page`. `bytes_left` ends a walk that reads pages again and again.
+    fn walk(
+        &self,
+        page: &'a [u8],
         depth: usize,
-        visit: &mut PairVisitor<'_, E>,
-    ) -> Result<(), E> {
+        bytes_left: &mut usize,
+        visit: &mut PairVisitor<'a, '_>,
+    ) -> Result<(), BoltError> {
         let depth = depth.checked_sub(1).ok_or(CIRCLE)?;
-        let page = self.page(id)?;
-        let elements = elements(&page)?;
-        if u16_at(&page, 8) & LEAF != 0 {
-            return elements
-                .iter()
-                .try_for_each(|(key, value)| visit(key, value));
+        *bytes_left = bytes_left.checked_sub(page.len()).ok_or(CIRCLE)?;
+        for (key, value) in elements(page)? {
+            if u16_at(page, 8) == LEAF {
+                visit(key, value)?;
+            } else {
+                self.walk(self.page(u64_at(value, 0))?, depth, bytes_left, visit)?;
+            }
         }
-        let mut children = elements.iter().map(|(_, child)| u64_at(child, 0));
-        children.try_for_each(|child| self.walk(child, depth, visit))
+        Ok(())
     }
 
-    fn page(&mut self, id: u64) -> Result<Vec<u8>, BoltError> {
-        let start = id.checked_mul(self.page_bytes).ok_or(SHORT)?;
-        let mut head = [0; PAGE_HEAD_BYTES];
-        self.from.seek(SeekFrom::Start(start))?;
-        self.from.read_exact(&mut head)?;
-        let pages = u64::from(u32_at(&head, 12)) + 1;
-        self.pages_left = self.pages_left.checked_sub(pages).ok_or(CIRCLE)?;
-        let mut page = head.to_vec();
-        let rest = pages * self.page_bytes - PAGE_HEAD_BYTES as u64;
-        self.from.by_ref().take(rest).read_to_end(&mut page)?;
-        Ok(page)
+    /// A page, with those into which it overflows.
+    fn page(&self, id: u64) -> Result<&'a [u8], BoltError> {
+        let bytes_of = |pages: u64| usize::try_from(pages).ok()?.checked_mul(self.page_bytes);
+        let find = || {
+            let rest = self.file.get(bytes_of(id)?..)?;
+            let overflow = u32_at(rest.get(..PAGE_HEAD_BYTES)?, 12);
+            rest.get(..bytes_of(u64::from(overflow) + 1)?)
+        };
+        find().ok_or(CUT_SHORT)
     }
 }
 
+pub(crate) const CUT_SHORT: BoltError =
+    BoltError::Damaged("its end is missing or changed; copy or save it again");
 const SHORT: BoltError = BoltError::Damaged("a page is too short");
 const CIRCLE: BoltError = BoltError::Damaged("its pages form a circle");
 
@@ -326,6 +314,8 @@ fn elements(page: &[u8]) -> Result<Vec<PairSlices<'_>>, BoltError> {
     };
     let count = usize::from(u16_at(page.get(..PAGE_HEAD_BYTES).ok_or(SHORT)?, 10));
     let heads = page[PAGE_HEAD_BYTES..].chunks_exact(ELEMENT_BYTES);
+    // Elements that shared their bytes would be larger than the file.
+    let mut bytes_left = page.len();
     let read = |(index, head): (usize, &'_ [u8])| {
         // Counts from the element.
         let from = PAGE_HEAD_BYTES + index * ELEMENT_BYTES;
@@ -337,6 +327,7 @@ fn elements(page: &[u8]) -> Result<Vec<PairSlices<'_>>, BoltError> {
             0
         };
         let data = page.get(from + at..from + at + key + value)?;
+        bytes_left = bytes_left.checked_sub(ELEMENT_BYTES + data.len())?;
         let (key, value) = data.split_at(key);
         let child = &page[from + 8..from + ELEMENT_BYTES];
         Some((key, if is_leaf { value } else { child }))
@@ -361,7 +352,6 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Cursor;
 
     use proptest::prelude::*;
 
@@ -378,11 +368,11 @@ mod tests {
         file
     }
 
-    fn pairs(reader: &mut BoltReader<Cursor<&[u8]>>, name: &str) -> Result<Vec<Pair>, BoltError> {
+    fn pairs(reader: &BoltReader<'_>, name: &str) -> Result<Vec<Pair>, BoltError> {
         let mut pairs = vec![];
-        reader.visit(name, &mut |key: &[u8], value: &[u8]| {
+        reader.visit(name, &mut |key, value| {
             pairs.push((key.to_vec(), value.to_vec()));
-            Ok::<(), BoltError>(())
+            Ok(())
         })?;
         Ok(pairs)
     }
@@ -395,11 +385,11 @@ mod tests {
         let buckets = [("a", vec![]), ("b", many.collect()), ("c", long)];
         let file = written(&buckets);
         for (name, expected) in buckets {
-            let mut reader = BoltReader::open(Cursor::new(file.as_slice())).unwrap();
-            assert!(pairs(&mut reader, name).unwrap() == expected, "{name}");
+            let reader = BoltReader::open(&file).unwrap();
+            assert!(pairs(&reader, name).unwrap() == expected, "{name}");
         }
-        let mut reader = BoltReader::open(Cursor::new(file.as_slice())).unwrap();
-        assert_eq!(pairs(&mut reader, "d").unwrap(), []);
+        let reader = BoltReader::open(&file).unwrap();
+        assert_eq!(pairs(&reader, "d").unwrap(), []);
     }
 
     /// A rule of the format that no reader checks.
@@ -413,9 +403,20 @@ mod tests {
                 assert!(u16_at(&page, 8) == LEAF || children >= 2, "{count}");
             }
             let file = written(&[("b", all.clone())]);
-            let mut reader = BoltReader::open(Cursor::new(file.as_slice())).unwrap();
-            assert!(self::pairs(&mut reader, "b").unwrap() == all, "{count}");
+            let reader = BoltReader::open(&file).unwrap();
+            assert!(self::pairs(&reader, "b").unwrap() == all, "{count}");
         }
+    }
+
+    /// ETCD-14.
+    #[test]
+    fn the_pairs_of_a_page_are_no_larger_than_the_page() {
+        let mut page = leaf(3, &[(vec![1], vec![]), (vec![2], vec![0; 3_000])], 0);
+        assert!(elements(&page).is_ok());
+
+        page[PAGE_HEAD_BYTES + 12..][..4].copy_from_slice(&3_000_u32.to_le_bytes());
+
+        assert!(elements(&page).is_err());
     }
 
     proptest! {
@@ -430,8 +431,8 @@ mod tests {
                 let at = at % file.len();
                 file[at] = byte;
             }
-            if let Ok(mut reader) = BoltReader::open(Cursor::new(file.as_slice())) {
-                let _ = pairs(&mut reader, "b");
+            if let Ok(reader) = BoltReader::open(&file) {
+                let _ = pairs(&reader, "b");
             }
         }
     }

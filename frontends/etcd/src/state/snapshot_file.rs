@@ -3,7 +3,6 @@
 //! Source: the buckets of etcd 3.5, and files that it has written.
 
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::iter::from_fn;
 use std::num::NonZeroI64;
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
 use prost::Message;
-use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
 use tokio::sync::oneshot;
 
 use crate::API_VERSION;
-use crate::protocol::bolt::{self, BoltError, BoltReader, Pair, Pairs};
+use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs};
 use crate::protocol::error::EtcdError;
 use crate::protocol::limits::REQUEST_BYTES_MAX;
 use crate::protocol::{EmptyRequest, KeyValue, LeaseRecord, SnapshotResponse};
@@ -39,9 +38,7 @@ const COPIED_AT_ONCE: usize = 1_024;
 /// Time after which a client that has stopped reading loses its snapshot to make room for others.
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
 /// The size of a database is a multiple of this.
-const SECTOR: u64 = 512;
-/// Bytes read at a time.
-const BUFFER_BYTES: usize = 1 << 20;
+const SECTOR: usize = 512;
 
 /// Bytes of a revision with the number of a change.
 const REVISION_BYTES: usize = 17;
@@ -82,7 +79,7 @@ pub struct ImportedKeys {
     pub leases: usize,
 }
 
-/// A checked snapshot of etcd, in memory: the input of [`Frontend::import`].
+/// A checked snapshot of etcd: the input of [`Frontend::import`].
 pub struct EtcdSnapshot {
     keys: ImportedKeys,
     steps: Vec<ImportStep>,
@@ -90,17 +87,15 @@ pub struct EtcdSnapshot {
 }
 
 impl EtcdSnapshot {
-    /// Reads a file that `etcdctl snapshot save` has written.
+    /// Reads a file that `etcdctl snapshot save` has written. Keys and values are not copied:
+    /// they keep `file` alive, which may come from [`milonga_host::fs::map_closed_file`].
     ///
     /// # Errors
     /// [`ImportError::Snapshot`] or [`ImportError::TooLarge`].
-    pub fn read(mut file: impl Read + Seek) -> Result<Self, ImportError> {
-        let has_checksum = check_hash(&mut file)?;
-        let stored = StoredKeyspace::read(&mut file).map_err(|error| match error {
-            BoltError::Io(why) if why.kind() == ErrorKind::UnexpectedEof => CUT_SHORT,
-            other => other,
-        })?;
-        if !has_checksum && file.seek(SeekFrom::End(0)).map_err(BoltError::from)? % SECTOR != 0 {
+    pub fn read(file: &Bytes) -> Result<Self, ImportError> {
+        let has_checksum = check_hash(file)?;
+        let stored = StoredKeyspace::read(file)?;
+        if !has_checksum && !file.len().is_multiple_of(SECTOR) {
             return Err(CUT_SHORT.into());
         }
         let keys = ImportedKeys {
@@ -129,11 +124,11 @@ impl EtcdSnapshot {
 const NO_CHECKSUM: &str = "the file has no checksum; a copy of etcd's database lacks its last writes unless etcd was shut down first; prefer `etcdctl snapshot save`";
 const AUTHENTICATION: &str = "this etcd had authentication enabled, but users and roles are not imported, and passwords are ignored; only certificates limit access, and only with TLS";
 
-fn has_authentication(file: impl Read + Seek) -> Result<bool, BoltError> {
+fn has_authentication(file: &[u8]) -> Result<bool, BoltError> {
     let mut is_enabled = false;
-    BoltReader::open(file)?.visit("auth", &mut |key: &[u8], value: &[u8]| {
+    BoltReader::open(file)?.visit("auth", &mut |key, value| {
         is_enabled |= key == b"authEnabled" && value == [1];
-        Ok::<(), BoltError>(())
+        Ok(())
     })?;
     Ok(is_enabled)
 }
@@ -162,19 +157,19 @@ impl StoredKeyspace {
     }
 
     /// Reads a database of etcd.
-    fn read(from: impl Read + Seek) -> Result<Self, BoltError> {
-        let mut reader = BoltReader::open(from)?;
+    fn read(file: &Bytes) -> Result<Self, BoltError> {
+        let reader = BoltReader::open(file)?;
         let mut stored = Self {
             revision: 1,
             ..Self::default()
         };
-        reader.visit("meta", &mut |key: &[u8], value: &[u8]| {
+        reader.visit("meta", &mut |key, value| {
             if COMPACTED.contains(&key) {
                 stored.compacted = stored.compacted.max(Some(revision(value)?));
             }
-            Ok::<(), BoltError>(())
+            Ok(())
         })?;
-        reader.visit("lease", &mut |_: &[u8], value: &[u8]| {
+        reader.visit("lease", &mut |_, value| {
             let lease = LeaseRecord::decode(value).or(Err(UNREADABLE))?;
             if lease.id == 0 || lease.ttl < 1 {
                 return Err(UNREADABLE);
@@ -183,15 +178,15 @@ impl StoredKeyspace {
                 id: lease.id,
                 ttl: lease.ttl,
             });
-            Ok::<(), BoltError>(())
+            Ok(())
         })?;
-        reader.visit("key", &mut |key: &[u8], value: &[u8]| {
+        reader.visit("key", &mut |key, value| {
             let before = stored.versions.last();
             let revision = revision(key)?;
             if before.is_some_and(|(_, before)| before.revision > revision) {
                 return Err(UNREADABLE);
             }
-            let kv = KeyValue::decode(value).or(Err(UNREADABLE))?;
+            let kv = KeyValue::decode(file.slice_ref(value)).or(Err(UNREADABLE))?;
             // Behind the revision and the number of the change, which may end in the same byte.
             let is_deleted = key.get(REVISION_BYTES) == Some(&DELETED);
             let version = KeyVersion {
@@ -204,7 +199,7 @@ impl StoredKeyspace {
                 }),
             };
             stored.versions.push((kv.key, version));
-            Ok::<(), BoltError>(())
+            Ok(())
         })?;
         keep_last_changes(&mut stored.versions);
         stored.detach_missing_leases();
@@ -282,8 +277,6 @@ fn keep_last_changes(versions: &mut Vec<(Bytes, KeyVersion)>) {
     versions.reverse();
 }
 
-const CUT_SHORT: BoltError =
-    BoltError::Damaged("its end is missing or changed; copy or save it again");
 const UNREADABLE: BoltError = BoltError::Damaged("an entry is of another form");
 
 /// The revision that a key of the database begins with.
@@ -372,21 +365,12 @@ fn blobs(stored: StoredKeyspace) -> impl Iterator<Item = SnapshotResponse> + Sen
 }
 
 /// Checks the SHA-256 at the end. Returns false if there is none, as in a copy of a database.
-fn check_hash(from: &mut (impl Read + Seek)) -> Result<bool, BoltError> {
-    let bytes = from.seek(SeekFrom::End(0))?;
-    if bytes % SECTOR != SHA256_OUTPUT_LEN as u64 {
+fn check_hash(file: &[u8]) -> Result<bool, BoltError> {
+    if file.len() % SECTOR != SHA256_OUTPUT_LEN {
         return Ok(false);
     }
-    from.seek(SeekFrom::Start(0))?;
-    let mut hash = Context::new(&SHA256);
-    let mut file = from.by_ref().take(bytes - SHA256_OUTPUT_LEN as u64);
-    let mut buffer = vec![0; BUFFER_BYTES];
-    while let read @ 1.. = file.read(&mut buffer)? {
-        hash.update(&buffer[..read]);
-    }
-    let mut expected = [0; SHA256_OUTPUT_LEN];
-    from.read_exact(&mut expected)?;
-    if hash.finish().as_ref() == expected {
+    let (database, expected) = file.split_at(file.len() - SHA256_OUTPUT_LEN);
+    if digest(&SHA256, database).as_ref() == expected {
         Ok(true)
     } else {
         Err(BoltError::Damaged("its checksum is another"))
@@ -465,7 +449,6 @@ impl Frontend {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::io::Cursor;
 
     use futures_util::stream::{StreamExt, empty, iter};
     use milonga_objects::Object;
@@ -601,10 +584,8 @@ mod tests {
             .update(&KeyspaceUpdate::Import { id, step })
             .await
             .unwrap();
-        let file: Vec<_> = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
-        let refused = front
-            .import(EtcdSnapshot::read(Cursor::new(file)).unwrap())
-            .await;
+        let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
+        let refused = front.import(EtcdSnapshot::read(&file).unwrap()).await;
         let why = refused.unwrap_err().to_string();
         assert!(why.contains("not those of this snapshot"), "{why}");
     }
@@ -676,10 +657,21 @@ mod tests {
         let file = blobs(stored.clone()).flat_map(|blob| blob.blob);
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
 
-        let snapshot = EtcdSnapshot::read(Cursor::new(file.collect::<Vec<_>>()));
+        let snapshot = EtcdSnapshot::read(&file.collect());
         front.import(snapshot.unwrap()).await.unwrap();
 
         assert!(front.read(copied).await.unwrap() == stored);
+    }
+
+    /// A snapshot may be larger than the free memory.
+    #[test]
+    fn values_are_read_in_place() {
+        let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
+
+        let read = StoredKeyspace::read(&file).unwrap();
+
+        let value = &read.versions[0].1.content.as_ref().unwrap().value;
+        assert!(file.as_ptr_range().contains(&value.as_ptr()));
     }
 
     /// etcd forgets leases with negative ids at a restart, and keeps their keys.
@@ -699,9 +691,9 @@ mod tests {
             versions: versions.collect(),
             leases: vec![LeaseGrant { id: 7, ttl: 60 }],
         };
-        let file: Vec<_> = blobs(stored).flat_map(|blob| blob.blob).collect();
+        let file: Bytes = blobs(stored).flat_map(|blob| blob.blob).collect();
 
-        let read = StoredKeyspace::read(Cursor::new(file)).unwrap();
+        let read = StoredKeyspace::read(&file).unwrap();
 
         let leases: Vec<_> = read
             .versions
@@ -736,9 +728,9 @@ mod tests {
         );
         let blobs: Vec<SnapshotResponse> = blobs(stored.clone()).collect();
         assert_eq!(blobs.last().unwrap().remaining_bytes, 0);
-        let mut file: Vec<u8> = blobs.iter().flat_map(|blob| blob.blob.clone()).collect();
-        check_hash(&mut Cursor::new(&file)).unwrap();
-        assert_eq!(StoredKeyspace::read(Cursor::new(&file)).unwrap(), stored);
+        let file: Bytes = blobs.iter().flat_map(|blob| blob.blob.clone()).collect();
+        check_hash(&file).unwrap();
+        assert_eq!(StoredKeyspace::read(&file).unwrap(), stored);
 
         let mut keyspace = Keyspace::default();
         let steps = stored.clone().steps().unwrap();
@@ -761,20 +753,21 @@ mod tests {
         let refused = keyspace.apply(Position(4), again).result;
         assert_eq!(refused.unwrap_err(), EtcdError::NotEmpty);
 
-        let cut = EtcdSnapshot::read(Cursor::new(&file[..file.len() / 2]));
+        let cut = EtcdSnapshot::read(&file.slice(..file.len() / 2));
         let why = cut.err().unwrap().to_string();
         assert!(why.contains("its end is missing"), "{why}");
 
         // Regression: with another length, the checksum was ignored.
-        let without = |bytes| EtcdSnapshot::read(Cursor::new(&file[..file.len() - bytes]));
+        let without = |bytes| EtcdSnapshot::read(&file.slice(..file.len() - bytes));
         assert!(without(1).is_err());
         assert_eq!(
             without(SHA256_OUTPUT_LEN).unwrap().warnings(),
             [NO_CHECKSUM]
         );
 
+        let mut file = file.to_vec();
         file[5_000] ^= 1;
-        assert!(check_hash(&mut Cursor::new(&file)).is_err());
+        assert!(check_hash(&file).is_err());
     }
 
     #[test]
@@ -791,8 +784,8 @@ mod tests {
                 ("auth", bucket((b"authEnabled".to_vec(), vec![enabled]))),
                 ("key", bucket((stored_key(2, 0), kv.encode_to_vec()))),
             ]);
-            let file = Cursor::new(pages.collect::<Vec<_>>().concat());
-            EtcdSnapshot::read(file).unwrap().warnings
+            let file = Bytes::from(pages.collect::<Vec<_>>().concat());
+            EtcdSnapshot::read(&file).unwrap().warnings
         };
 
         assert_eq!(warnings(0, 1), [NO_CHECKSUM]);
