@@ -3,9 +3,10 @@
 //! ```text
 //! etcdctl, Patroni, … ──gRPC or JSON──▶ front end ──records──▶ the log ──▶ every front end
 //! ```
-//! A [`Frontend`] has no state of its own. All front ends replay one object (`keyspace.rs`) that
-//! holds the keys with their revisions, history and leases; any number of them serve the same keys,
-//! each linearizable.
+//! A [`Frontend`] stores nothing itself. All front ends replay one object that holds the keys with
+//! their revisions, history and leases; any number of them serve the same keys, each linearizable.
+//!
+//! `protocol/` has the messages, `state/` decides, and `service/` connects both to the log.
 
 mod protocol;
 mod request_memory;
@@ -15,7 +16,8 @@ mod state;
 pub use protocol::bolt::BoltError;
 pub use request_memory::{BodyError, MemoryShare, RequestMemory};
 pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};
-pub use service::frontend::{Frontend, FrontendInfo, FrontendLimits};
+pub use service::config::{FrontendInfo, FrontendLimits};
+pub use service::frontend::Frontend;
 pub use service::routes::EtcdRoutes;
 pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 

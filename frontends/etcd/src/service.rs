@@ -1,14 +1,32 @@
-//! The services of etcd's API.
+//! The services of etcd's API: thin shells between the messages and the keyspace.
+//!
+//! Each type owns its state, and uses only types in the rows below it:
+//!
+//! ```text
+//! Frontend                                  puts them together, and lists the methods
+//! Locks      Maintenance
+//! Keys       Leases      Health
+//! Quota      Members     Compactor   Snapshots   watches
+//! Replica                                   follows the log, reads, appends
+//! ```
 
 pub(crate) mod change_feed;
+mod compaction;
+pub(crate) mod config;
 pub(crate) mod frontend;
-pub(crate) mod health;
-pub(crate) mod kv;
-pub(crate) mod leases;
-pub(crate) mod locks;
-pub(crate) mod members;
-pub(crate) mod quota;
+mod health;
+mod kv;
+mod leases;
+mod locks;
+mod maintenance;
+mod members;
+mod quota;
+mod replica;
 pub(crate) mod routes;
-pub(crate) mod unary;
-pub(crate) mod waiters;
-pub(crate) mod watch;
+mod snapshots;
+mod streams;
+#[cfg(test)]
+mod testing;
+mod unary;
+mod waiters;
+mod watch;

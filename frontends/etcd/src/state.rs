@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod keyspace;
+pub(crate) mod lease_clocks;
 mod prefix_index;
 pub(crate) mod snapshot_file;
 pub(crate) mod watchers;

@@ -10,7 +10,6 @@ use milonga_host::BoxFuture;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
 
 use crate::protocol::EventType;
-use crate::service::frontend::Frontend;
 use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
 
 /// Bytes of events that are read at a time.
@@ -154,16 +153,13 @@ impl KeyChanges {
     }
 }
 
-impl Frontend {
-    /// Releases the history that is kept for objects that exist no more.
-    pub(crate) async fn release_history(&self) {
-        let view = &self.shared.view;
-        let retained = view.read_stale(|keyspace| keyspace.retained.clone());
-        for object in retained.into_keys() {
-            if let Ok(None) = view.objects().look_up(&object).await {
-                // The next compaction tries again.
-                let _ = view.update(&KeyspaceUpdate::Release { object }).await;
-            }
+/// Releases the history that is kept for objects that exist no more.
+pub(super) async fn release_history(view: &View<Keyspace>) {
+    let retained = view.read_stale(|keyspace| keyspace.retained.clone());
+    for object in retained.into_keys() {
+        if let Ok(None) = view.objects().look_up(&object).await {
+            // The next compaction tries again.
+            let _ = view.update(&KeyspaceUpdate::Release { object }).await;
         }
     }
 }
@@ -175,14 +171,15 @@ mod tests {
 
     use super::*;
     use crate::protocol::{CompactionRequest, PutRequest};
-    use crate::service::leases::tests::frontend;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
 
     /// ETCD-10.
     #[tokio::test(start_paused = true)]
     async fn changes_outlast_compactions_until_their_object_has_them() {
         let cluster = Cluster::new(1, 2, 8, 1);
         let front = frontend(&cluster).await;
-        let objects = front.shared.view.objects();
+        let objects = front.replica.view().objects();
         Map::open(objects, "topic").await.unwrap();
         let open = || KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), 0);
         let write = async || {
@@ -190,14 +187,19 @@ mod tests {
                 key: "k".into(),
                 ..PutRequest::default()
             };
-            let written = front.clone().put(put).await.unwrap();
+            let written = front.keys.clone().put(Full, put).await.unwrap();
             let revision = written.header.unwrap().revision;
             let compact = CompactionRequest {
                 revision,
                 ..CompactionRequest::default()
             };
-            front.clone().compact(compact).await.unwrap();
-            front.shared.view.read_stale(|keyspace| keyspace.dropped)
+            front
+                .compactor
+                .clone()
+                .compact(Full, compact)
+                .await
+                .unwrap();
+            front.replica.view().read_stale(|keyspace| keyspace.dropped)
         };
         // The program that passes them on stops at once.
         open().await.unwrap();
@@ -227,17 +229,22 @@ mod tests {
                 key: key.into(),
                 ..PutRequest::default()
             };
-            front.clone().put(put).await.unwrap();
+            front.keys.clone().put(Full, put).await.unwrap();
             if revision >= 4 {
                 let compact = CompactionRequest {
                     revision,
                     ..CompactionRequest::default()
                 };
-                front.clone().compact(compact).await.unwrap();
+                front
+                    .compactor
+                    .clone()
+                    .compact(Full, compact)
+                    .await
+                    .unwrap();
             }
         }
         let keys_from = async |from| {
-            let objects = front.shared.view.objects();
+            let objects = front.replica.view().objects();
             let changes = KeyChanges::open(objects, "etcd", "topic".to_owned(), "".into(), from);
             let found = changes.await.unwrap().wait().await.unwrap();
             found.into_iter().map(|it| it.key).collect::<Vec<_>>()
@@ -253,7 +260,7 @@ mod tests {
     async fn changes_of_a_removed_keyspace_do_not_go_on_in_the_next_one() {
         let cluster = Cluster::new(1, 2, 8, 1);
         let front = frontend(&cluster).await;
-        let objects = front.shared.view.objects();
+        let objects = front.replica.view().objects();
         let open = |from| KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), from);
         let mut changes = open(0).await.unwrap();
 

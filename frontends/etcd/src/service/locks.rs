@@ -1,9 +1,16 @@
 //! Locks and elections: each waits until no older key with its prefix is left.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
+use super::kv::{Keys, revision_of};
+use super::leases::Leases;
+use super::replica::{Access, Answer, Replica};
+use super::streams::{Messages, answer_from};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
     CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest, HeaderResponse,
@@ -11,8 +18,6 @@ use crate::protocol::{
     LockResponse, Operand, Operation, OperationResult, ProclaimRequest, PutRequest, RangeRequest,
     RequestOp, ResignRequest, TxnRequest, UnlockRequest,
 };
-use crate::service::frontend::{Answer, Frontend, Messages};
-use crate::service::kv::revision_of;
 use crate::state::keyspace::{KeyRange, Keyspace};
 
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
@@ -26,7 +31,8 @@ type QueuePlace = (i64, Bytes);
 
 /// A key in a queue of keys. If the caller goes before its turn, the key goes, too.
 struct QueuedKey {
-    front: Frontend,
+    locks: Arc<Locks>,
+    access: Access,
     queue: KeyRange,
     place: QueuePlace,
     lease: i64,
@@ -59,34 +65,78 @@ impl Drop for QueuedKey {
         if self.is_kept {
             return;
         }
-        let (front, queue) = (self.front.clone(), self.queue.clone());
+        let locks = Arc::clone(&self.locks);
+        let access = self.access;
+        let queue = self.queue.clone();
         let (place, written) = (self.place.clone(), self.written);
-        self.front.host().tasks.spawn(async move {
-            if let Err(error) = front.leave(&queue, place, written).await {
+        self.locks.replica.host().tasks.spawn(async move {
+            if let Err(error) = locks.leave(access, &queue, place, written).await {
                 tracing::debug!(%error, "a key stays queued until its lease ends");
             }
         });
     }
 }
 
-impl Frontend {
-    pub(crate) async fn lock(self, request: LockRequest) -> Answer<LockResponse> {
-        let queued = self.enter(&request.name, request.lease, None).await?;
+/// Serves etcd's `Lock` and `Election`.
+pub(super) struct Locks {
+    replica: Arc<Replica>,
+    keys: Arc<Keys>,
+    leases: Arc<Leases>,
+    /// Ends all waits before a shutdown.
+    stopping: CancellationToken,
+}
+
+impl Locks {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        keys: &Arc<Keys>,
+        leases: &Arc<Leases>,
+        stopping: &CancellationToken,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            keys: Arc::clone(keys),
+            leases: Arc::clone(leases),
+            stopping: stopping.clone(),
+        })
+    }
+
+    pub(super) async fn lock(
+        self: Arc<Self>,
+        access: Access,
+        request: LockRequest,
+    ) -> Answer<LockResponse> {
+        let queued = self
+            .enter(access, &request.name, request.lease, None)
+            .await?;
         let (key, revision) = self.await_turn(queued).await?;
         Ok(LockResponse {
-            header: Some(self.header(revision)),
+            header: Some(self.replica.header(revision)),
             key,
         })
     }
 
-    pub(crate) async fn unlock(self, request: UnlockRequest) -> Answer<HeaderResponse> {
-        let header = self.delete_range(delete(&request.key)).await?.header;
+    pub(super) async fn unlock(
+        self: Arc<Self>,
+        access: Access,
+        request: UnlockRequest,
+    ) -> Answer<HeaderResponse> {
+        let header = self
+            .keys
+            .clone()
+            .delete_range(access, delete(&request.key))
+            .await?
+            .header;
         Ok(HeaderResponse { header })
     }
 
-    pub(crate) async fn campaign(self, request: CampaignRequest) -> Answer<CampaignResponse> {
+    pub(super) async fn campaign(
+        self: Arc<Self>,
+        access: Access,
+        request: CampaignRequest,
+    ) -> Answer<CampaignResponse> {
         let queued = self
-            .enter(&request.name, request.lease, Some(request.value))
+            .enter(access, &request.name, request.lease, Some(request.value))
             .await?;
         let (rev, lease) = (queued.place.0, queued.lease);
         let (key, revision) = self.await_turn(queued).await?;
@@ -97,12 +147,16 @@ impl Frontend {
             lease,
         };
         Ok(CampaignResponse {
-            header: Some(self.header(revision)),
+            header: Some(self.replica.header(revision)),
             leader: Some(leader),
         })
     }
 
-    pub(crate) async fn proclaim(self, request: ProclaimRequest) -> Answer<HeaderResponse> {
+    pub(super) async fn proclaim(
+        self: Arc<Self>,
+        access: Access,
+        request: ProclaimRequest,
+    ) -> Answer<HeaderResponse> {
         let leader = request.leader.ok_or(EtcdError::MissingLeaderKey)?;
         let put = Operation::Put(PutRequest {
             key: leader.key.clone(),
@@ -110,41 +164,59 @@ impl Frontend {
             ignore_lease: true,
             ..PutRequest::default()
         });
-        let put = self.change_if(vec![leader.holds()], put).await?;
+        let put = self
+            .keys
+            .change_if(access, vec![leader.holds()], put)
+            .await?;
         if !put.succeeded {
             return Err(EtcdError::NotLeader);
         }
-        Ok(self.done(revision_of(put.header)))
+        Ok(self.replica.done(revision_of(put.header)))
     }
 
-    pub(crate) async fn resign(self, request: ResignRequest) -> Answer<HeaderResponse> {
+    pub(super) async fn resign(
+        self: Arc<Self>,
+        access: Access,
+        request: ResignRequest,
+    ) -> Answer<HeaderResponse> {
         let leader = request.leader.ok_or(EtcdError::MissingLeaderKey)?;
         let delete = Operation::DeleteRange(delete(&leader.key));
-        let deleted = self.change_if(vec![leader.holds()], delete).await?;
-        Ok(self.done(revision_of(deleted.header)))
+        let deleted = self
+            .keys
+            .change_if(access, vec![leader.holds()], delete)
+            .await?;
+        Ok(self.replica.done(revision_of(deleted.header)))
     }
 
-    pub(crate) async fn leader(self, request: LeaderRequest) -> Answer<LeaderResponse> {
+    pub(super) async fn leader(
+        self: Arc<Self>,
+        _: Access,
+        request: LeaderRequest,
+    ) -> Answer<LeaderResponse> {
         let prefix = queue_of(&request.name);
         let read = |keyspace: &Keyspace| (keyspace.revision(), oldest(keyspace, &prefix));
-        let (revision, kv) = self.read(read).await?;
+        let (revision, kv) = self.replica.read(read).await?;
         Ok(LeaderResponse {
-            header: Some(self.header(revision)),
+            header: Some(self.replica.header(revision)),
             kv: Some(kv.ok_or(EtcdError::NoLeader)?),
         })
     }
 
     /// The leader, and each value that it proclaims; then the same for the leader after that.
-    pub(crate) fn observe(self, mut requests: Messages<LeaderRequest>) -> Messages<LeaderResponse> {
-        let front = self.clone();
-        self.answer_from(1, |out| async move {
+    pub(super) fn observe(
+        self: Arc<Self>,
+        _: Access,
+        mut requests: Messages<LeaderRequest>,
+    ) -> Messages<LeaderResponse> {
+        let replica = Arc::clone(&self.replica);
+        answer_from(self.replica.host(), 1, |out| async move {
             let Some(request) = requests.next().await else {
                 return Ok(());
             };
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
-            front.read(|_| ()).await?;
-            let (subscription, mut shown) = (front.subscribe(), None::<KeyValue>);
+            replica.read(|_| ()).await?;
+            let (subscription, mut shown) = (replica.subscribe(), None::<KeyValue>);
             while !out.is_closed() {
                 let read = |keyspace: &Keyspace| {
                     let proclaimed = shown.as_ref().and_then(|kv| keyspace.next_value(kv));
@@ -154,10 +226,10 @@ impl Frontend {
                     let leader = known.or_else(|| oldest(keyspace, &prefix));
                     (keyspace.revision(), leader)
                 };
-                let (revision, leader) = front.shared.view.read_stale(read);
+                let (revision, leader) = replica.view().read_stale(read);
                 if leader.is_some() && leader != shown {
                     shown.clone_from(&leader);
-                    let header = Some(front.header(revision));
+                    let header = Some(replica.header(revision));
                     let _ = out.send(Ok(LeaderResponse { header, kv: leader })).await;
                     continue;
                 }
@@ -175,31 +247,39 @@ impl Frontend {
 
     /// Writes the caller's key in the queue `name`. One that was there keeps its place, and without
     /// `value` its value.
-    async fn enter(&self, name: &Bytes, lease: i64, value: Option<Bytes>) -> Answer<QueuedKey> {
+    async fn enter(
+        self: &Arc<Self>,
+        access: Access,
+        name: &Bytes,
+        lease: i64,
+        value: Option<Bytes>,
+    ) -> Answer<QueuedKey> {
         if name.is_empty() {
             return Err(EtcdError::EmptyKey);
         }
-        let (front, name) = (self.clone(), name.clone());
+        let locks = Arc::clone(self);
+        let name = name.clone();
         let (reply, queued) = oneshot::channel();
         // In a task, which finds out if the caller goes meanwhile, and drops the key.
-        self.host().tasks.spawn(async move {
+        self.replica.host().tasks.spawn(async move {
             // After a pause of this process, cancellations are read together with their requests.
             if !reply.is_closed() {
-                let _ = reply.send(front.write_queued(&name, lease, value).await);
+                let _ = reply.send(locks.write_queued(access, &name, lease, value).await);
             }
         });
         queued.await.unwrap_or(Err(EtcdError::TimedOut))
     }
 
     async fn write_queued(
-        &self,
+        self: &Arc<Self>,
+        access: Access,
         name: &Bytes,
         lease: i64,
         value: Option<Bytes>,
     ) -> Answer<QueuedKey> {
         let lease = if lease == 0 {
             let request = LeaseGrantRequest { ttl: TTL, id: 0 };
-            self.clone().grant_lease(request).await?.id
+            self.leases.clone().grant_lease(access, request).await?.id
         } else {
             lease
         };
@@ -222,14 +302,15 @@ impl Frontend {
         if value.is_none() {
             (request.compare, request.failure) = (vec![created_at(key.clone(), 0)], put(true));
         }
-        let mut done = self.clone().txn(request).await?;
+        let mut done = self.keys.clone().txn(access, request).await?;
         let written = revision_of(done.header);
         let before = match done.responses.pop().and_then(|it| it.response) {
             Some(OperationResult::Put(put)) => put.prev_kv,
             Some(_) | None => None,
         };
         Ok(QueuedKey {
-            front: self.clone(),
+            locks: Arc::clone(self),
+            access,
             queue: keys_with(&queue_of(name)),
             place: (before.map_or(written, |before| before.create_revision), key),
             lease,
@@ -240,7 +321,13 @@ impl Frontend {
 
     /// Deletes a key that was last written at `written`. If an earlier call created it, that one
     /// may have been granted the lock: then it is deleted only while another key is before it.
-    async fn leave(&self, queue: &KeyRange, own: QueuePlace, written: i64) -> Answer<()> {
+    async fn leave(
+        &self,
+        access: Access,
+        queue: &KeyRange,
+        own: QueuePlace,
+        written: i64,
+    ) -> Answer<()> {
         for _ in 0..LEAVING_TRIES {
             let mut conditions = vec![Compare {
                 target: CompareTarget::Mod as i32,
@@ -250,14 +337,22 @@ impl Frontend {
             }];
             let is_repeated = own.0 < written;
             if is_repeated {
-                let before = self.read(|keyspace| place_before(keyspace, queue, &own));
+                let before = self
+                    .replica
+                    .read(|keyspace| place_before(keyspace, queue, &own));
                 let Some((created, key)) = before.await? else {
                     break;
                 };
                 conditions.push(created_at(key, created));
             }
             let delete = Operation::DeleteRange(delete(&own.1));
-            if self.change_if(conditions, delete).await?.succeeded || !is_repeated {
+            if self
+                .keys
+                .change_if(access, conditions, delete)
+                .await?
+                .succeeded
+                || !is_repeated
+            {
                 break;
             }
         }
@@ -266,15 +361,15 @@ impl Frontend {
 
     /// Waits until `queued` is the oldest key of its queue.
     async fn await_turn(&self, mut queued: QueuedKey) -> Result<(Bytes, i64), EtcdError> {
-        let (queue, subscription) = (queued.queue.clone(), self.subscribe());
+        let (queue, subscription) = (queued.queue.clone(), self.replica.subscribe());
         let own = queued.place.clone();
         let read = |keyspace: &Keyspace| {
             let before = place_before(keyspace, &queue, &own);
             (keyspace.revision(), exists(keyspace, &own), before)
         };
-        let view = &self.shared.view;
+        let view = self.replica.view();
         loop {
-            let (revision, is_queued, before) = self.read(read).await?;
+            let (revision, is_queued, before) = self.replica.read(read).await?;
             if !is_queued {
                 return Err(view.read_stale(|keyspace| queued.explain_removal(keyspace)));
             }
@@ -292,10 +387,10 @@ impl Frontend {
                 let waiter = subscription.wait_after(revision, move |keys| {
                     both.iter().any(|it| keys.overlaps(it))
                 });
-                let changed = self.shared.stopping.run_until_cancelled(waiter.changed());
+                let changed = self.stopping.run_until_cancelled(waiter.changed());
                 tokio::select! {
                     biased;
-                    error = self.handed_over() => return Err(error),
+                    error = self.replica.handed_over() => return Err(error),
                     changed = changed => changed.ok_or(EtcdError::Stopping)?,
                 }
             }
@@ -368,7 +463,8 @@ mod tests {
 
     use super::*;
     use crate::protocol::LeaseRequest;
-    use crate::service::leases::tests::frontend;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
 
     /// Regression: a front end that resumed took locks again that their callers had released
     /// elsewhere.
@@ -380,10 +476,22 @@ mod tests {
             lease: 0,
         };
 
-        assert!(front.clone().lock(request).now_or_never().is_none());
+        assert!(
+            front
+                .locks
+                .clone()
+                .lock(Full, request)
+                .now_or_never()
+                .is_none()
+        );
 
-        front.host().clock.sleep(Duration::from_secs(5)).await;
-        assert_eq!(front.read(Keyspace::revision).await.unwrap(), 1);
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(5))
+            .await;
+        assert_eq!(front.replica.read(Keyspace::revision).await.unwrap(), 1);
     }
 
     /// Its lease may live on, and the key would hold up all waiters behind it.
@@ -391,9 +499,9 @@ mod tests {
     async fn a_caller_who_goes_while_its_key_is_written_leaves_none() {
         let cluster = Cluster::new(1, 2, 8, 1);
         let front = frontend(&cluster).await;
-        let clock = front.shared.view.log().host().clock.clone();
+        let clock = front.replica.view().log().host().clock.clone();
         let lease = LeaseGrantRequest { ttl: 60, id: 7 };
-        front.clone().grant_lease(lease).await.unwrap();
+        front.leases.clone().grant_lease(Full, lease).await.unwrap();
         let held = Gate::new();
         let hold = held.clone();
         cluster.rule(move |_, request| {
@@ -405,13 +513,13 @@ mod tests {
             name: name.clone(),
             lease: 7,
         };
-        let lock = tokio::spawn(front.clone().lock(request));
+        let lock = tokio::spawn(front.locks.clone().lock(Full, request));
         held.arrived().await;
         lock.abort();
         held.open();
         clock.sleep(Duration::from_secs(5)).await;
         let read = |keyspace: &Keyspace| (keyspace.revision(), oldest(keyspace, &queue_of(&name)));
-        assert_eq!(front.read(read).await.unwrap(), (3, None));
+        assert_eq!(front.replica.read(read).await.unwrap(), (3, None));
     }
 
     #[tokio::test(start_paused = true)]
@@ -419,9 +527,19 @@ mod tests {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let (name, lease) = (Bytes::from("mutex"), 0);
         let request = LockRequest { name, lease };
-        front.clone().lock(request.clone()).await.unwrap();
-        let waiter = tokio::spawn(front.clone().lock(request));
-        front.host().clock.sleep(Duration::from_secs(1)).await;
+        front
+            .locks
+            .clone()
+            .lock(Full, request.clone())
+            .await
+            .unwrap();
+        let waiter = tokio::spawn(front.locks.clone().lock(Full, request));
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(1))
+            .await;
 
         front.end_waiting_calls();
 
@@ -434,12 +552,15 @@ mod tests {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let (name, lease) = (Bytes::from("mutex"), 7);
         let grant = LeaseGrantRequest { ttl: 60, id: lease };
-        front.clone().grant_lease(grant).await.unwrap();
+        front.leases.clone().grant_lease(Full, grant).await.unwrap();
         let lock = || {
-            front.clone().lock(LockRequest {
-                name: name.clone(),
-                lease,
-            })
+            front.locks.clone().lock(
+                Full,
+                LockRequest {
+                    name: name.clone(),
+                    lease,
+                },
+            )
         };
         let put = PutRequest {
             key: lock().await.unwrap().key,
@@ -447,11 +568,13 @@ mod tests {
             lease,
             ..PutRequest::default()
         };
-        front.clone().put(put).await.unwrap();
+        front.keys.clone().put(Full, put).await.unwrap();
 
         lock().await.unwrap();
 
-        let holder = front.read(|keyspace| oldest(keyspace, &queue_of(&name)));
+        let holder = front
+            .replica
+            .read(|keyspace| oldest(keyspace, &queue_of(&name)));
         assert_eq!(holder.await.unwrap().unwrap().value, "owner");
     }
 
@@ -462,20 +585,23 @@ mod tests {
         let name = Bytes::from_static(b"election");
         let asked = LeaderRequest { name: name.clone() };
         let asked = futures_util::stream::iter([Ok(asked)]).boxed();
-        let mut observed = front.clone().observe(asked);
+        let mut observed = front.locks.clone().observe(Full, asked);
         let request = CampaignRequest {
             name,
             lease: 0,
             value: "a".into(),
         };
-        let won = front.clone().campaign(request).await.unwrap();
+        let won = front.locks.clone().campaign(Full, request).await.unwrap();
         let mut seen = async || observed.next().await.unwrap().unwrap().kv.unwrap().value;
         assert_eq!(seen().await, "a");
         // The observer is slower than the leader.
         let values = ["b", "c", "d", "e", "f"];
         for value in values {
             let (leader, value) = (won.leader.clone(), value.into());
-            let proclaimed = front.clone().proclaim(ProclaimRequest { leader, value });
+            let proclaimed = front
+                .locks
+                .clone()
+                .proclaim(Full, ProclaimRequest { leader, value });
             proclaimed.await.unwrap();
         }
         for value in values {
@@ -490,18 +616,23 @@ mod tests {
         let name = Bytes::from_static(b"mutex");
         for lease in [1, 2] {
             let grant = LeaseGrantRequest { ttl: 60, id: lease };
-            front.clone().grant_lease(grant).await.unwrap();
-            let mut first = front.enter(&name, lease, None).await.unwrap();
+            front.leases.clone().grant_lease(Full, grant).await.unwrap();
+            let mut first = front.locks.enter(Full, &name, lease, None).await.unwrap();
             first.is_kept = true;
         }
 
         for lease in [1, 2] {
-            drop(front.enter(&name, lease, None).await.unwrap());
-            front.host().clock.sleep(Duration::from_secs(1)).await;
+            drop(front.locks.enter(Full, &name, lease, None).await.unwrap());
+            front
+                .replica
+                .host()
+                .clock
+                .sleep(Duration::from_secs(1))
+                .await;
         }
 
         let left = |keyspace: &Keyspace| [b"mutex/1", b"mutex/2"].map(|key| keyspace.created(key));
-        assert_eq!(front.read(left).await.unwrap(), [Some(2), None]);
+        assert_eq!(front.replica.read(left).await.unwrap(), [Some(2), None]);
     }
 
     /// Regression: a client that repeated its call was told that its session had expired.
@@ -509,20 +640,21 @@ mod tests {
     async fn a_waiter_that_a_late_call_takes_out_may_try_again() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let name = Bytes::from_static(b"mutex");
-        let _holder = front.enter(&name, 0, None).await.unwrap();
+        let _holder = front.locks.enter(Full, &name, 0, None).await.unwrap();
         let grant = LeaseGrantRequest { ttl: 60, id: 7 };
-        front.clone().grant_lease(grant).await.unwrap();
+        front.leases.clone().grant_lease(Full, grant).await.unwrap();
 
-        let waiter = front.enter(&name, 7, None).await.unwrap();
-        drop(front.enter(&name, 7, None).await.unwrap());
-        let overtaken = front.await_turn(waiter).await.unwrap_err();
-        let waiter = front.enter(&name, 7, None).await.unwrap();
+        let waiter = front.locks.enter(Full, &name, 7, None).await.unwrap();
+        drop(front.locks.enter(Full, &name, 7, None).await.unwrap());
+        let overtaken = front.locks.await_turn(waiter).await.unwrap_err();
+        let waiter = front.locks.enter(Full, &name, 7, None).await.unwrap();
         front
+            .keys
             .clone()
-            .delete_range(delete(&waiter.place.1))
+            .delete_range(Full, delete(&waiter.place.1))
             .await
             .unwrap();
-        let deleted = front.await_turn(waiter).await.unwrap_err();
+        let deleted = front.locks.await_turn(waiter).await.unwrap_err();
 
         assert_eq!(overtaken.code(), tonic::Code::Unavailable);
         assert_eq!(deleted, EtcdError::SessionExpired, "as in etcd");
@@ -532,14 +664,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lock_goes_to_the_oldest_waiter_that_is_left() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-        let pause = || front.host().clock.sleep(Duration::from_secs(1));
+        let pause = || front.replica.host().clock.sleep(Duration::from_secs(1));
         let mut calls = vec![];
         for lease in [4, 3, 2, 1] {
             let grant = LeaseGrantRequest { ttl: 60, id: lease };
-            front.clone().grant_lease(grant).await.unwrap();
+            front.leases.clone().grant_lease(Full, grant).await.unwrap();
             let name = "mutex".into();
             calls.push(tokio::spawn(
-                front.clone().lock(LockRequest { name, lease }),
+                front.locks.clone().lock(Full, LockRequest { name, lease }),
             ));
             pause().await;
         }
@@ -549,8 +681,9 @@ mod tests {
             (4, [true, true, true, false]),
         ] {
             front
+                .leases
                 .clone()
-                .revoke_lease(LeaseRequest { id })
+                .revoke_lease(Full, LeaseRequest { id })
                 .await
                 .unwrap();
             pause().await;

@@ -1,109 +1,66 @@
-//! The member list, status and alarms, as tools request them.
+//! The list of members: the front ends of a keyspace, each for as long as it renews a lease.
 
-use crate::API_VERSION;
+use std::sync::Arc;
+
+use super::config::FrontendInfo;
+use super::replica::{Access, Answer, Replica};
 use crate::protocol::error::EtcdError;
-use crate::protocol::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, EmptyRequest, HashKvRequest,
-    HashKvResponse, HeaderResponse, Member, MemberListRequest, MemberListResponse, StatusResponse,
-};
-use crate::service::frontend::{Answer, Frontend};
-use crate::state::keyspace::{Keyspace, MemberInfo};
+use crate::protocol::{Member, MemberListRequest, MemberListResponse};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
 
-impl Frontend {
-    pub(crate) async fn list_members(self, _: MemberListRequest) -> Answer<MemberListResponse> {
+/// Seconds after which a front end that has died is no longer in the list of members.
+pub(super) const MEMBER_TTL: i64 = 30;
+
+/// Serves `MemberList`, and enters this front end there.
+pub(super) struct Members {
+    replica: Arc<Replica>,
+    own: MemberInfo,
+}
+
+impl Members {
+    pub(super) fn new(replica: &Arc<Replica>, info: &FrontendInfo) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            own: MemberInfo {
+                id: replica.member_id(),
+                cluster_id: replica.cluster_id(),
+                name: info.name.clone(),
+                client_urls: info.client_urls.clone(),
+            },
+        })
+    }
+
+    /// Renews this front end's place in the list. Returns false if that could not be written.
+    pub(super) async fn join(&self) -> bool {
+        let update = KeyspaceUpdate::Join {
+            lease: self.own.id.cast_signed(),
+            ttl: MEMBER_TTL,
+            member: self.own.clone(),
+        };
+        let joined = self.replica.update(Access::Full, &update).await;
+        // A client may have chosen the same number for a lease.
+        matches!(joined, Ok(_) | Err(EtcdError::LeaseExists))
+    }
+
+    pub(super) async fn list_members(
+        self: Arc<Self>,
+        _: Access,
+        _: MemberListRequest,
+    ) -> Answer<MemberListResponse> {
         let read = |keyspace: &Keyspace| {
             let members: Vec<MemberInfo> = keyspace.members().cloned().collect();
             (keyspace.revision(), members)
         };
-        let (revision, mut members) = self.read(read).await?;
-        let this = self.member();
+        let (revision, mut members) = self.replica.read(read).await?;
+        let this = self.own.clone();
         // Clients that follow the list would go on to write at the source of a copied log.
         members.retain(|it| it.client_urls != this.client_urls && it.cluster_id == this.cluster_id);
         // Some clients take the first one.
         members.insert(0, this);
         Ok(MemberListResponse {
-            header: Some(self.header(revision)),
+            header: Some(self.replica.header(revision)),
             members: members.into_iter().map(to_message).collect(),
         })
-    }
-
-    pub(crate) fn member(&self) -> MemberInfo {
-        let info = &self.shared.info;
-        MemberInfo {
-            id: self.shared.member_id,
-            name: info.name.clone(),
-            cluster_id: self.shared.cluster_id,
-            client_urls: info.client_urls.clone(),
-        }
-    }
-
-    /// There is no leader among front ends; each does all that etcd's leader does, unless it is cut
-    /// off.
-    pub(crate) async fn status(self, _: EmptyRequest) -> Answer<StatusResponse> {
-        let read = |keys: &Keyspace| (keys.revision(), keys.bytes as u64, self.bytes_in_use(keys));
-        let lost = self.is_cut_off().then(|| EtcdError::LogLost.to_string());
-        let (revision, bytes, in_use) = match lost {
-            Some(_) => self.shared.view.read_stale(read),
-            None => self.read(read).await?,
-        };
-        let (header, member) = (self.header(revision), self.shared.member_id);
-        let lacks_space = match lost {
-            Some(_) => Ok(self.has_alarm()),
-            None => self.lacks_space().await,
-        };
-        let alarm = match lacks_space {
-            Ok(lacks) => lacks.then(|| format!("memberID:{member} alarm:NOSPACE ")),
-            Err(error) => Some(error.to_string()),
-        };
-        let applied = self.shared.view.played().0;
-        // etcdctl 3.6 divides by it.
-        let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
-        Ok(StatusResponse {
-            version: API_VERSION.to_owned(),
-            db_size: size(bytes),
-            db_size_in_use: size(in_use),
-            leader: if lost.is_some() { 0 } else { member },
-            errors: lost.into_iter().chain(alarm).collect(),
-            raft_index: applied,
-            raft_applied_index: applied,
-            raft_term: header.raft_term,
-            header: Some(header),
-        })
-    }
-
-    /// Lists `NOSPACE` while space is lacking. No request raises or ends an alarm.
-    pub(crate) async fn alarms(self, request: AlarmRequest) -> Answer<AlarmResponse> {
-        let revision = self.read(Keyspace::revision).await?;
-        let is_asked = AlarmAction::try_from(request.action) == Ok(AlarmAction::Get)
-            && request.alarm() != AlarmType::Corrupt;
-        let alarm = (is_asked && self.lacks_space().await?).then_some(AlarmMember {
-            member_id: self.shared.member_id,
-            alarm: AlarmType::Nospace as i32,
-        });
-        Ok(AlarmResponse {
-            header: Some(self.header(revision)),
-            alarms: alarm.into_iter().collect(),
-        })
-    }
-
-    pub(crate) async fn checksum(self, request: HashKvRequest) -> Answer<HashKvResponse> {
-        let read = |keyspace: &Keyspace| {
-            let sum = keyspace.checksum(request.revision)?;
-            Ok((keyspace.revision(), keyspace.compacted, sum))
-        };
-        let (revision, compacted, hash) = self.read(read).await??;
-        Ok(HashKvResponse {
-            header: Some(self.header(revision)),
-            hash,
-            // etcd's number for none.
-            compact_revision: compacted.unwrap_or(-1),
-        })
-    }
-
-    /// Answers with a header alone: there is nothing to defragment, and there are no users to
-    /// authenticate.
-    pub(crate) async fn do_nothing(self, _: EmptyRequest) -> Answer<HeaderResponse> {
-        Ok(self.done(self.read(Keyspace::revision).await?))
     }
 }
 
@@ -121,17 +78,12 @@ mod tests {
     use milonga_client::control::{MirrorCopier, promote};
     use milonga_client::{Log, Options};
     use milonga_wire::Role;
-    use miniature::{Cluster, Fault};
+    use miniature::Cluster;
 
     use super::*;
-    use crate::service::leases::tests::frontend;
-    use crate::{FrontendInfo, FrontendLimits};
-
-    #[tokio::test(start_paused = true)]
-    async fn an_empty_keyspace_has_a_size() {
-        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
-        assert!(front.status(EmptyRequest::default()).await.unwrap().db_size > 0);
-    }
+    use crate::Frontend;
+    use crate::FrontendLimits;
+    use crate::service::replica::Access::Full;
 
     /// Regression: clients that follow the list left a promoted mirror for its source.
     #[tokio::test(start_paused = true)]
@@ -150,7 +102,7 @@ mod tests {
                 limits: FrontendLimits::default(),
             };
             let front = Frontend::open(log, "etcd", info).await.unwrap();
-            assert!(front.join().await);
+            assert!(front.leases.renew_membership().await);
             front
         };
         let (source, mirror) = (connect(&original), connect(&copy));
@@ -159,23 +111,13 @@ mod tests {
         promote(&mirror, Some(&source)).await.unwrap();
         let (_other, own) = (join(&mirror, "other").await, join(&mirror, "own").await);
 
-        let listed = own.list_members(MemberListRequest::default()).await;
+        let listed = own
+            .members
+            .clone()
+            .list_members(Full, MemberListRequest::default())
+            .await;
 
         let names = listed.unwrap().members.into_iter().map(|it| it.name);
         assert_eq!(names.collect::<Vec<_>>(), ["own", "other"]);
-    }
-
-    /// A read takes up to two deadlines to fail.
-    #[tokio::test(start_paused = true)]
-    async fn a_health_check_fails_soon_without_the_log() {
-        let cluster = Cluster::new(1, 1, 8, 1);
-        let front = frontend(&cluster).await;
-        assert!(front.clone().check_health(EmptyRequest {}).await.is_ok());
-        cluster.rule(|_, _| Some(Fault::LoseRequest));
-
-        assert_eq!(
-            front.check_health(EmptyRequest {}).await,
-            Err(EtcdError::LogLost)
-        );
     }
 }

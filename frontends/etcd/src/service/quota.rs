@@ -4,46 +4,71 @@
 //! It decides before it appends, so front ends with different quotas still have the same keys.
 //! Requests in flight may exceed it.
 
-use crate::protocol::error::EtcdError;
-use crate::service::frontend::Frontend;
-use crate::state::keyspace::Keyspace;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-impl Frontend {
+use milonga_host::sync::Mutex;
+
+use super::change_feed::release_history;
+use super::replica::Replica;
+use crate::protocol::error::EtcdError;
+use crate::state::keyspace::{CompactedBytes, Keyspace};
+
+/// The size of the keyspace, and its limit.
+pub(super) struct Quota {
+    replica: Arc<Replica>,
+    bytes_max: u64,
+    compacted_bytes: Mutex<CompactedBytes>,
+    is_nearly_full: AtomicBool,
+}
+
+impl Quota {
+    pub(super) fn new(replica: &Arc<Replica>, bytes_max: u64) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            bytes_max,
+            compacted_bytes: Mutex::default(),
+            is_nearly_full: AtomicBool::new(false),
+        })
+    }
+
     /// Bytes that count for the quota.
-    pub(crate) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
-        self.shared.compacted_bytes.lock().bytes_in_use(keyspace)
+    pub(super) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
+        self.compacted_bytes.lock().bytes_in_use(keyspace)
     }
 
     /// True while this front end's copy exceeds the quota: etcd's alarm `NOSPACE`.
-    pub(crate) fn has_alarm(&self) -> bool {
-        self.shared
-            .view
+    pub(super) fn has_alarm(&self) -> bool {
+        self.replica
+            .view()
             .read_stale(|keyspace| self.is_over_quota(keyspace))
     }
 
     fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
-        let quota = self.shared.info.limits.quota_bytes;
+        let quota = self.bytes_max;
         keyspace.bytes as u64 > quota && self.bytes_in_use(keyspace) > quota
     }
 
     /// Checks that the keyspace may grow.
-    pub(crate) async fn check_quota(&self) -> Result<(), EtcdError> {
+    pub(super) async fn check(&self) -> Result<(), EtcdError> {
         let is_over = |keyspace: &Keyspace| self.is_over_quota(keyspace);
         // Another front end may just have compacted.
-        if self.has_alarm() && Box::pin(self.read(is_over)).await? {
+        if self.has_alarm() && Box::pin(self.replica.read(is_over)).await? {
             return Err(EtcdError::NoSpace);
         }
         Ok(())
     }
 
     /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
-    pub(crate) async fn watch_quota(&self, is_nearly_full: &mut bool) {
-        let (view, quota_bytes) = (&self.shared.view, self.shared.info.limits.quota_bytes);
+    pub(super) async fn report_usage(&self) {
+        let view = self.replica.view();
+        let quota_bytes = self.bytes_max;
         let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
         #[allow(clippy::cast_precision_loss, reason = "a ratio")]
         let used = bytes as f64 / quota_bytes as f64;
         metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
-        if !std::mem::replace(is_nearly_full, used > 0.8) && *is_nearly_full {
+        let is_nearly_full = used > 0.8;
+        if !self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed) && is_nearly_full {
             let feeds = view.read_stale(|keyspace| keyspace.retained.clone());
             tracing::warn!(
                 bytes,
@@ -53,8 +78,8 @@ impl Frontend {
             );
         }
         // A compaction would do that, but a full keyspace gets no new revision to compact to.
-        if *is_nearly_full {
-            self.release_history().await;
+        if is_nearly_full {
+            release_history(view).await;
         }
     }
 }
@@ -67,20 +92,22 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
+    use crate::Frontend;
     use crate::FrontendLimits;
     use crate::protocol::{
         AlarmRequest, CompactionRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest,
         LeaseRequest, Operation, PutRequest, RequestOp, TxnRequest,
     };
     use crate::service::kv::revision_of;
-    use crate::service::leases::tests::frontend;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
     use crate::state::keyspace::KeyspaceUpdate;
 
     async fn limited(cluster: &Cluster, limits: FrontendLimits) -> Frontend {
         let plain = frontend(cluster).await;
-        let mut info = plain.shared.info.clone();
+        let mut info = crate::service::testing::info();
         info.limits = limits;
-        let opened = Frontend::open(plain.shared.view.log(), "etcd", info).await;
+        let opened = Frontend::open(plain.replica.view().log(), "etcd", info).await;
         opened.unwrap()
     }
 
@@ -110,20 +137,30 @@ mod tests {
         };
         let front = limited(&cluster, limits).await;
         let other = frontend(&cluster).await;
-        let grant = |id| front.clone().grant_lease(LeaseGrantRequest { ttl: 60, id });
+        let grant = |id| {
+            front
+                .leases
+                .clone()
+                .grant_lease(Full, LeaseGrantRequest { ttl: 60, id })
+        };
         let alarms = async || {
-            let listed = front.clone().alarms(AlarmRequest::default()).await;
+            let listed = front
+                .maintenance
+                .clone()
+                .alarms(Full, AlarmRequest::default())
+                .await;
             let (listed, status) = (
                 listed.unwrap().alarms.len(),
-                front.clone().status(EmptyRequest {}),
+                front.maintenance.clone().status(Full, EmptyRequest {}),
             );
             assert_eq!(status.await.unwrap().errors.len(), listed);
             assert_eq!(
-                front.clone().health("").await.status().is_success(),
+                front.health.clone().health("").await.status().is_success(),
                 listed == 0
             );
             assert!(
                 front
+                    .health
                     .clone()
                     .health("exclude=NOSPACE")
                     .await
@@ -136,17 +173,21 @@ mod tests {
             grant(7).await.unwrap();
             for key in 0..10 {
                 assert_eq!(alarms().await, 0);
-                front.clone().put(put(key)).await.unwrap();
+                front.keys.clone().put(Full, put(key)).await.unwrap();
             }
 
             let nested = Operation::Txn(txn([Operation::Put(put(0))]));
             let full = Some(EtcdError::NoSpace);
-            assert_eq!(front.clone().put(put(0)).await.err(), full);
-            assert_eq!(front.clone().txn(txn([nested])).await.err(), full);
+            assert_eq!(front.keys.clone().put(Full, put(0)).await.err(), full);
+            assert_eq!(
+                front.keys.clone().txn(Full, txn([nested])).await.err(),
+                full
+            );
             assert_eq!(grant(8).await.err(), full);
             front
+                .leases
                 .clone()
-                .revoke_lease(LeaseRequest { id: 7 })
+                .revoke_lease(Full, LeaseRequest { id: 7 })
                 .await
                 .unwrap();
             let all = DeleteRangeRequest {
@@ -154,16 +195,30 @@ mod tests {
                 range_end: vec![0].into(),
                 ..DeleteRangeRequest::default()
             };
-            let revision = revision_of(front.clone().delete_range(all).await.unwrap().header);
+            let revision = revision_of(
+                front
+                    .keys
+                    .clone()
+                    .delete_range(Full, all)
+                    .await
+                    .unwrap()
+                    .header,
+            );
             assert_eq!(alarms().await, 1);
 
             let physical = false;
             let compacted = other
+                .compactor
                 .clone()
-                .compact(CompactionRequest { revision, physical });
+                .compact(Full, CompactionRequest { revision, physical });
             compacted.await.unwrap();
-            front.check_quota().await.unwrap();
-            let status = front.clone().status(EmptyRequest {}).await.unwrap();
+            front.quota.check().await.unwrap();
+            let status = front
+                .maintenance
+                .clone()
+                .status(Full, EmptyRequest {})
+                .await
+                .unwrap();
             assert!(status.db_size_in_use < 10 && status.db_size > 10_000);
         }
     }
@@ -176,30 +231,40 @@ mod tests {
             ..FrontendLimits::default()
         };
         let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
-        let objects = front.shared.view.objects();
+        let objects = front.replica.view().objects();
         Map::open(objects, "topic").await.unwrap();
         let in_use_from = async |from| {
             let object = "topic".to_owned();
             let retain = KeyspaceUpdate::Retain { object, from };
-            front.update(&retain).await.unwrap();
-            front.read(|keys| front.bytes_in_use(keys)).await.unwrap()
+            front.replica.update(Full, &retain).await.unwrap();
+            front
+                .replica
+                .read(|keys| front.quota.bytes_in_use(keys))
+                .await
+                .unwrap()
         };
         in_use_from(1).await;
-        while front.clone().put(put(0)).await.is_ok() {}
+        while front.keys.clone().put(Full, put(0)).await.is_ok() {}
         let (revision, physical) = (11, false);
         let compacted = front
+            .compactor
             .clone()
-            .compact(CompactionRequest { revision, physical });
+            .compact(Full, CompactionRequest { revision, physical });
         compacted.await.unwrap();
 
         let version_bytes = in_use_from(1).await / 10;
         for (from, versions) in [(3, 9), (7, 5), (2, 10)] {
             assert_eq!(in_use_from(from).await, versions * version_bytes);
         }
-        assert_eq!(front.check_quota().await, Err(EtcdError::NoSpace));
+        assert_eq!(front.quota.check().await, Err(EtcdError::NoSpace));
         objects.remove("topic").await.unwrap();
-        front.host().clock.sleep(Duration::from_secs(2)).await;
-        front.check_quota().await.unwrap();
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(2))
+            .await;
+        front.quota.check().await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -215,7 +280,7 @@ mod tests {
         };
         let send = |count| {
             let puts = (0..count).map(short).map(Operation::Put);
-            front.clone().txn(txn(puts))
+            front.keys.clone().txn(Full, txn(puts))
         };
 
         assert!(send(2_000).await.is_ok());

@@ -1,4 +1,4 @@
-//! The methods of the API on one listener: gRPC, and JSON over HTTP.
+//! Calls of methods on one listener: gRPC, and JSON over HTTP. `frontend.rs` lists the methods.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,9 +10,9 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderName, StatusCode, Uri, Version, header};
+use axum::http::{HeaderName, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get, options, post};
+use axum::routing::{MethodRouter, get, post};
 use futures_util::stream::{Stream, StreamExt, iter};
 use metrics::Histogram;
 use milonga_host::{BoxFuture, Clock, Moment};
@@ -21,21 +21,22 @@ use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::server::Grpc;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
+use super::replica::{Access, Answer, Replica};
+use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
+use super::unary;
 use crate::API_VERSION;
 use crate::protocol::error::EtcdError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
-use crate::request_memory::{BodyError, MemoryShare};
-use crate::service::frontend::{Answer, Frontend, Messages};
-use crate::service::health::HealthScope;
-use crate::service::unary;
+use crate::request_memory::{BodyError, MemoryShare, RequestMemory};
 
 /// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
 /// is cut off.
@@ -57,7 +58,7 @@ impl<M: Message + Serialize + 'static> ApiResponse for M {}
 type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
 type GrpcMethod = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
 
-/// The service of [`Frontend::routes`], for HTTP/1.1 and HTTP/2.
+/// The service of [`Frontend::routes`](crate::Frontend::routes), for HTTP/1.1 and HTTP/2.
 #[derive(Clone)]
 pub struct EtcdRoutes {
     /// By path, beside the router: its layers would cost more than a put.
@@ -87,64 +88,113 @@ impl Service<Request> for EtcdRoutes {
     }
 }
 
-struct Methods {
-    front: Frontend,
+/// The parts of a front end that every call needs, whatever its method.
+pub(super) struct CallContext {
+    pub(super) replica: Arc<Replica>,
+    pub(super) memory: RequestMemory,
+    pub(super) limits: DecodeLimits,
+    pub(super) stopping: CancellationToken,
+}
+
+/// Collects methods for [`EtcdRoutes`].
+pub(super) struct Methods {
+    context: Arc<CallContext>,
     grpc: BTreeMap<String, GrpcMethod>,
     router: Router,
 }
 
+/// The parts that the calls of one method with a single answer share.
+struct UnaryMethod<S> {
+    context: Arc<CallContext>,
+    service: Arc<S>,
+    durations: RequestDurations,
+}
+
 impl Methods {
+    pub(super) fn new(context: CallContext) -> Self {
+        metrics::describe_histogram!(
+            "milonga_etcd_request_duration_seconds",
+            "Time to answer a request, by method and outcome; streams are not counted."
+        );
+        metrics::describe_gauge!(
+            "milonga_etcd_quota_used_ratio",
+            "Size of the keys and their history, relative to the quota; above 1, puts are refused."
+        );
+
+        Self {
+            context: Arc::new(context),
+            grpc: BTreeMap::new(),
+            router: Router::new(),
+        }
+    }
+
+    /// The routes of all methods that were added, with `others` beside them.
+    pub(super) fn into_routes(self, others: Router) -> EtcdRoutes {
+        let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
+        EtcdRoutes {
+            methods: Arc::new(self.grpc),
+            others: self
+                .router
+                .merge(others)
+                .route("/version", get(|| async move { axum::Json(version) }))
+                .fallback(not_offered),
+        }
+    }
+
     /// Adds a method with one request and one answer, by its gRPC name and its JSON paths.
-    fn unary<Q: ApiRequest, P: ApiResponse, F>(
+    pub(super) fn unary<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse, F>(
         &mut self,
         name: &'static str,
         paths: &[&str],
-        call: fn(Frontend, Q) -> F,
+        service: &Arc<S>,
+        call: fn(Arc<S>, Access, Q) -> F,
     ) where
         F: Future<Output = Answer<P>> + Send + 'static,
     {
-        let durations = Arc::new(RequestDurations::new(&self.front, name));
-        let (front, grpc_durations) = (self.front.clone(), Arc::clone(&durations));
+        let method = Arc::new(UnaryMethod {
+            context: Arc::clone(&self.context),
+            service: Arc::clone(service),
+            durations: RequestDurations::new(&self.context.replica.host().clock, name),
+        });
+        let for_grpc = Arc::clone(&method);
         self.add_grpc(name, move |request| {
-            let front = front.called_by(request.extensions().get());
-            let is_refused = is_set(&request, REQUIRE_LEADER) && front.is_cut_off();
             // Hundreds of requests wait at a time, so each keeps as little as possible.
-            let (durations, body) = (Arc::clone(&grpc_durations), request.into_body());
+            let method = Arc::clone(&for_grpc);
+            let replica = &method.context.replica;
+            let access = replica.access_of(request.extensions().get());
+            let is_refused = is_set(&request, REQUIRE_LEADER) && replica.is_cut_off();
+            let body = request.into_body();
             Box::pin(async move {
-                let read = unary::read_message(
-                    front.request_memory(),
-                    body,
-                    DecodeLimits::new(front.shared.info.limits.operations_max),
-                );
+                let read = unary::read_message(&method.context.memory, body, method.context.limits);
                 let (request, _share) = match read.await {
                     Ok(read) => read,
                     Err(refused) => return Ok(refused.into_http()),
                 };
-                let begun = durations.clock.now();
+                let begun = method.durations.clock.now();
                 let answer = if is_refused {
                     Err(EtcdError::LogLost)
                 } else {
-                    call(front, request).await
+                    call(Arc::clone(&method.service), access, request).await
                 };
-                let answer = durations.record(begun, answer);
+                let answer = method.durations.record(begun, answer);
                 Ok(unary::response(answer.map_err(Status::from)))
             })
         });
-        let front = self.front.clone();
         let json = post(move |request: Request| async move {
-            let front = front.called_by(request.extensions().get());
-            let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && front.is_cut_off();
-            let (request, _share) = match read_json(&front, request.into_body()).await {
+            let replica = &method.context.replica;
+            let access = replica.access_of(request.extensions().get());
+            let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && replica.is_cut_off();
+            let (request, _share) = match read_json(&method.context, request.into_body()).await {
                 Ok((requests, share)) => (requests.into_iter().next().unwrap_or_default(), share),
                 Err(why) => return failure(&why),
             };
-            let begun = durations.clock.now();
+            let begun = method.durations.clock.now();
             let answer = if is_refused {
                 Err(EtcdError::LogLost)
             } else {
-                call(front, request).await
+                call(Arc::clone(&method.service), access, request).await
             };
-            match durations.record(begun, answer) {
+            match method.durations.record(begun, answer) {
                 Ok(answer) => json_response(answer),
                 Err(error) => failure(&error.into()),
             }
@@ -152,53 +202,61 @@ impl Methods {
         self.add_json(paths, &json);
     }
 
-    /// Adds a method with streams of requests and answers.
-    fn streaming<Q: ApiRequest, P: ApiResponse>(
+    /// Adds a method with a stream of answers. A single request comes as a stream of one.
+    pub(super) fn streaming<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
         &mut self,
         name: &str,
         paths: &[&str],
-        call: fn(Frontend, Messages<Q>) -> Messages<P>,
+        service: &Arc<S>,
+        call: fn(Arc<S>, Access, Messages<Q>) -> Messages<P>,
     ) {
-        let call =
-            move |front: Frontend, requests| front.clone().until_handed_over(call(front, requests));
-        let front = self.front.clone();
+        let service = Arc::clone(service);
+        let replica = Arc::clone(&self.context.replica);
+        let call = move |access, needs_log, requests| {
+            let mut answers =
+                until_handed_over(replica.clone(), call(service.clone(), access, requests));
+            if needs_log {
+                answers = while_synced(replica.clone(), answers);
+            }
+            answers
+        };
+        let context = Arc::clone(&self.context);
+        let for_grpc = call.clone();
         self.add_grpc(name, move |request| {
-            let front = front.called_by(request.extensions().get());
+            let context = Arc::clone(&context);
+            let call = for_grpc.clone();
+            let access = context.replica.access_of(request.extensions().get());
             let needs_log = is_set(&request, REQUIRE_LEADER);
             Box::pin(async move {
-                let codec = ProstCodec::<P, Q>::default();
-                let mut server = Grpc::new(codec)
+                let mut server = Grpc::new(ProstCodec::<P, Q>::default())
                     .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(
-                        DecodeLimits::new(front.shared.info.limits.operations_max)
-                            .message_bytes_max,
-                    );
+                    .max_decoding_message_size(context.limits.message_bytes_max);
                 let method = service_fn(|request: tonic::Request<Streaming<Q>>| {
-                    let mut answers =
-                        front.until_stopping(call(front.clone(), request.into_inner().boxed()));
-                    if needs_log {
-                        answers = front.clone().while_synced(answers);
-                    }
-                    ready(Ok(tonic::Response::new(answers)))
+                    let answers = call(access, needs_log, request.into_inner().boxed());
+                    ready(Ok(tonic::Response::new(until_stopping(
+                        &context.stopping,
+                        answers,
+                    ))))
                 });
                 Ok(server.streaming(method, request).await.map(Body::new))
             })
         });
-        let front = self.front.clone();
+        let context = Arc::clone(&self.context);
         let json = post(move |request: Request| async move {
-            let front = front.called_by(request.extensions().get());
+            let access = context.replica.access_of(request.extensions().get());
             let needs_log = is_set(&request, REQUIRE_LEADER_JSON);
-            let (requests, _share) = match read_json::<Q>(&front, request.into_body()).await {
+            let (requests, _share) = match read_json::<Q>(&context, request.into_body()).await {
                 Ok(read) => read,
                 Err(why) => return failure(&why),
             };
-            let mut answers = call(front.clone(), iter(requests.into_iter().map(Ok)).boxed());
-            if needs_log {
-                answers = front.while_synced(answers);
-            }
             // The status waits for the first answer, as in etcd. Clients take a success for a watch
             // that exists, and only a failure sends them to another front end.
-            let mut answers = answers.peekable();
+            let mut answers = call(
+                access,
+                needs_log,
+                iter(requests.into_iter().map(Ok)).boxed(),
+            )
+            .peekable();
             if let Some(Err(why)) = Pin::new(&mut answers).peek().await {
                 return failure(why);
             }
@@ -221,97 +279,6 @@ impl Methods {
                 let path = format!("{version}/{path}");
                 self.router = std::mem::take(&mut self.router).route(&path, method.clone());
             }
-        }
-    }
-}
-
-/// Adds methods, each with its gRPC name and its JSON paths.
-macro_rules! add_methods {
-    ($methods:ident: $($kind:ident $name:literal $paths:tt $call:ident;)*) => {
-        $( $methods.$kind($name, &$paths, Frontend::$call); )*
-    };
-}
-
-impl Frontend {
-    /// All methods that this front end offers, for HTTP/1.1 and HTTP/2. A listener that knows a
-    /// client's certificate adds it to each request as an `Arc<Caller>`; without it, a client may
-    /// do what the front end may.
-    ///
-    /// `others` are served beside them, to the same clients.
-    pub fn routes(&self, others: Router) -> EtcdRoutes {
-        metrics::describe_histogram!(
-            "milonga_etcd_request_duration_seconds",
-            "Time to answer a request, by method and outcome; streams are not counted."
-        );
-        metrics::describe_gauge!(
-            "milonga_etcd_quota_used_ratio",
-            "Size of the keys and their history, relative to the quota; above 1, puts are refused."
-        );
-        let mut methods = Methods {
-            front: self.clone(),
-            grpc: BTreeMap::new(),
-            router: Router::new(),
-        };
-        add_methods! { methods:
-            unary "etcdserverpb.KV/Range" ["kv/range"] range;
-            unary "etcdserverpb.KV/Put" ["kv/put"] put;
-            unary "etcdserverpb.KV/DeleteRange" ["kv/deleterange"] delete_range;
-            unary "etcdserverpb.KV/Txn" ["kv/txn"] txn;
-            unary "etcdserverpb.KV/Compact" ["kv/compaction"] compact;
-            streaming "etcdserverpb.Watch/Watch" ["watch"] watch;
-            unary "etcdserverpb.Lease/LeaseGrant" ["lease/grant"] grant_lease;
-            unary "etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] revoke_lease;
-            streaming "etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] keep_leases;
-            unary "etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] show_lease;
-            unary "etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] list_leases;
-            unary "etcdserverpb.Cluster/MemberList" ["cluster/member/list"] list_members;
-            unary "etcdserverpb.Maintenance/Status" ["maintenance/status"] status;
-            unary "etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] alarms;
-            unary "etcdserverpb.Maintenance/HashKV" ["maintenance/hash", "maintenance/hashkv"] checksum;
-            unary "etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] do_nothing;
-            streaming "etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] snapshot;
-            unary "etcdserverpb.Auth/AuthStatus" ["auth/status"] do_nothing;
-            unary "etcdserverpb.Auth/UserList" ["auth/user/list"] do_nothing;
-            unary "etcdserverpb.Auth/RoleList" ["auth/role/list"] do_nothing;
-            unary "grpc.health.v1.Health/Check" [] check_health;
-            unary "v3lockpb.Lock/Lock" ["lock/lock"] lock;
-            unary "v3lockpb.Lock/Unlock" ["lock/unlock"] unlock;
-            unary "v3electionpb.Election/Campaign" ["election/campaign"] campaign;
-            unary "v3electionpb.Election/Proclaim" ["election/proclaim"] proclaim;
-            unary "v3electionpb.Election/Leader" ["election/leader"] leader;
-            unary "v3electionpb.Election/Resign" ["election/resign"] resign;
-            streaming "v3electionpb.Election/Observe" ["election/observe"] observe;
-        }
-        let front = self.clone();
-        let health = |uri: Uri| async move { front.health(uri.query().unwrap_or_default()).await };
-        let check = |scope| {
-            let front = self.clone();
-            move || front.health_of(scope)
-        };
-        // HAProxy checks with `OPTIONS`, by default for `/`.
-        let by_proxy = options(check(HealthScope::Writes));
-        let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
-        let others = methods
-            .router
-            .merge(others)
-            .route("/version", get(|| async move { axum::Json(version) }))
-            .route("/", by_proxy.clone().fallback(not_offered))
-            .route("/health", by_proxy.clone().get(health))
-            .route("/readyz", by_proxy.get(check(HealthScope::Writes)))
-            .route(
-                "/readyz/linearizable_read",
-                get(check(HealthScope::LinearizableReads)),
-            )
-            .route(
-                "/readyz/serializable_read",
-                get(check(HealthScope::SerializableReads)),
-            )
-            .route("/livez", get(|| async { "ok\n" }))
-            .route("/livez/serializable_read", get(|| async { "ok\n" }))
-            .fallback(not_offered);
-        EtcdRoutes {
-            methods: Arc::new(methods.grpc),
-            others,
         }
     }
 }
@@ -344,10 +311,10 @@ struct RequestDurations {
 }
 
 impl RequestDurations {
-    fn new(front: &Frontend, name: &'static str) -> Self {
+    fn new(clock: &Clock, name: &'static str) -> Self {
         let (_, method) = name.split_once('.').unwrap_or_default();
         Self {
-            clock: front.host().clock.clone(),
+            clock: clock.clone(),
             method,
             answered: Self::histogram(method, Code::Ok),
         }
@@ -369,7 +336,7 @@ impl RequestDurations {
     }
 }
 
-async fn not_offered(request: Request) -> Response {
+pub(super) async fn not_offered(request: Request) -> Response {
     let path = request.uri().path();
     let status = if path.to_ascii_lowercase().ends_with("/authenticate") {
         // Clients with a user name go on without it.
@@ -391,12 +358,12 @@ fn refuse(request: &Request, status: &Status) -> Response {
 
 /// Reads a sequence of JSON objects.
 async fn read_json<M: ApiRequest>(
-    front: &Frontend,
+    context: &CallContext,
     body: Body,
 ) -> Result<(Vec<M>, MemoryShare), Status> {
-    let limits = DecodeLimits::new(front.shared.info.limits.operations_max);
-    let body = front
-        .request_memory()
+    let limits = context.limits;
+    let body = context
+        .memory
         .read(body, 2 * limits.message_bytes_max)
         .await;
     let (body, share) = body.map_err(|why| match why {
@@ -470,9 +437,11 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::Frontend;
     use crate::protocol::large_range::PART_BYTES;
     use crate::protocol::{PutRequest, RangeRequest, RangeResponse};
-    use crate::service::leases::tests::frontend;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
 
     /// Returns once the status of the response is known.
     async fn post(front: &Frontend, path: &str, body: &Value) -> BodyDataStream {
@@ -495,7 +464,12 @@ mod tests {
     /// The first line after that of the creation, within a minute.
     async fn second_line(front: &Frontend, lines: BodyDataStream) -> Value {
         let (mut lines, minute) = (lines.skip(1), Duration::from_secs(60));
-        let line = front.host().clock.within(minute, lines.next()).await;
+        let line = front
+            .replica
+            .host()
+            .clock
+            .within(minute, lines.next())
+            .await;
         serde_json::from_slice(&line.unwrap().unwrap().unwrap()).unwrap()
     }
 
@@ -509,7 +483,12 @@ mod tests {
         cluster.rule(move |_, _| lost.take());
 
         let lines = watch(&front).await;
-        front.host().clock.sleep(Duration::from_millis(1)).await;
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_millis(1))
+            .await;
         drop(post(&other, "/v3/kv/put", &json!({"key": "YQ=="})).await);
 
         let line = second_line(&front, lines).await;
@@ -542,11 +521,11 @@ mod tests {
                 value,
                 ..PutRequest::default()
             };
-            front.clone().put(put).await.unwrap();
+            front.keys.clone().put(Full, put).await.unwrap();
         }
         let asked = json!({"key": "YQ==", "range_end": "Yg==", "limit": 7});
         let request: RangeRequest = serde_json::from_value(asked.clone()).unwrap();
-        let expected = front.clone().range(request).await.unwrap();
+        let expected = front.keys.clone().range(Full, request).await.unwrap();
         let joined = async |body: BodyDataStream| {
             let parts: Vec<Bytes> = body.map(Result::unwrap).collect().await;
             assert!(parts.iter().all(|part| part.len() < 2 * PART_BYTES));
@@ -568,7 +547,12 @@ mod tests {
         let cluster = Cluster::new(1, 1, 8, 1);
         let front = frontend(&cluster).await;
         cluster.rule(|_, _| Some(Fault::LoseRequest));
-        front.host().clock.sleep(Duration::from_secs(60)).await;
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(60))
+            .await;
         front
     }
 
@@ -662,7 +646,10 @@ mod tests {
         assert_eq!(after_grpc, (None, busy, Value::Null));
         assert_eq!(after_json, (Value::Null, Some(Code::ResourceExhausted)));
         assert_eq!(
-            front.read(crate::state::keyspace::Keyspace::revision).await,
+            front
+                .replica
+                .read(crate::state::keyspace::Keyspace::revision)
+                .await,
             Ok(4)
         );
     }

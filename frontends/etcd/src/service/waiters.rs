@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use crate::state::keyspace::{HistoryCursor, Keyspace, SortedKeys};
 
 /// One wait for a change.
-pub(crate) struct KeyWaiter {
+pub(super) struct KeyWaiter {
     is_wanted: Box<dyn Fn(&SortedKeys<'_>) -> bool + Send + Sync>,
     unchanged: AtomicI64,
     woken: Notify,
@@ -23,24 +23,24 @@ pub(crate) struct KeyWaiter {
 
 impl KeyWaiter {
     /// Waits until a wanted key may have changed.
-    pub(crate) async fn changed(&self) {
+    pub(super) async fn changed(&self) {
         self.woken.notified().await;
     }
 
     /// The revision up to which no wanted key has changed (ETCD-12).
-    pub(crate) fn unchanged_upto(&self) -> i64 {
+    pub(super) fn unchanged_upto(&self) -> i64 {
         self.unchanged.load(Ordering::Relaxed)
     }
 }
 
 /// All waiters of a front end.
 #[derive(Default)]
-pub(crate) struct KeyWaiters(Vec<Weak<KeyWaiter>>);
+pub(super) struct KeyWaiters(Vec<Weak<KeyWaiter>>);
 
 impl KeyWaiters {
     /// Adds a waiter for wanted changes after `revision`. It is woken at once if the keyspace is
     /// newer.
-    pub(crate) fn add(
+    pub(super) fn add(
         &mut self,
         keyspace: &Keyspace,
         revision: i64,
@@ -91,7 +91,7 @@ impl KeyWaiters {
 }
 
 /// Wakes waiters whenever the local copy of the keyspace has a new revision.
-pub(crate) async fn wake_waiters(view: View<Keyspace>, waiters: Arc<Mutex<KeyWaiters>>) {
+pub(super) async fn wake_waiters(view: View<Keyspace>, waiters: Arc<Mutex<KeyWaiters>>) {
     loop {
         let seen = {
             let mut waiters = waiters.lock();
@@ -112,10 +112,11 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
+    use crate::Frontend;
     use crate::protocol::PutRequest;
-    use crate::service::frontend::Frontend;
     use crate::service::kv::revision_of;
-    use crate::service::leases::tests::frontend;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
     use crate::state::keyspace::KeyRange;
 
     async fn put(front: &Frontend, key: &'static str) -> i64 {
@@ -123,17 +124,17 @@ mod tests {
             key: key.into(),
             ..PutRequest::default()
         };
-        revision_of(front.clone().put(put).await.unwrap().header)
+        revision_of(front.keys.clone().put(Full, put).await.unwrap().header)
     }
 
     fn waiter(front: &Frontend, revision: i64) -> Arc<KeyWaiter> {
         let range = KeyRange::new(&"b".into(), &"d".into());
         let is_wanted = move |keys: &SortedKeys<'_>| keys.overlaps(&range);
-        front.subscribe().wait_after(revision, is_wanted)
+        front.replica.subscribe().wait_after(revision, is_wanted)
     }
 
     async fn is_woken(front: &Frontend, waiter: &KeyWaiter) -> bool {
-        let clock = &front.host().clock;
+        let clock = &front.replica.host().clock;
         let woken = clock.within(Duration::from_secs(1), waiter.changed());
         woken.await.is_ok()
     }
@@ -160,7 +161,12 @@ mod tests {
     async fn a_waiter_that_starts_behind_is_woken_at_once() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
         put(&front, "b").await;
-        front.host().clock.sleep(Duration::from_secs(1)).await;
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(1))
+            .await;
 
         let waiter = waiter(&front, 1);
 
@@ -174,6 +180,6 @@ mod tests {
         for _ in 0..1_000 {
             waiter(&front, 1);
         }
-        assert!(front.shared.waiters.lock().0.len() < 10);
+        assert!(front.replica.waiters.lock().0.len() < 10);
     }
 }

@@ -10,9 +10,10 @@ use futures_util::stream::StreamExt;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::replica::{Access, Replica};
+use super::streams::{Messages, answer_from};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{WatchCommand, WatchRequest, WatchResponse};
-use crate::service::frontend::{Frontend, Messages};
 use crate::state::keyspace::Keyspace;
 use crate::state::watchers::{NO_WATCHER, Watchers};
 
@@ -23,7 +24,7 @@ const RESPONSES_WAITING: usize = 16;
 const PROGRESS: Duration = Duration::from_secs(5);
 
 struct WatchSession {
-    front: Frontend,
+    replica: Arc<Replica>,
     /// Shared only while the session waits for a change.
     watchers: Arc<Watchers>,
     out: mpsc::Sender<Result<WatchResponse, Status>>,
@@ -31,27 +32,28 @@ struct WatchSession {
     progress_wanted: Option<(i64, i64)>,
 }
 
-impl Frontend {
-    pub(crate) fn watch(self, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
-        let front = self.clone();
-        self.answer_from(RESPONSES_WAITING, |out| {
-            let watchers = Arc::default();
-            let session = WatchSession {
-                front,
-                watchers,
-                out,
-                progress_wanted: None,
-            };
-            session.run(requests)
-        })
-    }
+/// Serves one stream of `Watch`. Streams share nothing but the replica.
+pub(super) fn serve_watches(
+    replica: Arc<Replica>,
+    _: Access,
+    requests: Messages<WatchRequest>,
+) -> Messages<WatchResponse> {
+    answer_from(replica.host(), RESPONSES_WAITING, |out| {
+        let session = WatchSession {
+            replica: Arc::clone(&replica),
+            watchers: Arc::default(),
+            out,
+            progress_wanted: None,
+        };
+        session.run(requests)
+    })
 }
 
 impl WatchSession {
     async fn run(mut self, requests: Messages<WatchRequest>) -> Result<(), Status> {
         // Watches go on after the last request.
         let mut requests = requests.chain(futures_util::stream::pending());
-        let (subscription, clock) = (self.front.subscribe(), self.front.host().clock.clone());
+        let (subscription, clock) = (self.replica.subscribe(), self.replica.host().clock.clone());
         let (mut progress, mut round) = (clock.now().plus(PROGRESS), 0);
         loop {
             let revision = self.deliver_some().await?;
@@ -109,7 +111,7 @@ impl WatchSession {
                     keyspace.check_revision(0)?;
                     Ok::<_, EtcdError>((keyspace.revision(), keyspace.readable_from()))
                 };
-                let (revision, compacted) = self.front.read(read).await??;
+                let (revision, compacted) = self.replica.read(read).await??;
                 // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
@@ -144,7 +146,7 @@ impl WatchSession {
     }
 
     fn revision(&self) -> i64 {
-        self.front.shared.view.read_stale(Keyspace::revision)
+        self.replica.view().read_stale(Keyspace::revision)
     }
 
     /// Sends the next events. Returns a revision up to which all watchers have theirs.
@@ -155,7 +157,7 @@ impl WatchSession {
                 return Ok(revision);
             };
             let watchers = Arc::make_mut(&mut self.watchers);
-            let step = self.front.shared.view.read_stale(|keyspace| {
+            let step = self.replica.view().read_stale(|keyspace| {
                 let (events, reached) = watchers.next_events(keyspace, lowest)?;
                 let ended = watchers.end_dropped(keyspace.dropped, keyspace.readable_from());
                 Some((events, reached, ended, keyspace.revision()))
@@ -223,7 +225,7 @@ impl WatchSession {
     }
 
     async fn send(&self, mut response: WatchResponse, revision: i64) -> Result<(), Status> {
-        response.header = Some(self.front.header(revision));
+        response.header = Some(self.replica.header(revision));
         let sent = self.out.send(Ok(response)).await;
         sent.map_err(|_| Status::cancelled("the client has gone"))
     }
@@ -236,11 +238,13 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
+    use crate::Frontend;
     use crate::protocol::{
         CompactionRequest, EmptyRequest, PutRequest, WatchCancelRequest, WatchCreateRequest,
     };
     use crate::service::kv::revision_of;
-    use crate::service::leases::tests::frontend;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
     use crate::state::watchers::tests::{revisions, watch};
     use crate::state::watchers::{EXAMINED_AT_ONCE, RESPONSE_BYTES};
 
@@ -249,9 +253,11 @@ mod tests {
     async fn a_progress_response_comes_after_all_events_up_to_its_revision() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
         let (to, mut requests) = mpsc::channel(1);
-        let mut answers = front
-            .clone()
-            .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
+        let mut answers = serve_watches(
+            front.replica.clone(),
+            Full,
+            poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed(),
+        );
         to.try_send(command(WatchCommand::Create(watch("a", 0))))
             .unwrap();
         assert!(answers.next().await.unwrap().unwrap().created);
@@ -260,7 +266,7 @@ mod tests {
             key: "a".into(),
             ..PutRequest::default()
         };
-        front.put(put).await.unwrap();
+        front.keys.clone().put(Full, put).await.unwrap();
         // It finds the event and this request at once.
         to.try_send(command(WatchCommand::Progress(EmptyRequest::default())))
             .unwrap();
@@ -276,9 +282,11 @@ mod tests {
     async fn a_stream_that_is_behind_serves_requests() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let (to, mut requests) = mpsc::channel(2);
-        let mut answers = front
-            .clone()
-            .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
+        let mut answers = serve_watches(
+            front.replica.clone(),
+            Full,
+            poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed(),
+        );
         let send = |request| to.try_send(command(request)).unwrap();
         put_large(&front, 3 * RESPONSES_WAITING).await;
         send(WatchCommand::Create(watch("a", 2)));
@@ -311,7 +319,7 @@ mod tests {
                 value: vec![0; RESPONSE_BYTES / 2].into(),
                 ..PutRequest::default()
             };
-            front.clone().put(put).await.unwrap();
+            front.keys.clone().put(Full, put).await.unwrap();
         }
     }
 
@@ -332,7 +340,7 @@ mod tests {
             late(),
         ];
 
-        let answers = front.watch(iter(requests).map(Ok).boxed());
+        let answers = serve_watches(front.replica.clone(), Full, iter(requests).map(Ok).boxed());
         let ids: Vec<_> = answers
             .take(11)
             .map(|it| it.unwrap().watch_id)
@@ -347,9 +355,11 @@ mod tests {
     async fn the_last_progress_request_of_a_stream_that_is_behind_gets_its_revision() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let (to, mut requests) = mpsc::channel(3);
-        let answers = front
-            .clone()
-            .watch(poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed());
+        let answers = serve_watches(
+            front.replica.clone(),
+            Full,
+            poll_fn(move |cx| requests.poll_recv(cx)).map(Ok).boxed(),
+        );
         let ask = || {
             to.try_send(command(WatchCommand::Progress(EmptyRequest::default())))
                 .unwrap();
@@ -369,6 +379,7 @@ mod tests {
             .take(2)
             .collect::<Vec<_>>();
         let progress = front
+            .replica
             .host()
             .clock
             .within(Duration::from_secs(60), progress)
@@ -390,8 +401,8 @@ mod tests {
         });
         let request = Some(WatchCommand::Progress(EmptyRequest::default()));
         let requests = iter(requests).chain(iter([Ok(WatchRequest { request })]));
-        let clock = front.host().clock.clone();
-        let mut answers = front.watch(requests.boxed()).skip(2);
+        let clock = front.replica.host().clock.clone();
+        let mut answers = serve_watches(front.replica.clone(), Full, requests.boxed()).skip(2);
 
         let progress = clock.within(Duration::from_secs(60), answers.next()).await;
         assert_eq!(progress.unwrap().unwrap().unwrap().watch_id, 1);
@@ -403,9 +414,11 @@ mod tests {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
         put_large(&front, 4).await;
         let request = Some(WatchCommand::Create(watch("a", 3)));
-        let mut answers = front
-            .clone()
-            .watch(iter([Ok(WatchRequest { request })]).boxed());
+        let mut answers = serve_watches(
+            front.replica.clone(),
+            Full,
+            iter([Ok(WatchRequest { request })]).boxed(),
+        );
 
         for (header, events) in [(2, vec![]), (3, vec![3]), (4, vec![4]), (5, vec![5])] {
             let answer = answers.next().await.unwrap().unwrap();
@@ -416,7 +429,11 @@ mod tests {
         let mut with_id = watch("a", 3);
         with_id.watch_id = 7;
         let request = Some(WatchCommand::Create(with_id));
-        let mut answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
+        let mut answers = serve_watches(
+            front.replica.clone(),
+            Full,
+            iter([Ok(WatchRequest { request })]).boxed(),
+        );
         let created = answers.next().await.unwrap().unwrap();
         assert_eq!(revision_of(created.header), 5, "the exception of ETCD-11");
     }
@@ -427,21 +444,30 @@ mod tests {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
         let put = |key: &'static str| {
             let key = key.into();
-            front.clone().put(PutRequest {
-                key,
-                ..PutRequest::default()
-            })
+            front.keys.clone().put(
+                Full,
+                PutRequest {
+                    key,
+                    ..PutRequest::default()
+                },
+            )
         };
         join_all((0..=EXAMINED_AT_ONCE).map(|_| put("busy"))).await;
         let last = revision_of(put("a").await.unwrap().header);
         let mut watchers = Watchers::default();
         watchers.create(watch("a", 1), last);
 
-        let first = front.read(|keyspace| watchers.next_events(keyspace, 1));
+        let first = front
+            .replica
+            .read(|keyspace| watchers.next_events(keyspace, 1));
         assert_eq!(first.await.unwrap(), Some((vec![], last - 2)));
 
         let request = Some(WatchCommand::Create(watch("a", 1)));
-        let answers = front.watch(iter([Ok(WatchRequest { request })]).boxed());
+        let answers = serve_watches(
+            front.replica.clone(),
+            Full,
+            iter([Ok(WatchRequest { request })]).boxed(),
+        );
         let answer = answers.skip(1).next().await.unwrap().unwrap();
         assert_eq!(revisions(&[answer]), [(0, vec![last])]);
     }
@@ -452,7 +478,7 @@ mod tests {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
         let request = Some(WatchCommand::Create(watch("a", 0)));
         let requests = iter([Ok(WatchRequest { request })]).boxed();
-        let mut answers = front.clone().watch(requests);
+        let mut answers = serve_watches(front.replica.clone(), Full, requests);
         assert!(answers.next().await.unwrap().unwrap().created);
 
         for (revision, key) in (2..).zip(["b", "b", "b", "b", "a"]) {
@@ -460,12 +486,17 @@ mod tests {
                 key: key.into(),
                 ..PutRequest::default()
             };
-            front.clone().put(put).await.unwrap();
+            front.keys.clone().put(Full, put).await.unwrap();
             let compaction = CompactionRequest {
                 revision,
                 ..CompactionRequest::default()
             };
-            front.clone().compact(compaction).await.unwrap();
+            front
+                .compactor
+                .clone()
+                .compact(Full, compaction)
+                .await
+                .unwrap();
         }
 
         let answer = answers.next().await.unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots that etcd's tools read and write: a database of etcd, and its SHA-256.
+//! Snapshots that etcd's tools read and write: a database of etcd, and its SHA-256. Pure.
 //!
 //! Source: the buckets of etcd 3.5, and files that it has written.
 
@@ -6,37 +6,24 @@ use std::collections::BTreeSet;
 use std::iter::from_fn;
 use std::num::NonZeroI64;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
-use tokio::sync::oneshot;
 
 use crate::API_VERSION;
 use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs};
-use crate::protocol::error::EtcdError;
 use crate::protocol::limits::REQUEST_BYTES_MAX;
-use crate::protocol::{EmptyRequest, KeyValue, LeaseRecord, SnapshotResponse};
-use crate::service::frontend::{Frontend, Messages};
-use crate::state::keyspace::{
-    ImportStep, KeyContent, KeyVersion, Keyspace, KeyspaceCopy, KeyspaceUpdate, LeaseGrant,
-    StoredKeyspace,
-};
+use crate::protocol::{KeyValue, LeaseRecord, SnapshotResponse};
+use crate::state::keyspace::{ImportStep, KeyContent, KeyVersion, LeaseGrant, StoredKeyspace};
 
 /// Bytes of a file in one message, about.
 const BLOB_BYTES: usize = 64 << 10;
 /// Bytes of keys and values in one record of an import, about.
 const RECORD_BYTES: usize = 256 << 10;
 /// Largest key with its value that fits into two records.
-const PAIR_BYTES_MAX: usize = 2 * (ENTRY_BYTES_MAX - 256);
-/// Messages that wait for the client.
-const BLOBS_AHEAD: usize = 4;
-/// Keys or changes that are copied before other tasks run.
-const COPIED_AT_ONCE: usize = 1_024;
-/// Time after which a client that has stopped reading loses its snapshot to make room for others.
-const SEND_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const PAIR_BYTES_MAX: usize = 2 * (ENTRY_BYTES_MAX - 256);
 /// The size of a database is a multiple of this.
 const SECTOR: usize = 512;
 
@@ -79,10 +66,10 @@ pub struct ImportedKeys {
     pub leases: usize,
 }
 
-/// A checked snapshot of etcd: the input of [`Frontend::import`].
+/// A checked snapshot of etcd: the input of [`Frontend::import`](crate::Frontend::import).
 pub struct EtcdSnapshot {
-    keys: ImportedKeys,
-    steps: Vec<ImportStep>,
+    pub(crate) keys: ImportedKeys,
+    pub(crate) steps: Vec<ImportStep>,
     warnings: Vec<String>,
 }
 
@@ -339,7 +326,7 @@ fn meta(stored: Arc<StoredKeyspace>) -> Pairs {
 }
 
 /// The messages of a snapshot: the file, then its checksum.
-fn blobs(stored: StoredKeyspace) -> impl Iterator<Item = SnapshotResponse> + Send {
+pub(crate) fn blobs(stored: StoredKeyspace) -> impl Iterator<Item = SnapshotResponse> + Send {
     let (bytes, mut pages) = stored.pages();
     let mut left = bytes + SHA256_OUTPUT_LEN as u64;
     let mut hash = Some(Context::new(&SHA256));
@@ -377,92 +364,17 @@ fn check_hash(file: &[u8]) -> Result<bool, BoltError> {
     }
 }
 
-/// The error for a keyspace at the revision `has`, and a snapshot that ends at `wanted`.
-fn not_empty(has: i64, wanted: i64) -> ImportError {
-    let advice = if has < wanted {
-        "they are not those of this snapshot; import into another keyspace"
-    } else {
-        "if it was imported before, start without --import; otherwise import into another keyspace"
-    };
-    ImportError::Refused(format!(
-        "there are keys already, up to revision {has}, and the snapshot ends at {wanted}; {advice}"
-    ))
-}
-
-impl Frontend {
-    pub(crate) fn snapshot(self, _: Messages<EmptyRequest>) -> Messages<SnapshotResponse> {
-        let front = self.clone();
-        self.answer_from(BLOBS_AHEAD, |to| async move {
-            let permit = front.shared.snapshots.try_acquire();
-            let _permit = permit.or(Err(EtcdError::TooManyLargeRequests))?;
-            let begin = |keyspace: &Keyspace| {
-                keyspace.check_revision(0)?;
-                Ok::<_, EtcdError>(KeyspaceCopy::begin(keyspace, COPIED_AT_ONCE))
-            };
-            let mut copy = front.read(begin).await??;
-            while !front
-                .shared
-                .view
-                .read_stale(|keyspace| copy.advance(keyspace))
-            {
-                tokio::task::yield_now().await;
-            }
-            let header = front.header(copy.revision());
-            let (clock, (reply, prepared)) = (&front.host().clock, oneshot::channel());
-            milonga_host::run_blocking(clock, move || drop(reply.send(blobs(copy.finish())))).await;
-            for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
-                let header = Some(header);
-                let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
-                if !matches!(clock.within(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {
-                    return Err(EtcdError::TimedOut.into());
-                }
-            }
-            Ok(())
-        })
-    }
-
-    /// Fills the keyspace with a snapshot of etcd: keys with their history, revisions and leases.
-    /// It must be new. Until this ends, clients get an error.
-    ///
-    /// # Errors
-    /// [`ImportError::Refused`]. Import again: that starts over.
-    pub async fn import(&self, snapshot: EtcdSnapshot) -> Result<ImportedKeys, ImportError> {
-        let id = self.host().random.next();
-        for step in snapshot.steps {
-            let is_last = matches!(step, ImportStep::End { .. });
-            match self.update(&KeyspaceUpdate::Import { id, step }).await {
-                Ok(_) => {}
-                // The answer was lost, and the state tells whether the import has ended.
-                Err(EtcdError::TimedOut)
-                    if is_last && self.read(Keyspace::is_ready).await == Ok(true) => {}
-                Err(EtcdError::NotEmpty) => {
-                    let has = self.shared.view.read_stale(Keyspace::revision);
-                    return Err(not_empty(has, snapshot.keys.revision));
-                }
-                Err(error) => return Err(ImportError::Refused(error.to_string())),
-            }
-        }
-        Ok(snapshot.keys)
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::collections::BTreeMap;
 
-    use futures_util::stream::{StreamExt, empty, iter};
     use milonga_objects::Object;
     use milonga_wire::Position;
-    use miniature::Cluster;
-    use tonic::Code;
 
     use super::*;
-    use crate::protocol::{
-        Operation, PutRequest, RequestOp, TxnRequest, WatchCommand, WatchCreateRequest,
-        WatchRequest,
-    };
-    use crate::service::frontend::SNAPSHOTS_MAX;
-    use crate::service::leases::tests::frontend;
+    use crate::protocol::error::EtcdError;
+    use crate::protocol::{Operation, PutRequest, RequestOp, TxnRequest};
+    use crate::state::keyspace::{Keyspace, KeyspaceCopy, KeyspaceUpdate};
 
     fn put(key: usize, lease: i64) -> RequestOp {
         let put = PutRequest {
@@ -476,7 +388,7 @@ mod tests {
         }
     }
 
-    fn content(value: Bytes, lease: i64) -> KeyContent {
+    pub(crate) fn content(value: Bytes, lease: i64) -> KeyContent {
         KeyContent {
             created: 2,
             version: 1,
@@ -485,7 +397,7 @@ mod tests {
         }
     }
 
-    fn filled() -> Keyspace {
+    pub(crate) fn filled() -> Keyspace {
         let mut keyspace = Keyspace::default();
         let mut apply = |update| drop(keyspace.apply(Position(1), update));
         apply(KeyspaceUpdate::Grant { lease: 7, ttl: 60 });
@@ -531,7 +443,7 @@ mod tests {
         assert_eq!(versions, expected);
     }
 
-    fn copied(keyspace: &Keyspace) -> StoredKeyspace {
+    pub(crate) fn copied(keyspace: &Keyspace) -> StoredKeyspace {
         let mut copy = KeyspaceCopy::begin(keyspace, usize::MAX);
         while !copy.advance(keyspace) {}
         copy.finish()
@@ -560,36 +472,6 @@ mod tests {
         assert!(after.versions.len() < before.versions.len());
     }
 
-    /// Regression: the watch began at revision 1, and got the whole history. The message for keys
-    /// that another client had written first advised to go on without the import.
-    #[tokio::test(start_paused = true)]
-    async fn clients_that_come_before_the_end_of_an_import_do_no_silent_harm() {
-        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-        let (id, step) = (1, ImportStep::Begin);
-        front
-            .update(&KeyspaceUpdate::Import { id, step })
-            .await
-            .unwrap();
-        let request = Some(WatchCommand::Create(WatchCreateRequest::default()));
-        let requests = iter([Ok(WatchRequest { request })]).boxed();
-
-        let answer = front.clone().watch(requests).next().await.unwrap();
-
-        assert_eq!(answer.unwrap_err().code(), Code::Unavailable);
-        let step = ImportStep::End {
-            revision: 2,
-            compacted: None,
-        };
-        front
-            .update(&KeyspaceUpdate::Import { id, step })
-            .await
-            .unwrap();
-        let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
-        let refused = front.import(EtcdSnapshot::read(&file).unwrap()).await;
-        let why = refused.unwrap_err().to_string();
-        assert!(why.contains("not those of this snapshot"), "{why}");
-    }
-
     /// Regression: a copy in one step held up all requests, a second for a million keys.
     #[test]
     fn a_copy_in_steps_is_of_one_revision_whatever_happens_meanwhile() {
@@ -614,53 +496,6 @@ mod tests {
             assert!(states.len() > 2);
             assert_eq!(found.map(|step| step > 0), Some(compacts));
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn few_snapshots_run_at_once_and_none_waits_long_for_its_client() {
-        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-        let put = PutRequest {
-            key: "k".into(),
-            value: vec![1; 500_000].into(),
-            ..PutRequest::default()
-        };
-        for _ in 0..2 * BLOBS_AHEAD {
-            front.clone().put(put.clone()).await.unwrap();
-        }
-        let save = || front.clone().snapshot(empty().boxed());
-        let mut stalled = [(); SNAPSHOTS_MAX].map(|()| save());
-        stalled[SNAPSHOTS_MAX - 1].next().await.unwrap().unwrap();
-
-        let refused = save().next().await.unwrap().unwrap_err();
-        front.host().clock.sleep(2 * SEND_TIMEOUT).await;
-        let saved: Vec<_> = save().collect().await;
-
-        assert_eq!(refused.code(), Code::ResourceExhausted);
-        assert_eq!(saved.last().unwrap().as_ref().unwrap().remaining_bytes, 0);
-        let [stalled, ..] = stalled;
-        assert!(stalled.collect::<Vec<_>>().await.last().unwrap().is_err());
-    }
-
-    /// Kubernetes stores secrets of 1 MiB, and larger objects.
-    #[tokio::test(start_paused = true)]
-    async fn the_largest_key_is_imported() {
-        let version = KeyVersion {
-            revision: 2,
-            content: Some(content(vec![1; PAIR_BYTES_MAX - 1].into(), 0)),
-        };
-        let stored = StoredKeyspace {
-            revision: 2,
-            compacted: None,
-            versions: vec![("k".into(), version)],
-            leases: vec![],
-        };
-        let file = blobs(stored.clone()).flat_map(|blob| blob.blob);
-        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-
-        let snapshot = EtcdSnapshot::read(&file.collect());
-        front.import(snapshot.unwrap()).await.unwrap();
-
-        assert!(front.read(copied).await.unwrap() == stored);
     }
 
     /// A snapshot may be larger than the free memory.
@@ -701,20 +536,6 @@ mod tests {
             .map(|(key, it)| it.to_kv(key).lease)
             .collect();
         assert_eq!(leases, [-5, 7, 0], "history stays as it was");
-    }
-
-    /// Regression: for half a second it acknowledged writes that no later front end had.
-    #[tokio::test(start_paused = true)]
-    async fn a_write_after_the_removal_of_the_keyspace_is_not_acknowledged() {
-        let cluster = Cluster::new(1, 2, 8, 1);
-        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
-        let objects = other.shared.view.objects();
-        objects.remove("etcd").await.unwrap().unwrap();
-
-        let grant = KeyspaceUpdate::Grant { lease: 7, ttl: 60 };
-        let refused = front.update(&grant).await;
-
-        assert!(matches!(refused, Err(EtcdError::Unavailable(_))));
     }
 
     #[test]
