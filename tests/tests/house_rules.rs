@@ -135,8 +135,18 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("tests/miniature", &["milonga-host", "milonga-wire"]),
     ("tests/model", &[]),
-    ("tests/fuzz", &["milonga-kafka", "tests"]),
     ("frontends/etcd/proto/generator", &[]),
+    (
+        "tests/fuzz",
+        &[
+            "milonga-client",
+            "milonga-etcd",
+            "milonga-host",
+            "milonga-kafka",
+            "milonga-wire",
+            "tests",
+        ],
+    ),
 ];
 
 /// Pure places whose files do not all say "Pure" in their headers. A path that ends in `/` is a
