@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter};
 use milonga_wire::Position;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::version::newest_content;
 use super::{KeyVersion, Keyspace, Lease, MemberInfo};
 
 #[derive(Serialize, Deserialize)]
-enum ImageHead {
+enum SnapshotHead {
     V1(HeadV1),
 }
 
@@ -47,7 +46,7 @@ struct LeaseItem {
 
 impl Keyspace {
     pub(super) fn write_image(&self, to: &mut ImageWriter) {
-        to.write(&ImageHead::V1(HeadV1 {
+        to.write(&SnapshotHead::V1(HeadV1 {
             revision: self.revision,
             compacted: self.compacted,
             dropped: self.dropped,
@@ -72,9 +71,8 @@ impl Keyspace {
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
-        match from.read()? {
-            Some(ImageHead::V1(head)) => Self::read_v1(head, from),
-            None => Ok(Self::default()),
+        match from.read_required()? {
+            SnapshotHead::V1(head) => Self::read_v1(head, from),
         }
     }
 
@@ -88,7 +86,7 @@ impl Keyspace {
             ..Self::default()
         };
         for _ in 0..head.lease_count {
-            let item: LeaseItem = read_item(from)?;
+            let item: LeaseItem = from.read_required()?;
             let lease = Lease {
                 member: item.member,
                 ..Lease::new(item.ttl, item.renewed)
@@ -96,24 +94,18 @@ impl Keyspace {
             keyspace.leases.insert(item.id, lease);
         }
         for _ in 0..head.key_count {
-            let (key, versions): (Bytes, Vec<KeyVersion>) = read_item(from)?;
+            let (key, versions): (Bytes, Vec<KeyVersion>) = from.read_required()?;
             let lease = newest_content(&versions).and_then(|it| it.lease);
             keyspace.bind(&key, None, lease);
             keyspace.bytes += versions.iter().map(|it| it.bytes(&key)).sum::<usize>();
             keyspace.keys.insert(key, versions);
         }
         for _ in 0..head.change_count {
-            keyspace.changes.push_back(read_item(from)?);
+            keyspace.changes.push_back(from.read_required()?);
         }
         for _ in 0..head.half_count {
-            keyspace.halves.push_back(read_item(from)?);
+            keyspace.halves.push_back(from.read_required()?);
         }
         Ok(keyspace)
     }
-}
-
-fn read_item<T: DeserializeOwned>(from: &mut ImageReader) -> Result<T, ImageError> {
-    from.read()?.ok_or_else(|| ImageError {
-        why: "it has fewer items than its head announces".to_owned(),
-    })
 }

@@ -182,7 +182,7 @@ fn updates_and_snapshots_keep_their_bytes() {
 
     let expected = include_str!("../../../tests/stored.hex");
     assert_eq!(lines, expected.lines().collect::<Vec<_>>());
-    for end in 1..=image.len() {
+    for end in 0..=image.len() {
         let restored = Keyspace::restore(&mut ImageReader::new(vec![image.slice(..end)]));
         assert_eq!(restored.is_ok(), end == image.len(), "{end} bytes");
     }
