@@ -20,6 +20,7 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{Position, Refusal, Stamp, StreamId};
 
+use crate::append::batch::{write_batch, write_batch_as};
 use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedOutcome};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -82,7 +83,7 @@ impl Log {
         {
             return batcher::append_batched(self, records, streams).await;
         }
-        let appended = self.append_alone(records, streams, RecordOrder::None);
+        let appended = append_alone(self, records, streams, RecordOrder::None);
         Ok((appended.await?, None))
     }
 
@@ -99,34 +100,34 @@ impl Log {
         streams: &[StreamId],
     ) -> Result<Appended, AppendError> {
         check_records(records, streams)?;
-        self.append_alone(records, streams, RecordOrder::Kept).await
+        append_alone(self, records, streams, RecordOrder::Kept).await
     }
+}
 
-    /// [`Log::append_in_order`] under a given stamp. The records must be proved not to be in the
-    /// log.
-    pub(crate) fn append_as<'a>(
-        &'a self,
-        stamp: Stamp,
-        records: &'a [Bytes],
-        streams: &'a [StreamId],
-    ) -> BoxFuture<'a, Result<Appended, AppendError>> {
-        Box::pin(async move {
-            check_records(records, streams)?;
-            let outcome = self.write_batch_as(stamp, records, streams).await;
-            outcome.part(0, records.len())
-        })
-    }
-
-    async fn append_alone(
-        &self,
-        records: &[Bytes],
-        streams: &[StreamId],
-        order: RecordOrder,
-    ) -> Result<Appended, AppendError> {
-        let deadline = self.options.deadline;
-        let outcome = self.write_batch(records, streams, deadline, order).await;
+/// [`Log::append_in_order`] under a given stamp. The records must be proved not to be in the
+/// log.
+pub(crate) fn append_as<'a>(
+    log: &'a Log,
+    stamp: Stamp,
+    records: &'a [Bytes],
+    streams: &'a [StreamId],
+) -> BoxFuture<'a, Result<Appended, AppendError>> {
+    Box::pin(async move {
+        check_records(records, streams)?;
+        let outcome = write_batch_as(log, stamp, records, streams).await;
         outcome.part(0, records.len())
-    }
+    })
+}
+
+async fn append_alone(
+    log: &Log,
+    records: &[Bytes],
+    streams: &[StreamId],
+    order: RecordOrder,
+) -> Result<Appended, AppendError> {
+    let deadline = log.options.deadline;
+    let outcome = write_batch(log, records, streams, deadline, order).await;
+    outcome.part(0, records.len())
 }
 
 /// Checks the limits of one append before anything is sent.

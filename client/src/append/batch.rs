@@ -28,9 +28,12 @@ use milonga_wire::{
     SequencerReply, SequencerRequest, Span, Stamp, StreamId, Term, Token,
 };
 
-use crate::append::early::PostedBatch;
+use crate::append::early::{PostedBatch, is_stored, post};
 use crate::append::outcome::{BatchOutcome, RecordOrder, StreamsBefore};
+use crate::append::resume::resolve;
+use crate::append::room::{full_everywhere, full_unit_of};
 use crate::append::saved::{RecordOutcome, RecordRange};
+use crate::append::search::find_batch;
 use crate::chain::WriteResult;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::metrics::observe;
@@ -100,34 +103,32 @@ struct Unfinished {
     stop: Option<Unavailable>,
 }
 
-impl Log {
-    /// Appends one batch that is within the limits. Its slices are written in parallel, or one
-    /// after the other.
-    pub(crate) fn write_batch<'a>(
-        &'a self,
-        records: &'a [Bytes],
-        streams: &'a [StreamId],
-        deadline: Duration,
-        order: RecordOrder,
-    ) -> BoxFuture<'a, BatchOutcome> {
-        // Boxed: most appends wait for a batch that another task writes, and must not reserve space
-        // for their own.
-        Box::pin(BatchAppend::new(self, records, streams, deadline).write_all(order))
-    }
+/// Appends one batch that is within the limits. Its slices are written in parallel, or one
+/// after the other.
+pub(crate) fn write_batch<'a>(
+    log: &'a Log,
+    records: &'a [Bytes],
+    streams: &'a [StreamId],
+    deadline: Duration,
+    order: RecordOrder,
+) -> BoxFuture<'a, BatchOutcome> {
+    // Boxed: most appends wait for a batch that another task writes, and must not reserve space
+    // for their own.
+    Box::pin(BatchAppend::new(log, records, streams, deadline).write_all(order))
+}
 
-    /// Appends one ordered batch under a given stamp.
-    pub(crate) async fn write_batch_as(
-        &self,
-        stamp: Stamp,
-        records: &[Bytes],
-        streams: &[StreamId],
-    ) -> BatchOutcome {
-        let append = BatchAppend {
-            stamp,
-            ..BatchAppend::new(self, records, streams, self.options.deadline)
-        };
-        Box::pin(append.write_all(RecordOrder::Kept)).await
-    }
+/// Appends one ordered batch under a given stamp.
+pub(crate) async fn write_batch_as(
+    log: &Log,
+    stamp: Stamp,
+    records: &[Bytes],
+    streams: &[StreamId],
+) -> BatchOutcome {
+    let append = BatchAppend {
+        stamp,
+        ..BatchAppend::new(log, records, streams, log.options.deadline)
+    };
+    Box::pin(append.write_all(RecordOrder::Kept)).await
 }
 
 impl<'a> BatchAppend<'a> {
@@ -159,7 +160,7 @@ impl<'a> BatchAppend<'a> {
     /// Takes tokens and writes slices until every record is in the log.
     async fn write_all(mut self, order: RecordOrder) -> BatchOutcome {
         let began = self.log.shared.host.clock.now();
-        self.posted = self.log.post(self.stamp, || join_records(self.records));
+        self.posted = post(self.log, self.stamp, || join_records(self.records));
         // Ranges of record numbers that are proved not to be in the log yet.
         let mut missing = vec![(0, self.records.len() as u32)];
         let (mut taken_tokens, mut skipped) = (0, 0);
@@ -225,7 +226,7 @@ impl<'a> BatchAppend<'a> {
             }
         }
         let time = self.log.host().clock.now().since(began);
-        self.log.record_latency(time);
+        self.log.shared.latency.record(time);
         let metrics = &self.log.shared.metrics;
         observe(&metrics.append, time);
         metrics.records.increment(self.records.len() as u64);
@@ -244,7 +245,7 @@ impl<'a> BatchAppend<'a> {
         let posted = self.posted.take();
         self.is_posted = posted.is_some();
         if let (Some(posted), [(slice, _)]) = (posted, slices)
-            && self.log.is_stored(posted).await
+            && is_stored(self.log, posted).await
         {
             let mut unfinished = Unfinished::default();
             self.note_outcomes(slice, appended(slice), &mut unfinished);
@@ -380,7 +381,7 @@ impl<'a> BatchAppend<'a> {
             return Ok(None);
         };
         let count = self.records.len() as u32;
-        let found = Box::pin(self.log.find_batch((term, above), self.stamp, count)).await?;
+        let found = Box::pin(find_batch(self.log, (term, above), self.stamp, count)).await?;
         self.unlocated = None;
         Ok(found.map(|first| BatchSlice {
             first,
@@ -415,7 +416,7 @@ impl<'a> BatchAppend<'a> {
             self.posted = self.posted.take().filter(|it| it.term == layout.term);
             if self.log.shared.full.any()
                 && !self.log.calls.uses_reserve
-                && let Some(why) = Box::pin(self.log.full_everywhere(layout)).await
+                && let Some(why) = Box::pin(full_everywhere(self.log, layout)).await
             {
                 return Err(why);
             }
@@ -590,7 +591,7 @@ async fn write_slice(
     if !is_sent
         && log.shared.full.any()
         && !log.calls.uses_reserve
-        && let Some(why) = Box::pin(log.full_unit_of(&chain)).await
+        && let Some(why) = Box::pin(full_unit_of(log, &chain)).await
     {
         return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));
     }
@@ -684,7 +685,7 @@ async fn resolve_slice(
 ) -> SliceOutcome {
     let left = backoff.remaining().max(log.grace());
     let brief = log.with_deadline(left);
-    let resolved = brief.resolve(place_of(slice), slice.stamp);
+    let resolved = resolve(&brief, place_of(slice), slice.stamp);
     match log.within(backoff, "the chain", resolved).await {
         Ok(Ok(outcomes)) => SliceOutcome {
             outcomes,

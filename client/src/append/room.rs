@@ -32,8 +32,7 @@ impl Log {
         };
         let layout = &newest.layout;
         for chain in &layout.open_segment().chains {
-            if self
-                .full_unit_of(&self.chain(layout, chain))
+            if full_unit_of(self, &self.chain(layout, chain))
                 .await
                 .is_some()
             {
@@ -42,28 +41,28 @@ impl Log {
         }
         false
     }
+}
 
-    /// The error of an append while no chain has room.
-    pub(crate) async fn full_everywhere(&self, layout: &Layout) -> Option<Unavailable> {
-        let mut why = None;
-        for chain in &layout.open_segment().chains {
-            why = Some(self.full_unit_of(&self.chain(layout, chain)).await?);
-        }
-        why
+/// The error of an append while no chain has room.
+pub(crate) async fn full_everywhere(log: &Log, layout: &Layout) -> Option<Unavailable> {
+    let mut why = None;
+    for chain in &layout.open_segment().chains {
+        why = Some(full_unit_of(log, &log.chain(layout, chain)).await?);
     }
+    why
+}
 
-    /// The error of a write to `chain` while one of its units still has no room. If the unit gives
-    /// another answer, or none, the write itself finds out.
-    pub(crate) async fn full_unit_of(&self, chain: &ChainClient<'_>) -> Option<Unavailable> {
-        let full = &self.shared.full;
-        for unit in chain.units().filter(|unit| full.has(unit)) {
-            let found = self.calls.describe_listed(unit, ServerKind::LogUnit).await;
-            if found.is_some_and(|found| found.state == ServerState::Full) {
-                let peer = Peer::listed(unit, ServerKind::LogUnit).to_string();
-                return Some(Unavailable::Refused(peer, Refusal::DiskFull));
-            }
-            full.set(unit, false);
+/// The error of a write to `chain` while one of its units still has no room. If the unit gives
+/// another answer, or none, the write itself finds out.
+pub(crate) async fn full_unit_of(log: &Log, chain: &ChainClient<'_>) -> Option<Unavailable> {
+    let full = &log.shared.full;
+    for unit in chain.units().filter(|unit| full.has(unit)) {
+        let found = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
+        if found.is_some_and(|found| found.state == ServerState::Full) {
+            let peer = Peer::listed(unit, ServerKind::LogUnit).to_string();
+            return Some(Unavailable::Refused(peer, Refusal::DiskFull));
         }
-        None
+        full.set(unit, false);
     }
+    None
 }

@@ -59,10 +59,7 @@ impl Log {
             while from < to {
                 let middle = from.plus(to.since(from) / 2);
                 let mut unreadable = None;
-                match self
-                    .find_first_time(Span::new(middle, to), &mut unreadable)
-                    .await?
-                {
+                match find_first_time(self, Span::new(middle, to), &mut unreadable).await? {
                     Some((position, time)) if time < time_ms => from = position.next(),
                     Some((position, _)) => {
                         (to, found) = (middle, unreadable.unwrap_or(position));
@@ -73,31 +70,31 @@ impl Log {
             Ok(found)
         })
     }
+}
 
-    /// Finds the first time in `span`, and the first `unreadable` record before it.
-    async fn find_first_time(
-        &self,
-        mut span: Span,
-        unreadable: &mut Option<Position>,
-    ) -> Result<Option<(Position, u64)>, Unavailable> {
-        let mut count = PROBE_MIN;
-        while !span.is_empty() {
-            let some = Span::new(span.start, span.start.plus(count).min(span.end));
-            let entries = self.read_some(some).await?;
-            let Some(last) = entries.last() else { break };
-            span.start = last.position.next();
-            for entry in &entries {
-                if let Some(time) = entry.time_ms() {
-                    return Ok(Some((entry.position, time)));
-                }
-                if entry.kind == EntryKind::Unknown {
-                    unreadable.get_or_insert(entry.position);
-                }
+/// Finds the first time in `span`, and the first `unreadable` record before it.
+async fn find_first_time(
+    log: &Log,
+    mut span: Span,
+    unreadable: &mut Option<Position>,
+) -> Result<Option<(Position, u64)>, Unavailable> {
+    let mut count = PROBE_MIN;
+    while !span.is_empty() {
+        let some = Span::new(span.start, span.start.plus(count).min(span.end));
+        let entries = log.read_some(some).await?;
+        let Some(last) = entries.last() else { break };
+        span.start = last.position.next();
+        for entry in &entries {
+            if let Some(time) = entry.time_ms() {
+                return Ok(Some((entry.position, time)));
             }
-            count *= 2;
+            if entry.kind == EntryKind::Unknown {
+                unreadable.get_or_insert(entry.position);
+            }
         }
-        Ok(None)
+        count *= 2;
     }
+    Ok(None)
 }
 
 /// The time that most of the cluster's servers agree on, in milliseconds since 1970. `None` if

@@ -108,7 +108,7 @@ async fn reconfigure_once(
     // Another proposer may be at work, or the whole cluster may be starting: wait, and look again
     // (H19). Each needed server that comes back gives the others the same time once more, up to a
     // limit.
-    let outage = *log.shared.outage_seen.lock();
+    let outage = log.shared.supervision.last_outage();
     let follows_outage =
         outage.is_some_and(|(of, at)| of == term && began.since(at) < OUTAGE_MEMORY);
     let expects_more = |survey: &HealthSurvey| {
@@ -150,7 +150,7 @@ async fn reconfigure_once(
         ..LayoutEdit::default()
     };
     if let Some(error) = survey.missing_units(&known.layout, &change) {
-        *log.shared.outage_seen.lock() = Some((term, host.clock.now()));
+        log.shared.supervision.note_outage(term, host.clock.now());
         if let PlanError::TooFewReplicas { .. } = error {
             change.returning = survey.count_returning(log, &known.layout).await;
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Backpointers, Chain, ClusterId, DecidedLayout, EntryHead, Identity, Incarnation, Layout,
-    Position, Segment, ServerEntry, ServerKind, Span, StreamId, Term, WriteKind,
+    Position, Segment, ServerEntry, Span, StreamId, Term, WriteKind,
 };
 
 use crate::chain::UnitContent;
@@ -145,28 +145,6 @@ pub fn pending_restore(layout: &Layout) -> Option<Span> {
     };
     let segment = segments.find(|segment| segment.chains.iter().any(waits))?;
     Some(segment.span())
-}
-
-impl Log {
-    /// The highest trim point of all units that answer.
-    ///
-    /// # Errors
-    /// [`Unavailable`] if there is no layout, or if no unit answers.
-    pub fn trimmed(&self) -> BoxFuture<'_, Result<Position, Unavailable>> {
-        Box::pin(async move {
-            let (clock, began) = (&self.host().clock, self.host().clock.now());
-            let decided = self.layout().await?;
-            let trims = decided.layout.units.iter().map(|unit| async move {
-                let described = self.calls.describe_listed(unit, ServerKind::LogUnit);
-                Some(described.await?.trimmed)
-            });
-            let trims = join_all(trims).await;
-            trims.into_iter().flatten().max().ok_or_else(|| {
-                let why = "no log unit answers; see `milonga cluster status`".to_owned();
-                Unavailable::Deadline(clock.now().since(began), why)
-            })
-        })
-    }
 }
 
 /// The first step of [`init_from_backup`], for callers that append before the restored entries can

@@ -31,6 +31,7 @@ use milonga_wire::{
     SequencerReply, SequencerRequest, Span, StreamId, StreamTail, Term, WriteKind,
 };
 
+use crate::append::room::full_unit_of;
 use crate::chain::{UnitContent, spans};
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::{Interruption, Unavailable};
@@ -45,6 +46,7 @@ use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 use crate::read::follow::Follower;
 use crate::trim::TrimError;
+use crate::trim::trim_with_source;
 
 /// Terms that a change may take, if other clients make some in between.
 const TERMS: u32 = 8;
@@ -365,7 +367,7 @@ impl MirrorCopier {
                 .await;
         }
         if log.shared.full.any()
-            && let Some(why) = log.full_unit_of(&chain).await
+            && let Some(why) = full_unit_of(log, &chain).await
         {
             return Err(why.into());
         }
@@ -515,7 +517,7 @@ impl MirrorTrimmer {
             };
             // Also if some unit is trimmed that far: an earlier call may have reached only that
             // one.
-            match mirror.trim_with_source(reached.start, true).await {
+            match trim_with_source(mirror, reached.start, true).await {
                 Ok(_) | Err(TrimError::BeyondEnd { .. }) => self.earlier = Some(now),
                 Err(TrimError::Mirror) => return Err(MirrorError::Promoted),
                 Err(TrimError::Unavailable(error)) => return Err(MirrorError::Mirror(error)),

@@ -15,6 +15,7 @@ use crate::control::copy::mirror::{
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::trim::TrimError;
+use crate::trim::trim_with_source;
 
 /// A source with records, and a cluster that shall be its mirror, with a client of each.
 struct Pair {
@@ -420,7 +421,7 @@ async fn a_promoted_mirror_keeps_its_records_whatever_the_source_trims() {
 
     let ended = copier.copy().await;
     assert!(matches!(ended, Err(MirrorError::Promoted)), "{ended:?}");
-    let trimmed = client.trim_with_source(own.next(), true).await;
+    let trimmed = trim_with_source(&client, own.next(), true).await;
     assert!(matches!(trimmed, Err(TrimError::Mirror)), "{trimmed:?}");
     let read = pair.mirror.read(own).await.unwrap();
     assert_eq!(read.payload().unwrap(), "its own");

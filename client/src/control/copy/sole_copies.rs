@@ -18,6 +18,7 @@ use milonga_wire::{
     ServerKind, ServerState, Span, Stamp, StreamId, Term,
 };
 
+use crate::append::append_as;
 use crate::append::outcome::AppendError;
 use crate::chain::{UnitContent, spans};
 use crate::cluster::retry::{Interruption, Unavailable};
@@ -26,6 +27,7 @@ use crate::control::copy::heal::gaps;
 use crate::control::health::describe::{described_server, is_empty};
 use crate::log::Log;
 use crate::read::entry::EntryKind;
+use crate::read::read_first;
 
 /// Positions that are compared at a time.
 const WINDOW: u64 = 1_024;
@@ -92,7 +94,7 @@ pub fn reappend_records<'a>(
                         let streams: Vec<_> = head.streams.iter().map(|link| link.stream).collect();
                         let payload = payload.into_bytes();
                         if wanted(&streams, &payload) {
-                            log.append_as(head.stamp, &[payload], &streams).await?;
+                            append_as(log, head.stamp, &[payload], &streams).await?;
                             count += 1;
                         }
                     }
@@ -277,7 +279,7 @@ impl SoleCopies {
                 }
                 let mut rest = &below_end[..];
                 while !rest.is_empty() {
-                    let entries = log.read_first(rest, READ_BYTES as usize).await?;
+                    let entries = read_first(log, rest, READ_BYTES as usize).await?;
                     rest = &rest[entries.len().clamp(1, rest.len())..];
                     for entry in &entries {
                         let is_accounted_for = match &entry.kind {

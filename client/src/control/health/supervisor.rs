@@ -1,6 +1,5 @@
 //! Reactions of a client to a failed server: it looks for a newer layout and, if it may, makes one.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
@@ -107,11 +106,11 @@ pub fn maintain(log: &Log) {
 /// [`maintain`], although the layout lists every unit: for callers that found a unit down
 /// which only closed segments need, or trimmed segments. Neither starts a term by itself.
 pub fn replace_failed_units(log: &Log) {
-    if !log.caller().may(Role::Control) || log.shared.maintaining.swap(true, Ordering::Relaxed) {
+    if !log.caller().may(Role::Control) || !log.shared.supervision.begin_maintenance() {
         return;
     }
     log.background(|log| async move {
         maintenance::maintain(&log).await;
-        log.shared.maintaining.store(false, Ordering::Relaxed);
+        log.shared.supervision.end_maintenance();
     });
 }
