@@ -15,8 +15,10 @@ use milonga_client::control::{
     ResetError, RestoreError,
 };
 use milonga_client::{AppendError, ServerFailure, TrimError, Unavailable};
+use milonga_frontend_server::entries::StartPositionError;
+use milonga_frontend_server::listener::ListenError;
+use milonga_frontend_server::refusal::RefusalClass;
 use milonga_host::CallError;
-use milonga_kafka::StartError;
 use milonga_objects::lock::LockError;
 use milonga_objects::map::LeaseError;
 use milonga_objects::retention::RetentionError;
@@ -136,41 +138,10 @@ impl std::error::Error for Failure {}
 
 /// The kind of failure for a refusal.
 fn code_of(refusal: &Refusal) -> FailureKind {
-    match refusal {
-        Refusal::Busy { .. }
-        | Refusal::Draining
-        | Refusal::Unconfirmed { .. }
-        | Refusal::StaleTerm { .. }
-        | Refusal::FutureTerm { .. }
-        | Refusal::NotAnnounced { .. }
-        | Refusal::NotBootstrapped { .. }
-        | Refusal::WrongIncarnation { .. }
-        | Refusal::Outranked { .. }
-        | Refusal::Decided { .. }
-        | Refusal::OverQuota { .. }
-        | Refusal::TooFewReplicas { .. }
-        | Refusal::Fenced { .. }
-        | Refusal::Behind { .. } => FailureKind::Unavailable,
-        Refusal::AlreadyInitialised | Refusal::InUse { .. } | Refusal::Mirror => {
-            FailureKind::Conflict
-        }
-        Refusal::WrongCluster { .. }
-        | Refusal::WrongServer { .. }
-        | Refusal::WrongRole { .. }
-        | Refusal::Unknown { .. }
-        | Refusal::OutOfWindow { .. }
-        | Refusal::BeyondEnd { .. }
-        | Refusal::Trimmed { .. }
-        | Refusal::AboveWatermark { .. }
-        | Refusal::DiskFull
-        | Refusal::DiskFailed { .. }
-        | Refusal::TooLarge { .. }
-        | Refusal::Malformed { .. }
-        | Refusal::WrongKind { .. }
-        | Refusal::NotListed
-        | Refusal::TooManyStreams { .. }
-        | Refusal::OtherStream { .. }
-        | Refusal::TermJump { .. } => FailureKind::Failed,
+    match RefusalClass::of(refusal) {
+        RefusalClass::Temporary => FailureKind::Unavailable,
+        RefusalClass::Conflict => FailureKind::Conflict,
+        RefusalClass::Permanent => FailureKind::Failed,
     }
 }
 
@@ -391,8 +362,12 @@ convert! {
         Unknown: Undecided,
         Unavailable: Late,
     }
-    StartError wraps Open {
-        Conflict: Unreachable,
+    StartPositionError wraps Unavailable {
+        Conflict: BeyondEnd,
+    }
+    ListenError {
+        Usage: NotWriter | NoHostName,
+        Failed: Bind,
     }
 }
 

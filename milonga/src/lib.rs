@@ -12,24 +12,17 @@
 //! # }
 //! ```
 
-mod authority_mask;
 pub mod cli;
-mod client_listener;
 mod client_thread;
 mod connect;
 mod dev;
-mod entry;
-mod etcd;
 mod failure;
-mod kafka;
 mod local_path;
-mod log_api;
 mod node;
 mod output;
 mod restore_with_topics;
 mod serve;
 mod size;
-mod tls_listener;
 
 pub use dev::{DevBuilder, DevCluster};
 pub use failure::{Failure, FailureKind};

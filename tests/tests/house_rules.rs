@@ -66,12 +66,34 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
-    ("frontends/server", &["milonga-objects"]),
+    // The sequencer's crate has the table of quotas.
+    (
+        "frontends/server",
+        &[
+            "milonga-client",
+            "milonga-host",
+            "milonga-objects",
+            "milonga-sequencer",
+            "milonga-wire",
+        ],
+    ),
+    (
+        "frontends/http",
+        &[
+            "miniature",
+            "milonga-client",
+            "milonga-frontend-server",
+            "milonga-host",
+            "milonga-objects",
+            "milonga-wire",
+        ],
+    ),
     (
         "frontends/etcd",
         &[
             "miniature",
             "milonga-client",
+            "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
             "milonga-wire",
@@ -82,6 +104,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         &[
             "miniature",
             "milonga-client",
+            "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
             "milonga-wire",
@@ -98,6 +121,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-etcd",
             "milonga-frontend-server",
             "milonga-host",
+            "milonga-http",
             "milonga-kafka",
             "milonga-layout",
             "milonga-logunit",
@@ -943,7 +967,9 @@ fn libraries_have_the_same_features_whatever_is_selected() {
         "milonga-certs",
         "milonga-client",
         "milonga-etcd",
+        "milonga-frontend-server",
         "milonga-host",
+        "milonga-http",
         "milonga-kafka",
         "milonga-layout",
         "milonga-logunit",

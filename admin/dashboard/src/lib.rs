@@ -6,7 +6,6 @@
 mod watcher;
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -17,6 +16,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream;
+use milonga_frontend_server::http::is_this_machine;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
@@ -99,14 +99,6 @@ async fn guard(State(shared): State<DashboardState>, request: Request, next: Nex
         headers.insert(name, header::HeaderValue::from_static(value));
     }
     response
-}
-
-/// Tells whether `host`, as sent by a browser, is an address or `localhost`.
-pub fn is_this_machine(host: &str) -> bool {
-    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    name == "localhost"
-        || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
 async fn status(State(shared): State<DashboardState>) -> Response {

@@ -8,11 +8,13 @@
 //!
 //! `protocol/` has the messages, `state/` decides, and `service/` connects both to the log.
 
+mod listener;
 mod protocol;
 mod request_memory;
 mod service;
 mod state;
 
+pub use listener::{EtcdServer, KeyspaceRemoved};
 pub use protocol::bolt::BoltError;
 pub use request_memory::{BodyError, MemoryShare, RequestMemory};
 pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};

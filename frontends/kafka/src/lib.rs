@@ -26,10 +26,12 @@
 //! For a new version of a request, widen the range in its row, mark the new fields with
 //! `#[versions(N..)]`, and add an exchange.
 
+mod listener;
 mod protocol;
 mod service;
 mod state;
 
+pub use listener::{InvalidAddress, KafkaServer, NamespaceRemoved};
 pub use protocol::batch::TopicRecord;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use protocol::fuzzing;

@@ -1,34 +1,57 @@
 //! Entries of the log as text and JSON, and start positions, for commands and HTTP.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use milonga_admin::history::format_millis;
-use milonga_client::{Entry, EntryKind, Log};
+use milonga_client::{Entry, EntryKind, Log, Unavailable};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
 
-use crate::failure::{Failure, Outcome};
-
 /// Streams in which the objects keep their own state.
-pub(crate) const INTERNAL_STREAMS: [&str; 4] =
-    ["directory", "cursors", "keeping", "milonga/leases"];
+pub const INTERNAL_STREAMS: [&str; 4] = ["directory", "cursors", "keeping", "milonga/leases"];
+
+/// The end of the year 9999, and of the times in RFC 3339. A record may have any time.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+/// An append named one of [`INTERNAL_STREAMS`]. Nothing was appended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the stream `{0}` is reserved for Milonga's objects; choose another name")]
+pub struct ReservedStream(&'static str);
+
+/// The reason why a reader cannot start at a position.
+#[derive(Debug, thiserror::Error)]
+pub enum StartPositionError {
+    /// The log has not reached the position. Choose a lower one.
+    #[error("position {from} lies beyond the end {end}; expected a position up to {end}")]
+    BeyondEnd {
+        /// The position that was asked for.
+        from: Position,
+        /// The end of the log.
+        end: Position,
+    },
+    /// The end of the log could not be read.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
 
 /// Refuses a user's append to one of [`INTERNAL_STREAMS`].
-pub(crate) fn check_not_internal(streams: &[StreamId]) -> Outcome {
+///
+/// # Errors
+/// [`ReservedStream`].
+pub fn check_not_internal(streams: &[StreamId]) -> Result<(), ReservedStream> {
     let is_named = |name: &&str| streams.contains(&StreamId::of_name(name));
     match INTERNAL_STREAMS.into_iter().find(is_named) {
-        Some(name) => Err(Failure::usage(format!(
-            "the stream `{name}` is reserved for Milonga's objects; choose another name"
-        ))),
+        Some(name) => Err(ReservedStream(name)),
         None => Ok(()),
     }
 }
 
+/// An entry in the form that scripts get as JSON. Its payload is in base64.
 #[derive(Serialize)]
-pub(crate) struct PrintedEntry {
+pub struct PrintedEntry {
     position: u64,
     /// End of a range of trimmed positions.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,7 +73,8 @@ pub(crate) struct PrintedEntry {
     data: Option<String>,
 }
 
-pub(crate) fn kind_name(entry: &Entry) -> &'static str {
+/// The word for the kind of `entry`, such as `data` or `junk`.
+pub fn kind_name(entry: &Entry) -> &'static str {
     match entry.kind {
         EntryKind::Data { .. } => "data",
         EntryKind::Junk { .. } => "junk",
@@ -62,7 +86,7 @@ pub(crate) fn kind_name(entry: &Entry) -> &'static str {
 
 impl PrintedEntry {
     /// The trimmed positions from `from` up to `until`.
-    pub(crate) fn trimmed(from: Position, until: Position) -> Self {
+    pub fn trimmed(from: Position, until: Position) -> Self {
         let entry = Entry {
             position: from,
             kind: EntryKind::Trimmed,
@@ -73,12 +97,13 @@ impl PrintedEntry {
         }
     }
 
-    pub(crate) fn of(entry: &Entry, names: &BTreeMap<StreamId, String>) -> Self {
+    /// Converts `entry`, and names those of its streams that are in `names`.
+    pub fn of(entry: &Entry, names: &BTreeMap<StreamId, String>) -> Self {
         let mut printed = Self {
             position: entry.position.0,
             until: None,
             kind: kind_name(entry),
-            time: entry.time_ms().map(format_millis),
+            time: entry.time_ms().map(format_time),
             term: None,
             streams: None,
             stream_names: vec![],
@@ -108,8 +133,13 @@ impl PrintedEntry {
     }
 }
 
+fn format_time(time_ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(TIME_MS_MAX));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
 /// Tells whether the entry belongs to the stream, or may have.
-pub(crate) fn belongs_to(entry: &Entry, stream: Option<StreamId>) -> bool {
+pub fn belongs_to(entry: &Entry, stream: Option<StreamId>) -> bool {
     match (&entry.kind, stream) {
         (_, None) | (EntryKind::Trimmed | EntryKind::Unknown, _) => true,
         (EntryKind::Data { streams, .. }, Some(stream)) => {
@@ -121,7 +151,7 @@ pub(crate) fn belongs_to(entry: &Entry, stream: Option<StreamId>) -> bool {
 
 /// Tells whether `entry` is among the first of a stream without a name. It may have got one
 /// since names were read.
-pub(crate) fn lacks_name(entry: &Entry, names: &BTreeMap<StreamId, String>) -> bool {
+pub fn lacks_name(entry: &Entry, names: &BTreeMap<StreamId, String>) -> bool {
     let EntryKind::Data { streams, .. } = &entry.kind else {
         return false;
     };
@@ -133,12 +163,13 @@ pub(crate) fn lacks_name(entry: &Entry, names: &BTreeMap<StreamId, String>) -> b
 }
 
 /// Refuses a position above the end of the log: a follower would only wait there.
-pub(crate) async fn check_start(log: &Log, from: Position) -> Outcome<Position> {
+///
+/// # Errors
+/// [`StartPositionError`].
+pub async fn check_start(log: &Log, from: Position) -> Result<Position, StartPositionError> {
     let end = log.end().await?.position;
     if from <= end {
         return Ok(from);
     }
-    Err(Failure::conflict(format!(
-        "position {from} lies beyond the end {end}; expected a position up to {end}"
-    )))
+    Err(StartPositionError::BeyondEnd { from, end })
 }

@@ -1,12 +1,15 @@
 //! TCP listeners for the clients of front ends.
 
+mod tls;
+
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::serve::Listener;
 use futures_util::future::{BoxFuture, pending};
-use milonga_client::{ClusterConfig, Log};
+use milonga_client::Log;
 use milonga_host::Credentials;
 use milonga_wire::{Caller, Role, ServerName};
 use rustix::process::{Resource, getrlimit};
@@ -14,26 +17,37 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use crate::failure::{Failure, Outcome};
-use crate::node::reload_at_hangup;
-use crate::tls_listener::{HANDSHAKES_MAX, TlsListener, prepare};
+use self::tls::{HANDSHAKES_MAX, TlsListener, prepare};
 
 /// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
 const DESCRIPTORS_RESERVED: usize = 64;
 
-/// Exceptions from the rule that clients of other machines need TLS and a certificate.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub(crate) struct EncryptionOptions {
-    /// Requires TLS and certificates from local clients, too.
-    #[arg(long)]
-    tls: bool,
-    /// Serves remote clients without encryption or access control.
-    #[arg(long, conflicts_with = "tls")]
-    plaintext: bool,
+/// The reason why a front end does not listen. Nothing was written to the log.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    /// The front end's own certificate may not append.
+    #[error("a front end needs a writer certificate; try `milonga certs issue --role writer`")]
+    NotWriter,
+    /// The certificate names no host, so every client would refuse it.
+    #[error(
+        "the certificate of {name} has no host name for clients to verify; issue one \
+         with `milonga certs issue --dir DIR --role {role} --name {name} --host HOST --force`, or serve \
+         without encryption: `--plaintext`, without `--tls`"
+    )]
+    NoHostName {
+        /// The role in the certificate.
+        role: Role,
+        /// The name in the certificate.
+        name: ServerName,
+    },
+    /// The address is in use, or is not one of this machine.
+    #[error("cannot listen at {0}: {1}; choose another address")]
+    Bind(SocketAddr, io::Error),
 }
 
-pub(crate) struct ClientListener {
-    pub(crate) address: SocketAddr,
+/// The port of a front end. It accepts as many clients as the limit of open files allows.
+pub struct ClientListener {
+    address: SocketAddr,
     /// Clients without encryption, or with certificates of the cluster.
     incoming: Either<TcpListener, TlsListener>,
     limit: ConnectionLimit,
@@ -78,18 +92,24 @@ impl ConnectionLimit {
     }
 }
 
+/// A client's connection, in plain text or with TLS.
+pub type ClientStream = Either<TcpStream, TlsStream<TcpStream>>;
+
 /// A client, with the identity in its certificate, if it had to prove one.
-pub(crate) struct AcceptedClient {
-    pub(crate) stream: Either<TcpStream, TlsStream<TcpStream>>,
-    pub(crate) address: SocketAddr,
-    pub(crate) caller: Option<Arc<Caller>>,
+pub struct AcceptedClient {
+    /// The connection, after its handshake.
+    pub stream: ClientStream,
+    /// The address from which the client connected.
+    pub address: SocketAddr,
+    /// The identity in its certificate; `None` without TLS.
+    pub caller: Option<Arc<Caller>>,
     /// The reason why that certificate is no longer accepted, once there is one. The connection
     /// counts as open until this is dropped.
-    pub(crate) distrusted: BoxFuture<'static, String>,
+    pub distrusted: BoxFuture<'static, String>,
 }
 
 /// Serves a client until its connection ends, or its certificate is no longer accepted (TLS-5).
-pub(crate) async fn serve_while_trusted<E: std::fmt::Display>(
+pub async fn serve_while_trusted<E: std::fmt::Display>(
     distrusted: BoxFuture<'static, String>,
     address: SocketAddr,
     serving: impl Future<Output = Result<(), E>>,
@@ -104,40 +124,35 @@ pub(crate) async fn serve_while_trusted<E: std::fmt::Display>(
 }
 
 impl ClientListener {
-    pub(crate) async fn bind(
+    /// Listens at `asked` for a front end of `log`.
+    ///
+    /// With `tls`, the listener presents that certificate, and accepts only clients with one of the
+    /// same cluster. Without it, each client that reaches the port may do what `log` may.
+    ///
+    /// # Errors
+    /// [`ListenError`].
+    pub async fn bind(
         asked: SocketAddr,
-        encryption: EncryptionOptions,
+        tls: Option<Credentials>,
         log: &Log,
-        config: &ClusterConfig,
-    ) -> Outcome<Self> {
+    ) -> Result<Self, ListenError> {
         if !log.caller().may(Role::Writer) {
-            return Err(Failure::usage(
-                "a front end needs a writer certificate; try \
-                 `milonga certs issue --role writer`",
-            ));
+            return Err(ListenError::NotWriter);
         }
-        // Each client takes one.
-        crate::serve::process::raise_descriptors();
-        let is_remote = !asked.ip().is_loopback();
-        let credentials = if (encryption.tls || is_remote) && !encryption.plaintext {
-            let clock = log.host().clock.clone();
-            let credentials = config.credentials(&clock, &log.host().tasks)?;
-            check_hosts(&credentials)?;
-            reload_at_hangup(credentials.clone(), &log.host().tasks);
-            Some((credentials, clock))
-        } else {
-            None
-        };
-        let failed = |why| {
-            Failure::failed(format!(
-                "cannot listen at {asked}: {why}; choose another address"
-            ))
-        };
+        if let Some(credentials) = &tls
+            && credentials.hosts().is_empty()
+        {
+            let Caller { role, name, .. } = credentials.identity();
+            return Err(ListenError::NoHostName { role, name });
+        }
+        let failed = |why| ListenError::Bind(asked, why);
         let tcp = TcpListener::bind(asked).await.map_err(failed)?;
         let address = tcp.local_addr().map_err(failed)?;
-        let incoming = match credentials {
+        let incoming = match tls {
             None => Either::Left(tcp),
-            Some((credentials, clock)) => Either::Right(TlsListener::new(tcp, credentials, clock)),
+            Some(credentials) => {
+                Either::Right(TlsListener::new(tcp, credentials, log.host().clock.clone()))
+            }
         };
         let descriptors = getrlimit(Resource::Nofile)
             .current
@@ -150,12 +165,24 @@ impl ClientListener {
         })
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
+    /// The bound address. It has the actual port if port 0 was asked for.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The bound address as a URL for clients of HTTP.
+    pub fn url(&self) -> String {
+        let scheme = if self.is_encrypted() { "https" } else { "http" };
+        format!("{scheme}://{}", self.address)
+    }
+
+    /// True if clients need TLS and a certificate.
+    pub fn is_encrypted(&self) -> bool {
         matches!(self.incoming, Either::Right(_))
     }
 
     /// Waits for a client for which there is room. Others are closed.
-    pub(crate) async fn accept(&mut self) -> AcceptedClient {
+    pub async fn accept(&mut self) -> AcceptedClient {
         loop {
             let client = self.accept_any().await;
             if let Some(counted) = self.limit.admit(client.caller.as_ref().map(|it| &it.name)) {
@@ -194,20 +221,6 @@ impl ClientListener {
             }
         }
     }
-}
-
-/// Requires a host name in the certificate: clients verify it.
-fn check_hosts(credentials: &Credentials) -> Outcome {
-    if !credentials.hosts().is_empty() {
-        return Ok(());
-    }
-    let caller = credentials.identity();
-    let (role, name) = (caller.role, caller.name);
-    Err(Failure::usage(format!(
-        "the certificate of {name} has no host name for clients to verify; issue one \
-         with `milonga certs issue --dir DIR --role {role} --name {name} --host HOST --force`, or serve \
-         without encryption: `--plaintext`, without `--tls`"
-    )))
 }
 
 #[cfg(test)]

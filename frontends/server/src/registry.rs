@@ -20,12 +20,23 @@ const GROUPS_MAX: usize = 100;
 /// A front end, as it describes itself.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct FrontEndRow {
-    /// `etcd` or `kafka`.
+    /// The protocol: `etcd`, `kafka` or `http`.
     pub protocol: String,
     /// Advertised address.
     pub address: String,
     /// Lag in records of the consumer groups that have most, in this front end's partitions.
     pub lag: BTreeMap<String, u64>,
+}
+
+impl FrontEndRow {
+    /// Creates the row of a front end without consumer groups.
+    pub fn new(protocol: &str, address: &str) -> Self {
+        Self {
+            protocol: protocol.to_owned(),
+            address: address.to_owned(),
+            lag: BTreeMap::new(),
+        }
+    }
 }
 
 /// Lists a front end for as long as it is polled.

@@ -2,12 +2,12 @@
 
 use clap::Subcommand;
 use milonga_client::Position;
+use milonga_frontend_server::entries::check_start;
 use milonga_objects::cursors::{Cursor, CursorCondition, CursorOutcome as MoveOutcome};
 use milonga_objects::{Cursors, Objects};
 
 use super::arguments::{parse_cursor_name, parse_position};
 use super::context::CommandContext;
-use crate::entry::check_start;
 use crate::failure::{Failure, Outcome};
 use crate::output::printed;
 

@@ -13,15 +13,14 @@ mod dashboard;
 mod demo;
 mod dev;
 mod encoding;
-mod etcd;
 mod explain;
+mod front_ends;
 mod genesis;
 mod help;
 #[cfg(test)]
 mod help_tests;
 mod input;
 mod inspect;
-mod kafka;
 mod kv;
 mod latency;
 mod lines;
@@ -56,9 +55,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use self::context::{CommandContext, block_on};
 use crate::connect::ClusterAccess;
-use crate::etcd::EtcdOptions;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::kafka::KafkaOptions;
 use crate::output::{OutputFormat, notice, sanitize};
 use crate::serve::ServerRole;
 
@@ -228,10 +225,8 @@ enum Command {
     Explain(explain::ExplainCommand),
     /// Serves a web page with live cluster status.
     Dashboard(dashboard::DashboardArguments),
-    /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
-    Etcd(EtcdOptions),
-    /// Serves the Kafka protocol, for producers, consumers and tools.
-    Kafka(KafkaOptions),
+    #[command(flatten)]
+    FrontEnd(front_ends::FrontEndCommand),
     /// Measures performance, relative to a baseline of the same machine.
     #[command(
         subcommand,
@@ -320,8 +315,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Retain(retain) => block_on(&context, retain.run(&context)),
         Command::Explain(explain) => block_on(&context, explain.run(&context)),
         Command::Dashboard(dashboard) => block_on(&context, dashboard.run(&context)),
-        Command::Etcd(options) => block_on(&context, etcd::run(&context, options)),
-        Command::Kafka(options) => block_on(&context, kafka::run(&context, options)),
+        Command::FrontEnd(front_end) => front_end.run(&context),
         Command::Bench(bench) => block_on(&context, bench.run(&context.cluster, context.output)),
 
         Command::Inspect(inspect) => inspect.run(&context),
@@ -343,7 +337,7 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
         command,
         Command::Layout(_) | Command::Sequencer(_) | Command::Logunit(_) | Command::Retain(_)
     );
-    let (writer, guard) = if is_server || matches!(command, Command::Etcd(_) | Command::Kafka(_)) {
+    let (writer, guard) = if is_server || matches!(command, Command::FrontEnd(_)) {
         let queue = NonBlockingBuilder::default().buffered_lines_limit(LOG_LINES_WAITING);
         let (writer, guard) = queue.thread_name("log").finish(std::io::stderr());
         (BoxMakeWriter::new(writer), Some(guard))

@@ -5,9 +5,9 @@ use milonga_wire::Position;
 
 use super::context::CommandContext;
 use super::log::{SNAPSHOTS_HINT, print_trim};
-use crate::etcd::with_keyspaces;
 use crate::failure::Outcome;
 use crate::output::{notice, printed};
+use crate::serve::front_ends::with_keyspaces;
 use crate::size::parse_size;
 
 #[derive(Debug, clap::Args)]

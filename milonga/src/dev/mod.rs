@@ -4,32 +4,29 @@ mod child;
 mod control;
 mod files;
 mod folder;
+mod front_ends;
 mod plan;
 mod process;
 mod supervisor;
 mod thread;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use milonga_client::{ClusterConfig, Log};
+use milonga_client::Log;
 use milonga_host::Transport;
 use tempfile::TempDir;
-use tokio::task::JoinSet;
 
 pub(crate) use self::child::ClusterChild;
 pub(crate) use self::control::{ControlRequest, ControlVerb, ask, is_stopped};
 
 use self::control::{ControlReply, ControlSocket};
 use self::files::CaretakerOptions;
+use self::front_ends::{FrontendAddresses, FrontendTasks};
 use self::plan::ClusterShape;
 use self::supervisor::DevSupervisor;
-use crate::etcd::{EtcdOptions, EtcdServer};
 use crate::failure::{Failure, Outcome};
-use crate::kafka::{KafkaOptions, KafkaServer};
 use crate::local_path::local_path;
 use crate::output::{line, notice};
-use crate::serve::admin::MetricsRegistry;
 
 /// Options of `milonga dev`.
 #[derive(Debug, clap::Args)]
@@ -53,12 +50,8 @@ pub(crate) struct DevOptions {
     #[arg(long, requires = "restore")]
     #[arg(help_heading = "Starting from a backup")]
     keep_all: bool,
-    /// Also serves the etcd API [at 127.0.0.1:2379].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:2379")]
-    etcd: Option<SocketAddr>,
-    /// Also serves the Kafka protocol [at 127.0.0.1:9092].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:9092")]
-    kafka: Option<SocketAddr>,
+    #[command(flatten)]
+    front_ends: FrontendAddresses,
     /// `None` for the existing cluster, or the default shape.
     #[command(flatten)]
     shape: Option<ClusterShape>,
@@ -93,7 +86,10 @@ impl DevOptions {
             }
         };
         let mut frontends = FrontendTasks::default();
-        match frontends.start(self.etcd, self.kafka, &supervisor).await {
+        match frontends
+            .start(&self.front_ends, &supervisor.cluster_file())
+            .await
+        {
             // The trim that frees the disk needs the servers, and so does the copier of a mirror.
             Err(failure) if supervisor.is_full || is_mirror => report_front_end(&failure),
             started => started?,
@@ -128,65 +124,8 @@ impl DevOptions {
 
 fn report_front_end(failure: &Failure) {
     notice(format_args!(
-        "{failure}; the servers keep running, and `milonga etcd` or `milonga kafka` starts a front end"
+        "{failure}; the servers keep running, and `milonga etcd`, `milonga kafka` or `milonga http` starts a front end"
     ));
-}
-
-/// The front ends for clients of etcd and Kafka, if there are any.
-#[derive(Default)]
-struct FrontendTasks {
-    running: JoinSet<Outcome>,
-    transport: Option<Transport>,
-}
-
-impl FrontendTasks {
-    async fn start(
-        &mut self,
-        etcd: Option<SocketAddr>,
-        kafka: Option<SocketAddr>,
-        supervisor: &DevSupervisor,
-    ) -> Outcome {
-        if etcd.is_none() && kafka.is_none() {
-            return Ok(());
-        }
-        let config = ClusterConfig::load(&supervisor.cluster_file())?;
-        let metrics = MetricsRegistry::install()?;
-        let (log, transport) = config.connect_with_transport()?;
-        self.transport = Some(transport);
-        let host = log.host();
-        host.tasks.spawn(metrics.clone().upkeep(host.clock.clone()));
-        if let Some(address) = etcd {
-            let options = EtcdOptions::new(address);
-            let server = EtcdServer::bind(metrics, &log, &config, options).await?;
-            notice(format_args!("etcd's clients are served at {}", server.url));
-            self.running.spawn(server.run(std::future::pending()));
-        }
-        if let Some(address) = kafka {
-            let options = KafkaOptions::new(address);
-            let server = KafkaServer::bind(&log, &config, options).await?;
-            let address = &server.address;
-            notice(format_args!("Kafka's clients are served at {address}"));
-            self.running.spawn(server.run());
-        }
-        Ok(())
-    }
-
-    /// Waits until a front end fails.
-    async fn ended(&mut self) -> Failure {
-        match self.running.join_next().await {
-            Some(Ok(Err(failure))) => failure,
-            Some(Ok(Ok(())) | Err(_)) => Failure::failed("a front end has ended"),
-            None => std::future::pending().await,
-        }
-    }
-
-    /// Closes their connections, for which draining servers would wait.
-    async fn stop(mut self) {
-        self.running.abort_all();
-        if let Some(transport) = self.transport {
-            transport.close().await;
-        }
-    }
 }
 
 /// Prints the servers and the cluster file, then `ready` once appends work.

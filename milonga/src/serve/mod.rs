@@ -6,6 +6,7 @@ pub(crate) mod admin;
 mod audit;
 mod bounded;
 mod described;
+pub(crate) mod front_ends;
 mod layout;
 mod logunit;
 mod parts;

@@ -34,7 +34,7 @@ const CODE_ENDS: [u16; 15] = [
 const LETTERS: [u8; 4] = [0b0_0011, 0b10_0011, 0b111_0100, 0b1111_1100];
 
 /// A client's connection, whose requests have a valid `:authority` if they are HTTP/2.
-pub(crate) fn with_masked_authority(
+pub(super) fn with_masked_authority(
     stream: impl AsyncRead + AsyncWrite,
 ) -> impl AsyncRead + AsyncWrite + Unpin {
     let (requests, responses) = split(stream);
@@ -176,6 +176,8 @@ fn mask_huffman(value: &mut [u8]) -> Option<()> {
 
 #[cfg(test)]
 mod tests {
+    use milonga_host::Random;
+
     use super::*;
 
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
@@ -190,7 +192,7 @@ mod tests {
         for part in input.chunks(step) {
             received.extend_from_slice(part);
             while let Some(ready) = mask.decode(&mut received).unwrap() {
-                output.extend(ready);
+                output.extend_from_slice(&ready);
             }
         }
         output
@@ -220,6 +222,55 @@ mod tests {
         let large = frame(HEADERS, 4, &vec![0; PAYLOAD_BYTES_MAX + 1]);
         for input in [b"PUT /".to_vec(), [PREFACE, &large[..20]].concat()] {
             assert_eq!(masked(&input, 1), input);
+        }
+    }
+
+    /// Ordinary requests in which a few parts are replaced by random bytes.
+    fn mutated_requests(random: &Random) -> Vec<u8> {
+        let below = |limit: usize| random.below(limit as u64) as usize;
+        // The host `www.example.com` in Huffman's code.
+        let coded = b"\x82\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
+        let mut frames = [
+            frame(HEADERS, 4, coded),
+            frame(0, 0, b"a message"),
+            frame(HEADERS, 4, b"\x40\x0a:authority\x04db-1"),
+            frame(HEADERS, 4 | PADDED.0, b"\x01\x3f\xe1\x1f\x11\x04db-1\0"),
+        ]
+        .concat();
+        for _ in 0..=below(4) {
+            let start = below(frames.len());
+            let end = frames.len().min(start + below(4));
+            let count = if below(4) == 0 { below(8) } else { end - start };
+            frames.splice(start..end, (0..count).map(|_| random.next() as u8));
+        }
+        [PREFACE, &frames].concat()
+    }
+
+    /// The mask allocates nothing itself, so its memory is what it holds back.
+    #[test]
+    fn mutated_requests_are_held_back_by_one_frame_at_most() {
+        let long_message = frame(0, 0, &vec![0; 2 * PAYLOAD_BYTES_MAX]);
+        for seed in 0..5_000 {
+            let random = Random::seeded(seed);
+            let mut input = mutated_requests(&random);
+            let step = 1 + random.below(20) as usize;
+            assert_eq!(
+                masked(&input, step),
+                masked(&input, input.len()),
+                "seed {seed}"
+            );
+
+            input.extend_from_slice(&long_message);
+            let mut received = BytesMut::from(&input[..]);
+            let passed = AuthorityMask::default()
+                .decode(&mut received)
+                .unwrap()
+                .unwrap();
+            assert_eq!(passed.len() + received.len(), input.len(), "seed {seed}");
+            assert!(
+                received.len() < FRAME_HEAD_BYTES + PAYLOAD_BYTES_MAX,
+                "seed {seed}"
+            );
         }
     }
 

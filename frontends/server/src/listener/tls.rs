@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// Concurrent handshakes; above that, the oldest are aborted.
-pub(crate) const HANDSHAKES_MAX: usize = 256;
+pub(super) const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shortest interval between two warnings about refused clients.
 const WARN_EVERY: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 type Accepted = (TlsConnection, SocketAddr);
 
 /// Accepts clients that prove a certificate of the cluster.
-pub(crate) struct TlsListener {
+pub(super) struct TlsListener {
     tcp: TcpListener,
     credentials: Credentials,
     acceptor: TlsAcceptor,
@@ -76,15 +76,15 @@ impl<T: 'static> PendingHandshakes<T> {
 }
 
 /// A client's connection.
-pub(crate) struct TlsConnection {
-    pub(crate) stream: TlsStream<TcpStream>,
-    pub(crate) caller: Arc<Caller>,
+pub(super) struct TlsConnection {
+    pub(super) stream: TlsStream<TcpStream>,
+    pub(super) caller: Arc<Caller>,
     /// The reason why the client's certificate is no longer accepted, once there is one.
-    pub(crate) distrusted: BoxFuture<'static, String>,
+    pub(super) distrusted: BoxFuture<'static, String>,
 }
 
 impl TlsListener {
-    pub(crate) fn new(tcp: TcpListener, credentials: Credentials, clock: Clock) -> Self {
+    pub(super) fn new(tcp: TcpListener, credentials: Credentials, clock: Clock) -> Self {
         Self {
             tcp,
             acceptor: TlsAcceptor::from(Arc::new(credentials.http_config())),
@@ -133,7 +133,7 @@ impl TlsListener {
     }
 
     /// Waits for the next client with a valid certificate.
-    pub(crate) async fn accept(&mut self) -> Accepted {
+    pub(super) async fn accept(&mut self) -> Accepted {
         loop {
             tokio::select! {
                 biased;
@@ -151,7 +151,7 @@ impl TlsListener {
 }
 
 /// Sets `TCP_NODELAY` for small answers, and keepalives to detect dead clients.
-pub(crate) fn prepare(stream: &TcpStream) {
+pub(super) fn prepare(stream: &TcpStream) {
     let set = stream.set_nodelay(true).and_then(|()| {
         sockopt::set_socket_keepalive(stream, true)?;
         sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;

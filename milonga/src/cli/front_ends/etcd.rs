@@ -9,11 +9,11 @@ use milonga_etcd::{EtcdSnapshot, Frontend};
 use milonga_objects::Objects;
 use serde::Serialize;
 
-use super::context::CommandContext;
-use crate::etcd::{EtcdOptions, EtcdServer};
+use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::front_ends::etcd::{EtcdAssembly, EtcdOptions};
 use crate::serve::readiness;
 
 #[derive(Serialize)]
@@ -51,26 +51,27 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
     }
     let (keyspace, min_revision) = (options.keyspace.clone(), options.min_revision);
     let is_new = Objects::new(&log).look_up(&keyspace).await?.is_none();
-    let server = EtcdServer::bind(metrics, &log, &config, options).await?;
+    let assembly = EtcdAssembly::bind(metrics, &log, &config, options).await?;
+    let frontend = assembly.server.frontend();
     if is_new {
         notice(format_args!("created the keyspace `{keyspace}`"));
     }
     let imported = match snapshot {
-        Some(snapshot) => Some(server.frontend.import(snapshot).await),
+        Some(snapshot) => Some(frontend.import(snapshot).await),
         None => None,
     };
     let imported = imported.transpose().map_err(Failure::failed)?;
     if let Some(revision) = min_revision {
-        let raised = server.frontend.raise_revision(revision).await;
+        let raised = frontend.raise_revision(revision).await;
         if raised.map_err(Failure::unavailable)? {
             notice(format_args!("raised the revision to {revision}"));
         }
     }
     let shutdown = crate::serve::catch_signals()?;
-    let _ = started.set(server.frontend.clone());
-    let url = server.url.clone();
+    let _ = started.set(frontend.clone());
+    let url = assembly.server.url();
     let printed = PrintedFrontend {
-        url: &url,
+        url,
         admin,
         imported: imported.map(|imported| imported.revision),
     };
@@ -82,7 +83,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         })
     })?;
     let stop = shutdown.requested(&log.host().tasks).map(drop);
-    server.run(stop).await
+    assembly.run(stop).await
 }
 
 fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {

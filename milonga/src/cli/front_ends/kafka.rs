@@ -2,14 +2,15 @@
 
 use std::sync::{Arc, OnceLock};
 
+use futures_util::FutureExt;
 use milonga_kafka::Frontend;
 use milonga_objects::Objects;
 
-use super::context::CommandContext;
+use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::kafka::{KafkaOptions, KafkaServer};
 use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};
+use crate::serve::front_ends::kafka::KafkaOptions;
 use crate::serve::readiness;
 
 pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outcome {
@@ -43,25 +44,16 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
     }
     let name = options.name.clone();
     let is_new = Objects::new(&log).look_up(&name).await?.is_none();
-    let server = KafkaServer::bind(&log, &config, options).await?;
+    let server = options.bind(&log, &config).await?;
     if is_new {
         notice(format_args!(
             "created the namespace `{name}`, without topics"
         ));
     }
-    let _ = started.set(server.frontend.clone());
-    let address = server.address.clone();
+    let _ = started.set(server.frontend().clone());
+    let address = server.address();
     let text = || format!("Kafka's clients are served at {address}");
-    context
-        .output
-        .one(&printed! { address: &address, admin }, text)?;
-    let frontend = server.frontend.clone();
-    tokio::select! {
-        biased;
-        ended = server.run() => ended,
-        _signal = shutdown.requested(&host.tasks) => {
-            frontend.hand_over().await;
-            Ok(())
-        }
-    }
+    context.output.one(&printed! { address, admin }, text)?;
+    let stop = shutdown.requested(&host.tasks).map(drop);
+    server.run(stop).await.map_err(Failure::failed)
 }

@@ -25,7 +25,7 @@ use crate::cli::input::open;
 use crate::cli::lock::LockFence;
 use crate::cli::object::open_user_object;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::kafka::TOPICS;
+use crate::serve::front_ends::TOPICS;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

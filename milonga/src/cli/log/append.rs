@@ -9,6 +9,7 @@ use milonga_client::{
     AppendError, Log, Position, Producer, RecordOutcome, ResumeError, ResumedInput, SavedAppend,
     control,
 };
+use milonga_frontend_server::entries::check_not_internal;
 use milonga_wire::StreamId;
 use serde::Serialize;
 
@@ -16,7 +17,6 @@ use crate::cli::arguments::StreamArgument;
 use crate::cli::context::CommandContext;
 use crate::cli::input::given_value;
 use crate::cli::lines::{lines_in_log, read_ahead, short_input};
-use crate::entry::check_not_internal;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{counted, notice, progress};
 
@@ -87,7 +87,7 @@ impl AppendArguments {
         }
         crate::output::ignore_closed_stdout();
         let streams: Vec<StreamId> = self.streams.iter().map(|stream| stream.0).collect();
-        check_not_internal(&streams)?;
+        check_not_internal(&streams).map_err(Failure::usage)?;
         let log = context.cluster.connect()?;
         let (lines_done, writer) = match &self.resume {
             None => (0, LineWriter::New(log.producer(&streams))),

@@ -10,14 +10,13 @@ use clap::Subcommand;
 use indicatif::BinaryBytes;
 use milonga_client::control;
 use milonga_client::control::{ClusterProbe, ProbedServer};
+use milonga_frontend_server::entries::{INTERNAL_STREAMS, kind_name};
 use milonga_objects::Objects;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
 
 use super::arguments::{TimeArgument, parse_time};
 use super::context::CommandContext;
-use crate::entry::INTERNAL_STREAMS;
-use crate::entry::kind_name;
 use crate::failure::Outcome;
 use crate::output::{counted, printed};
 

@@ -18,9 +18,9 @@ use milonga_wire::Position;
 use crate::cli::arguments::TimeArgument;
 use crate::cli::context::CommandContext;
 use crate::cli::cursor::is_feed_cursor;
-use crate::etcd::with_keyspaces;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
+use crate::serve::front_ends::with_keyspaces;
 use crate::size::{parse_size, parse_size_with_unit};
 
 /// Lowest needs that the text lists.

@@ -1,56 +1,24 @@
-//! The front end for etcd's clients, on a TCP listener.
+//! Assembles the front end for etcd's clients. Its port has the log's HTTP API and metrics, too.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::time::Duration;
 
-use axum::Json;
-use axum::body::Body;
-use axum::extract::Request;
-use axum::http::Uri;
-use axum::http::{self, StatusCode, Version, header};
-use axum::middleware::{Next, from_fn};
-use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
-use futures_util::future::FutureExt;
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto::Builder;
-use hyper_util::service::TowerToHyperService;
 use milonga_client::{ClusterConfig, Log};
-use milonga_dashboard::is_this_machine;
-use milonga_etcd::{EtcdRoutes, Frontend, FrontendInfo, FrontendLimits};
-use milonga_frontend_server::registry::{FrontEndRow, keep_listed};
-use milonga_host::Clock;
-use milonga_objects::Objects;
-use serde_json::json;
-use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
+use milonga_etcd::{EtcdServer, Frontend, FrontendInfo, FrontendLimits};
+use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_http::log_routes;
 
-use crate::authority_mask::with_masked_authority;
-use crate::client_listener::{ClientListener, EncryptionOptions, serve_while_trusted};
+use super::port::{EncryptionOptions, listen, parse_url};
 use crate::client_thread::ClientThread;
 use crate::failure::{Failure, Outcome};
 use crate::local_path::local_path;
-use crate::log_api::LogApi;
 use crate::serve::admin::MetricsRegistry;
 use crate::size::parse_size;
 
-/// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
-/// stream.
-const STREAMS_MAX: u32 = 1 << 16;
-/// Bytes of a connection's requests that may wait. The HTTP/2 library ends a connection if small
-/// messages that wait would fill half of it with 256 bytes each: clients renew all their leases at
-/// once.
-const WINDOW_BYTES: u32 = 64 << 20;
-/// Time for the requests in flight during a graceful shutdown. Streams over JSON never end by
-/// themselves.
-const DRAIN: Duration = Duration::from_secs(1);
 /// Default keyspace.
 pub(crate) const KEYSPACE: &str = "etcd";
 
@@ -101,17 +69,6 @@ pub(crate) struct EtcdOptions {
     encryption: EncryptionOptions,
 }
 
-/// Accepts a URL that clients can use: one bad entry in the member list fails those that try all
-/// members.
-fn parse_url(text: &str) -> Result<String, &'static str> {
-    let url = text.parse::<Uri>().unwrap_or_default();
-    let is_valid = matches!(url.scheme_str(), Some("http" | "https"))
-        && !matches!(url.host(), None | Some("" | "0.0.0.0" | "[::]"));
-    let expected =
-        "expected a URL at which clients reach this front end, such as https://db-1:2379";
-    is_valid.then(|| text.to_owned()).ok_or(expected)
-}
-
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
     let age = humantime::parse_duration(text).ok();
     let age = age.filter(|age| age.as_secs() >= 10);
@@ -125,18 +82,16 @@ impl EtcdOptions {
     }
 }
 
-/// A front end whose listener is bound.
-pub(crate) struct EtcdServer {
+/// The front end, and the parts that run beside it.
+pub(crate) struct EtcdAssembly {
+    pub(crate) server: EtcdServer,
     log: Log,
     config: ClusterConfig,
     metrics: MetricsRegistry,
-    pub(crate) frontend: Frontend,
     keyspace: String,
-    listener: ClientListener,
-    pub(crate) url: String,
 }
 
-impl EtcdServer {
+impl EtcdAssembly {
     /// `metrics` were installed before the client was made, so they have its own, too.
     pub(crate) async fn bind(
         metrics: MetricsRegistry,
@@ -144,20 +99,12 @@ impl EtcdServer {
         config: &ClusterConfig,
         options: EtcdOptions,
     ) -> Outcome<Self> {
-        let listener =
-            ClientListener::bind(options.listen, options.encryption, log, config).await?;
-        let address = listener.address;
-        let scheme = if listener.is_encrypted() {
-            "https"
-        } else {
-            "http"
-        };
-        let url = options.advertise;
-        let url = url.unwrap_or_else(|| format!("{scheme}://{address}"));
+        let listener = listen(options.listen, options.encryption, log, config).await?;
+        let url = options.advertise.unwrap_or_else(|| listener.url());
         let (_, place) = url.split_once("://").unwrap_or_default();
         let info = FrontendInfo {
             name: format!("milonga-{}", place.trim_end_matches('/')),
-            client_urls: vec![url.clone()],
+            client_urls: vec![url],
             stale_max: options.stale,
             history_max: options.keep_history,
             limits: FrontendLimits {
@@ -165,153 +112,36 @@ impl EtcdServer {
                 operations_max: options.max_txn_ops.into(),
             },
         };
-        let frontend = Frontend::open(log, &options.keyspace, info).await?;
         Ok(Self {
+            server: EtcdServer::open(log, listener, &options.keyspace, info).await?,
             log: log.clone(),
             config: config.clone(),
             metrics,
-            frontend,
             keyspace: options.keyspace,
-            listener,
-            url,
         })
     }
 
     /// Serves clients until `stop`, and then finishes the requests in flight.
     pub(crate) async fn run(self, stop: impl Future<Output = ()>) -> Outcome {
-        let (config, keyspace) = (self.config, self.keyspace.clone());
+        let Self {
+            server,
+            log,
+            config,
+            metrics,
+            keyspace,
+        } = self;
         let mut retention = ClientThread::start("retention", move || {
             let (log, transport) = config.connect_with_transport()?;
             Ok((transport, Frontend::retention(&log, &keyspace).run()))
         })?;
-        let row = FrontEndRow {
-            protocol: "etcd".to_owned(),
-            address: self.url,
-            lag: BTreeMap::new(),
-        };
-        let listed = keep_listed(Objects::new(&self.log), || row.clone());
-        let metrics = self.metrics.clone();
-        let upkeep = metrics.clone().upkeep(self.log.host().clock.clone());
-        let metrics = get(|| async move { metrics.response() });
-        let log_api = LogApi::new(&self.log, self.frontend.request_memory());
-        let others = log_api.routes().route("/metrics", metrics);
-        let routes = self.frontend.routes(others);
-        let stop = async {
-            stop.await;
-            self.frontend.end_waiting_calls();
-        };
-        let served = serve(self.listener, routes, stop, &self.log.host().clock);
+        let upkeep = metrics.clone().upkeep(log.host().clock.clone());
+        let others = log_routes(&log, &RequestMemory::new(&log.host().clock))
+            .route("/metrics", get(|| async move { metrics.response() }));
         tokio::select! {
             biased;
             () = retention.ended() => Err(Failure::failed("the retention thread has ended")),
-            () = self.frontend.removed() => Err(Failure::failed(format!(
-                "the keyspace `{}` was removed, or lost by a forced trim; the next start serves a new one",
-                self.keyspace
-            ))),
-            () = listed => Ok(()),
             () = upkeep => Ok(()),
-            () = served => Ok(()),
+            served = server.run(others, stop) => served.map_err(Failure::failed),
         }
-    }
-}
-
-/// Objects that can write snapshots of etcd's keyspaces, too. Those of Kafka's partitions would
-/// free nothing: only their front end moves or deletes old batches.
-pub(crate) fn with_keyspaces(log: &Log) -> Objects {
-    let objects = Objects::new(log);
-    Frontend::register(&objects);
-    objects
-}
-
-/// Serves every connection. `axum::serve` would allow 200 streams on each.
-///
-/// Connections are not spawned. Hundreds of requests that are answered together would run before a
-/// task that writes the answers, and the client would wait for all of them. The runtime polls its
-/// main future after a few dozen tasks.
-async fn serve(
-    mut listener: ClientListener,
-    mut routes: EtcdRoutes,
-    stop: impl Future<Output = ()>,
-    clock: &Clock,
-) {
-    if !listener.is_encrypted() && listener.address.ip().is_loopback() {
-        routes.others = routes.others.layer(from_fn(refuse_other_names));
-    }
-    let mut server = Builder::new(TokioExecutor::new());
-    // gRPC clients need no date header, which costs 5 % of the time.
-    let mut http2 = server.http2();
-    http2
-        .max_concurrent_streams(STREAMS_MAX)
-        // By default, 21 requests that time out together end the connection, and all its writes.
-        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .auto_date_header(false);
-    let (mut stop, draining) = (pin!(stop), CancellationToken::new());
-    let mut connections = FuturesUnordered::new();
-    loop {
-        let client = tokio::select! {
-            biased;
-            // First, or new clients could starve existing connections.
-            Some(()) = connections.next() => continue,
-            () = &mut stop => break,
-            client = listener.accept() => client,
-        };
-        let caller = client.caller;
-        let routes = routes
-            .clone()
-            .map_request(move |request: http::Request<_>| {
-                let mut request = request.map(Body::new);
-                if let Some(caller) = &caller {
-                    request.extensions_mut().insert(caller.clone());
-                }
-                request
-            });
-        let (server, draining) = (server.clone(), draining.child_token());
-        connections.push(confined(async move {
-            let service = TowerToHyperService::new(routes);
-            let stream = TokioIo::new(with_masked_authority(client.stream));
-            let serving = async {
-                let mut connection = pin!(server.serve_connection(stream, service));
-                if let Some(ended) = draining.run_until_cancelled(&mut connection).await {
-                    return ended;
-                }
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            };
-            serve_while_trusted(client.distrusted, client.address, serving).await;
-        }));
-    }
-    drop(listener);
-    draining.cancel();
-    let _ = clock.within(DRAIN, connections.count()).await;
-}
-
-/// Confines a panic, which has been reported, to one connection.
-async fn confined(serving: impl Future<Output = ()>) {
-    let _ = AssertUnwindSafe(serving).catch_unwind().await;
-}
-
-/// Refuses other names for this machine: a website could let its own resolve to it, and read
-/// through the user's browser. Browsers use plain HTTP/1.1; etcd clients send odd names with
-/// HTTP/2.
-async fn refuse_other_names(request: Request, next: Next) -> Response {
-    let host = request.headers().get(header::HOST);
-    let host = host.and_then(|host| host.to_str().ok());
-    if request.version() == Version::HTTP_2 || host.is_none_or(is_this_machine) {
-        return next.run(request).await;
-    }
-    let why = "expected `localhost` or an address as the host; let a proxy send that, or listen with --tls";
-    (StatusCode::FORBIDDEN, Json(json!({"error": why}))).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// All connections are served by one future, which the panic would end.
-    #[test]
-    fn a_panic_in_one_connection_ends_no_other() {
-        let ended = confined(async { panic!("in a handler") }).now_or_never();
-        assert!(ended.is_some());
     }
 }
