@@ -11,6 +11,33 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Features
+//!
+//! Each front end is a feature, and all are on by default:
+//!
+//! - `etcd` adds `milonga etcd` and `dev --etcd`. It includes `http`, which is served on its port.
+//! - `kafka` adds `milonga kafka`, `dev --kafka`, and the step `send` of `kv txn`. Without it,
+//!   commands such as `object remove` refuse a log that has topics.
+//! - `http` adds `milonga http` and `dev --http`.
+//!
+//! [`DevCluster`] needs none of them. Tests that only start a cluster build faster without the
+//! front ends and their libraries for gRPC and compression:
+//!
+//! ```toml
+//! [dev-dependencies]
+//! milonga = { version = "0.2", default-features = false }
+//! ```
+
+#![cfg_attr(
+    not(all(feature = "etcd", feature = "kafka")),
+    allow(
+        dead_code,
+        unused_imports,
+        unused_variables,
+        reason = "the build with all front ends finds what none of them uses"
+    )
+)]
 
 pub mod cli;
 mod client_thread;

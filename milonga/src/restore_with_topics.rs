@@ -6,12 +6,12 @@ use milonga_admin::Observer;
 use milonga_admin::restore::PendingRestore;
 use milonga_client::Log;
 use milonga_client::control::Genesis;
-use milonga_kafka::namespace_admin;
-use milonga_objects::{Objects, OpenError};
+use milonga_objects::Objects;
 use milonga_wire::DecidedLayout;
 
 use crate::failure::Outcome;
 use crate::output::notice;
+use crate::serve::front_ends::topics::namespace_admin;
 
 /// Runs `pending`, and prints its notices. Returns `None` if an earlier run had copied all records.
 pub(crate) async fn restore_with_topics(
@@ -46,7 +46,7 @@ pub(crate) async fn restore_with_topics(
 
 /// Removes the age limits of Kafka's topics. A repeated restore skips the namespaces that are in
 /// use: their limits may have been set since, on purpose.
-async fn keep_old_records(objects: &Objects, is_repeated: bool) -> Result<(), OpenError> {
+async fn keep_old_records(objects: &Objects, is_repeated: bool) -> Outcome {
     let mut served = vec![];
     if is_repeated {
         served = namespace_admin::served_namespaces(objects).await?;
@@ -56,5 +56,6 @@ async fn keep_old_records(objects: &Objects, is_repeated: bool) -> Result<(), Op
             "the Kafka namespace `{name}` is in use; its topics keep their `retention.ms`"
         ));
     }
-    namespace_admin::keep_old_records(objects, &served).await
+    namespace_admin::keep_old_records(objects, &served).await?;
+    Ok(())
 }

@@ -933,8 +933,8 @@ fn can_fail(rule: fn(&File) -> Vec<String>, path: &str, breaks: &str, keeps: &st
     assert_eq!(rule(&File::new(path, keeps)), Vec::<String>::new());
 }
 
-/// Features of each library, as `cargo tree` lists them for a selection of packages.
-fn features(selected: &[&str]) -> BTreeMap<String, String> {
+/// A line for each package that is built for a selection, with its features.
+fn cargo_tree(selected: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or("cargo".into());
     let output = Command::new(cargo)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
@@ -944,7 +944,12 @@ fn features(selected: &[&str]) -> BTreeMap<String, String> {
         .output()
         .expect("cargo runs this test, so it is there");
     assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8(output.stdout).expect("names are text");
+    String::from_utf8(output.stdout).expect("names are text")
+}
+
+/// Features of each library, as `cargo tree` lists them for a selection of packages.
+fn features(selected: &[&str]) -> BTreeMap<String, String> {
+    let text = cargo_tree(selected);
     let lines = text.lines().filter(|line| !line.contains("(/"));
     let listed = lines.filter_map(|line| {
         let mut words = line.split(' ').filter(|word| !word.starts_with('('));
@@ -989,6 +994,25 @@ fn libraries_have_the_same_features_whatever_is_selected() {
         }
     }
     assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// A user's tests start a `DevCluster` without compiling the front ends.
+#[test]
+fn the_front_ends_are_built_only_with_their_features() {
+    let selected = ["--package", "milonga", "--edges", "normal,build"];
+    let with = cargo_tree(&selected);
+    let without = cargo_tree(&[&selected[..], &["--no-default-features"]].concat());
+    for name in [
+        "milonga-etcd",
+        "milonga-http",
+        "milonga-kafka",
+        "prost",
+        "ruzstd",
+        "tonic",
+    ] {
+        let is_in = |tree: &str| tree.lines().any(|it| it.split(' ').next() == Some(name));
+        assert!(is_in(&with) && !is_in(&without), "{name}");
+    }
 }
 
 macro_rules! rule {

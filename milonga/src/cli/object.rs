@@ -3,7 +3,6 @@
 use clap::Subcommand;
 use milonga_client::Position;
 use milonga_frontend_server::registry;
-use milonga_kafka::namespace_admin;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::lock::LockState;
@@ -14,6 +13,7 @@ use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
+use crate::serve::front_ends::topics::namespace_admin;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ObjectCommand {

@@ -20,6 +20,7 @@ use crate::cli::context::CommandContext;
 use crate::cli::cursor::is_feed_cursor;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
+use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::front_ends::with_keyspaces;
 use crate::size::{parse_size, parse_size_with_unit};
 
@@ -129,7 +130,7 @@ fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
 /// trimmed.
 fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
     let objects = with_keyspaces(&context.cluster.connect()?.with_reserve());
-    milonga_kafka::namespace_admin::register(&objects);
+    namespace_admin::register(&objects);
     Ok(objects)
 }
 
@@ -164,7 +165,7 @@ pub(super) async fn trim_by_force(
     if with_snapshots {
         // Before any record is deleted.
         objects.log().check_trim(to).await?;
-        let shortened = milonga_kafka::namespace_admin::delete_records_below(&objects, to);
+        let shortened = namespace_admin::delete_records_below(&objects, to);
         for (name, start) in Box::pin(shortened).await? {
             notice(format_args!(
                 "partition {name} begins at offset {start} now"

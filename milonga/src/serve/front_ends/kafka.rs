@@ -9,8 +9,8 @@ use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::quota::ByteQuota;
 use milonga_kafka::{ChargeClient, FrontendOptions, KafkaServer, StartError};
 
-use super::TOPICS;
 use super::port::{EncryptionOptions, listen};
+use super::topics::TOPICS;
 use crate::failure::{Failure, Outcome};
 
 /// Options of `milonga kafka`, and of `milonga dev --kafka`.

@@ -11,12 +11,11 @@ pub(crate) mod kafka;
 #[cfg(all(feature = "etcd", feature = "kafka"))]
 mod key_feed;
 mod port;
+#[cfg_attr(not(feature = "kafka"), path = "without_topics.rs")]
+pub(crate) mod topics;
 
 use milonga_client::Log;
 use milonga_objects::Objects;
-
-/// Default namespace of topics.
-pub(crate) const TOPICS: &str = "kafka";
 
 /// Objects that can write snapshots of etcd's keyspaces, too. Those of Kafka's partitions would
 /// free nothing: only their front end moves or deletes old batches.
