@@ -8,7 +8,7 @@ use std::time::Duration;
 use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
 use milonga_client::{Log, Position, Unavailable, control};
 use milonga_objects::{Objects, RetentionPolicy};
-use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, ServerState, Spread};
+use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode};
 use serde::Serialize;
 
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
@@ -65,6 +65,8 @@ pub struct ClusterStatus {
     pub replicas: Option<u16>,
     /// Units that a chain needs to acknowledge appends.
     pub min_replicas: Option<u16>,
+    /// Order in which clients write new records to the units of a chain.
+    pub writes: Option<WriteMode>,
     /// The regions and zones that each chain must cover, if more than one.
     pub spread: Option<String>,
     /// The cluster copies another one, and takes no appends.
@@ -229,6 +231,7 @@ impl ClusterStatus {
             trimmed: probe.trimmed().map(|trimmed| trimmed.0),
             replicas: Some(layout.settings.replicas),
             min_replicas: Some(layout.settings.needed()),
+            writes: Some(layout.writes()),
             spread: Some(layout.settings.spread)
                 .filter(|rule| *rule != Spread::default())
                 .map(|rule| rule.to_string()),

@@ -50,6 +50,8 @@ mod output;
 mod restore_with_topics;
 mod serve;
 mod size;
+mod write_mode;
 
 pub use dev::{DevBuilder, DevCluster};
 pub use failure::{Failure, FailureKind};
+pub use milonga_wire::WriteMode;

@@ -40,3 +40,4 @@ mod support;
 mod upgrade;
 mod verify;
 mod watching;
+mod write_modes;

@@ -27,7 +27,7 @@ const SHAPE: [&str; 11] = [
     "1",
     "--spares",
     "0",
-    "--chain-writes",
+    "--writes=chain",
 ];
 
 fn other_build() -> String {

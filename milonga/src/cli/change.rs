@@ -59,7 +59,7 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
     },
     /// Changes a setting, the sequencer or the layout servers.
     #[command(after_help = "Settings:
-  writes=chain|parallel         Clients write to a chain from head to tail, or to all its units at once
+  writes=chain|parallel         Clients write head to tail, or to all units of a chain at once
   replicas=N                    Log units that each chain should have
   min-replicas=N                Copies that a record needs before it is acknowledged
   stripe-width=N                Consecutive positions that go to one chain

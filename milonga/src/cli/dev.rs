@@ -14,6 +14,7 @@ use crate::output::printed;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   milonga dev --dir /tmp/m
+  milonga dev --writes chain
   milonga dev --chains 1 --replicas 2 --layout-servers 1
   milonga dev restart unit-2")]
 pub(super) struct DevArguments {

@@ -142,7 +142,7 @@ fn deadline(text: &str) -> Result<Duration, String> {
 enum Command {
     /// Runs a local cluster for development.
     Dev(dev::DevArguments),
-    /// Demonstrates failover and recovery on a local cluster.
+    /// Shows on a local cluster how the log survives writers and servers that die.
     Demo(demo::DemoArguments),
     /// Runs a layout server, which votes on the membership of the cluster.
     Layout(servers::ServerArguments<servers::LayoutFlags>),

@@ -79,13 +79,14 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
     }
     let spread = status.spread.as_ref();
     line(&format!(
-        "health {}   term {}   end {}   watermark {}   trimmed {}   min-replicas {}{}",
+        "health {}   term {}   end {}   watermark {}   trimmed {}   min-replicas {}   writes {}{}",
         status.health,
         or_dash(status.term),
         or_dash(status.end),
         or_dash(status.watermark),
         or_dash(status.trimmed),
         or_dash(status.min_replicas),
+        or_dash(status.writes),
         spread.map_or(String::new(), |rule| format!("   spread {rule}"))
     ))?;
     if status.mirror {

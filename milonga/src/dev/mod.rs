@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use milonga_client::Log;
 use milonga_host::Transport;
+use milonga_wire::WriteMode;
 use tempfile::TempDir;
 
 pub(crate) use self::child::ClusterChild;
@@ -27,10 +28,15 @@ use self::supervisor::DevSupervisor;
 use crate::failure::{Failure, Outcome};
 use crate::local_path::local_path;
 use crate::output::{line, notice};
+use crate::write_mode::write_mode;
 
 /// Options of `milonga dev`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevOptions {
+    /// Order in which clients write to the units of a chain. An existing cluster is switched to it
+    /// [default: parallel for a new cluster; an existing one keeps its mode].
+    #[arg(long, value_name = "MODE", value_parser = write_mode())]
+    writes: Option<WriteMode>,
     /// First port of a new cluster [default: free ports, chosen once].
     #[arg(long, value_name = "PORT")]
     port_base: Option<u16>,
@@ -63,9 +69,15 @@ impl DevOptions {
     /// Runs the cluster in `dir` until a signal ends it.
     pub(crate) async fn run_until_signal(self, dir: &Path) -> Outcome {
         let shutdown = crate::serve::catch_signals()?;
-        let mut supervisor =
-            DevSupervisor::open(dir, self.in_process, self.shape, self.port_base, self.care)
-                .await?;
+        let mut supervisor = DevSupervisor::open(
+            dir,
+            self.in_process,
+            self.shape,
+            self.port_base,
+            self.care,
+            self.writes,
+        )
+        .await?;
         if let Some(backup) = &self.restore {
             supervisor.restore(backup, self.to, self.keep_all)?;
         }
@@ -133,6 +145,9 @@ fn print_servers(supervisor: &DevSupervisor) -> Outcome {
     for listed in supervisor.listed() {
         notice(listed);
     }
+    if let Some(writes) = supervisor.switched_to {
+        notice(format_args!("switched the cluster to {writes} writes"));
+    }
     notice(format_args!(
         "use it with:  export MILONGA_CLUSTER={}",
         supervisor.cluster_file().display()
@@ -182,6 +197,7 @@ pub struct DevCluster {
 pub struct DevBuilder {
     shape: ClusterShape,
     dir: Option<PathBuf>,
+    writes: Option<WriteMode>,
 }
 
 impl DevCluster {
@@ -206,6 +222,7 @@ impl DevCluster {
                 ..ClusterShape::default()
             },
             dir: None,
+            writes: None,
         }
     }
 
@@ -292,6 +309,14 @@ impl DevBuilder {
         self
     }
 
+    /// Selects how clients write to a chain: head to tail, or to all units at once, which is the
+    /// default. A cluster that exists in [`Self::dir`] is switched to this mode.
+    #[must_use]
+    pub fn writes(mut self, mode: WriteMode) -> Self {
+        self.writes = Some(mode);
+        self
+    }
+
     /// Keeps the cluster in `dir`, for a later start.
     #[must_use]
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Self {
@@ -314,6 +339,7 @@ impl DevBuilder {
             Some(self.shape),
             None,
             CaretakerOptions::default(),
+            self.writes,
         )
         .await?;
         let (log, transport) = supervisor.start().await?;

@@ -22,6 +22,7 @@ use super::folder::{plan_file, write_file};
 use crate::failure::{Failure, Outcome};
 use crate::output::counted;
 use crate::serve::ServerRole;
+use crate::write_mode::DEFAULT_WRITES;
 
 /// Range of default ports, below the system's ephemeral ports, so that no other program takes the
 /// port of a server while it is down.
@@ -58,10 +59,6 @@ pub(crate) struct ClusterShape {
     /// Consecutive positions that go to one chain.
     #[arg(long, value_name = "N", default_value_t = Self::default().stripe_width)]
     pub(crate) stripe_width: u32,
-    /// Uses chain writes, so that earlier versions can take part.
-    #[arg(long)]
-    #[serde(default)]
-    pub(crate) chain_writes: bool,
 }
 
 fn parse_quorum(text: &str) -> Result<u16, String> {
@@ -80,7 +77,6 @@ impl Default for ClusterShape {
             standbys: 1,
             spares: 1,
             stripe_width: 256,
-            chain_writes: false,
         }
     }
 }
@@ -108,6 +104,8 @@ pub(crate) struct DevPlan {
     format: u32,
     pub(crate) shape: ClusterShape,
     pub(crate) servers: Vec<PlannedServer>,
+    /// Write mode of the first layout. Only the cluster knows the present one.
+    pub(crate) first_writes: WriteMode,
     /// The first layout has been decided.
     pub(crate) initialised: bool,
 }
@@ -195,6 +193,7 @@ impl DevPlan {
             format: FOLDER_FORMAT,
             shape,
             servers: servers.collect(),
+            first_writes: DEFAULT_WRITES,
             initialised: false,
         })
     }
@@ -264,11 +263,7 @@ impl DevPlan {
             chains: chains.map(<[Address]>::to_vec).collect(),
             spares,
             stripe_width: self.shape.stripe_width,
-            writes: if self.shape.chain_writes {
-                WriteMode::Chain
-            } else {
-                WriteMode::Parallel
-            },
+            writes: self.first_writes,
             spread: Spread::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! Reports of benchmarks. Scripts rely on their JSON keys.
 
+use milonga_wire::WriteMode;
 use serde::Serialize;
 
 use crate::meter::RoundSample;
@@ -34,6 +35,9 @@ pub struct BenchReport {
     pub(crate) chains: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replicas: Option<usize>,
+    /// Write mode of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) writes: Option<WriteMode>,
     /// Time of each fsync.
     pub(crate) fsync: &'static str,
     pub(crate) size: u32,

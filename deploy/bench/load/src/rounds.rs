@@ -95,6 +95,7 @@ pub(crate) async fn combine(
     let mut report = BenchReport {
         chains: Some(open.chains.len()),
         replicas: Some(open.chains[0].units.len()),
+        writes: Some(decided.layout.writes()),
         concurrency: 1,
         rounds: rounds.collect(),
         ..BenchReport::of(&all)

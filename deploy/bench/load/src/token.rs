@@ -38,6 +38,7 @@ pub async fn token(logs: &[Log], args: &TokenArgs) -> Outcome<BenchReport> {
         bench: "token",
         chains: None, // No log unit takes part.
         replicas: None,
+        writes: None,
         ..report
     })
 }

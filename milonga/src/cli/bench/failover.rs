@@ -5,7 +5,7 @@
 //! ───┼──── detect ──────────┼────── seal ────────┼── decide ──┼─── bootstrap ──┼──────────────────┼──▶
 //!    └───────────────────────────── total: the longest of all clients ─────────────────────────────┘
 //! ```
-//! Each round has its own cluster in a temporary folder: `milonga dev` with its defaults. At the
+//! Each round has its own cluster in a temporary folder: `milonga dev` of the usual size. At the
 //! end it reads the log and checks that every acknowledged record is at its position, and that no
 //! record is there twice.
 
@@ -18,11 +18,13 @@ use bytes::Bytes;
 use milonga_client::control::{self, ChangeTimings};
 use milonga_client::{AppendError, Log, Position, Span};
 use milonga_host::{Clock, Moment, Random, join_all};
+use milonga_wire::WriteMode;
 use serde::Serialize;
 
 use crate::dev::ClusterChild;
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
+use crate::write_mode::{DEFAULT_WRITES, write_mode};
 
 /// Minimum time that clients continue after the kill.
 const AFTER: Duration = Duration::from_secs(2);
@@ -59,6 +61,9 @@ pub(crate) struct FailoverArgs {
     /// Record size in bytes, at least 16.
     #[arg(long, value_name = "B", default_value_t = 128, value_parser = clap::value_parser!(u32).range(16..=65_536))]
     pub(crate) size: u32,
+    /// Order in which clients write to the units of a chain.
+    #[arg(long, value_name = "MODE", value_parser = write_mode(), default_value_t = DEFAULT_WRITES)]
+    pub(crate) writes: WriteMode,
 }
 
 /// Phases of a stall in milliseconds.
@@ -96,6 +101,7 @@ pub(crate) struct FailoverReport {
     total_p99_ms: f64,
     clients: u32,
     size: u32,
+    writes: WriteMode,
     kills: Vec<KillRound>,
 }
 
@@ -157,6 +163,7 @@ pub(crate) async fn failover(args: &FailoverArgs) -> Outcome<FailoverReport> {
         total_p99_ms: at(99),
         clients: args.clients,
         size: args.size,
+        writes: args.writes,
         kills,
     })
 }
@@ -179,7 +186,7 @@ async fn round(
 ) -> Outcome<KillRound> {
     let own = tempfile::tempdir()
         .map_err(|why| Failure::failed(format!("no temporary directory: {why}")))?;
-    let cluster = ClusterChild::start(&own.path().join("cluster"))?;
+    let cluster = ClusterChild::start(&own.path().join("cluster"), args.writes)?;
     let logs: Vec<Log> = (0..args.clients)
         .map(|_| cluster.connect())
         .collect::<Outcome<_>>()?;
