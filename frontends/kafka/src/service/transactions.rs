@@ -60,7 +60,7 @@ pub(crate) struct Transactions {
     groups: Arc<Groups>,
     /// Transactions that have not ended, with the positions at which they began, and when that was
     /// first seen here.
-    open_transactions: Mutex<BTreeMap<String, (Option<Position>, Moment)>>,
+    open_since: Mutex<BTreeMap<String, (Option<Position>, Moment)>>,
 }
 
 impl Transactions {
@@ -77,7 +77,7 @@ impl Transactions {
             membership,
             partitions,
             groups,
-            open_transactions: Mutex::default(),
+            open_since: Mutex::default(),
         }
     }
 
@@ -445,7 +445,7 @@ impl Transactions {
                     .collect()
             });
         let due: Vec<_> = {
-            let mut seen = self.open_transactions.lock();
+            let mut seen = self.open_since.lock();
             seen.retain(|id, _| open.iter().any(|(open, _)| open == id));
             let is_due = |(id, entry): &(String, ProducerTransaction)| {
                 let since = seen.entry(id.clone()).or_insert((entry.began, now));
