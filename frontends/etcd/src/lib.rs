@@ -10,13 +10,11 @@
 
 mod listener;
 mod protocol;
-mod request_memory;
 mod service;
 mod state;
 
 pub use listener::{EtcdServer, KeyspaceRemoved};
 pub use protocol::bolt::BoltError;
-pub use request_memory::{BodyError, MemoryShare, RequestMemory};
 pub use service::change_feed::{EtcdChange, KeyChanges, KeyChangesError};
 pub use service::config::{FrontendInfo, FrontendLimits};
 pub use service::frontend::Frontend;

@@ -2,7 +2,7 @@
 //!
 //! The messages are generated from `proto/etcd.proto`. Nothing here knows the keyspace or the log.
 //!
-//! - ETCD-14 Decoding takes memory in proportion to the input, plus a fixed amount: items are
+//! - ETCD-13 Decoding takes memory in proportion to the input, plus a fixed amount: items are
 //!   counted before they are decoded.
 
 pub(crate) mod bolt;

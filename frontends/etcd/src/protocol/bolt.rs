@@ -241,7 +241,7 @@ impl<'a> BoltReader<'a> {
     }
 
     /// Visits the pairs of the bucket `name` in order. There are none if there is no such bucket.
-    /// Together they are no larger than the file (ETCD-14).
+    /// Together they are no larger than the file (ETCD-13).
     pub(crate) fn visit(
         &self,
         name: &str,
@@ -408,7 +408,7 @@ mod tests {
         }
     }
 
-    /// ETCD-14.
+    /// ETCD-13.
     #[test]
     fn the_pairs_of_a_page_are_no_larger_than_the_page() {
         let mut page = leaf(3, &[(vec![1], vec![]), (vec![2], vec![0; 3_000])], 0);

@@ -11,7 +11,7 @@ use super::error::EtcdError;
 const VALUES_PER_ITEM: usize = 32;
 
 /// Decodes a sequence of requests, unless it has more values than any transaction with `items_max`
-/// conditions and operations needs (ETCD-14).
+/// conditions and operations needs (ETCD-13).
 pub(crate) fn decode<M: DeserializeOwned>(body: &[u8], items_max: usize) -> Result<Vec<M>, Status> {
     let values_max = items_max.saturating_mul(VALUES_PER_ITEM);
     if body.len() > values_max && count_values(body) > values_max {
@@ -82,7 +82,7 @@ mod tests {
         decode(text.as_bytes(), 9).unwrap().remove(0)
     }
 
-    /// ETCD-14.
+    /// ETCD-13.
     #[test]
     fn values_are_counted_outside_of_strings_before_they_are_decoded() {
         let is_read = |count| {

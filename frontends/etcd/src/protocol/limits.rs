@@ -1,4 +1,4 @@
-//! Limits of a request (ETCD-14).
+//! Limits of a request (ETCD-13).
 
 /// Largest request, as in etcd.
 pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;

@@ -1,7 +1,7 @@
 //! Requests in protobuf. Pure.
 //!
 //! A decoded operation is much larger than its encoding can be, so the operations of a transaction
-//! are counted first (ETCD-14). No other request has such a list: the generator checks that.
+//! are counted first (ETCD-13). No other request has such a list: the generator checks that.
 
 use std::any::TypeId;
 
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use crate::protocol::{Compare, Operation, RequestOp};
 
-    /// ETCD-14.
+    /// ETCD-13.
     #[test]
     fn items_are_counted_in_all_lists_and_levels_before_they_are_decoded() {
         let mut txn = TxnRequest {

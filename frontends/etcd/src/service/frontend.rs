@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Router;
 use milonga_client::Log;
+use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_host::{Host, Moment};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError};
@@ -24,7 +25,6 @@ use super::routes::{CallContext, EtcdRoutes, Methods};
 use super::snapshots::Snapshots;
 use super::watch::serve_watches;
 use crate::protocol::limits::DecodeLimits;
-use crate::request_memory::RequestMemory;
 use crate::state::keyspace::Keyspace;
 use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 

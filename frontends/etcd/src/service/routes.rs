@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use futures_util::stream::{Stream, StreamExt, iter};
 use metrics::Histogram;
+use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
 use milonga_host::{BoxFuture, Clock, Moment};
 use milonga_wire::{Caller, Role};
 use prost::Message;
@@ -36,7 +37,6 @@ use crate::protocol::error::EtcdError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
-use crate::request_memory::{BodyError, MemoryShare, RequestMemory};
 
 /// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
 /// is cut off.
@@ -433,6 +433,7 @@ mod tests {
     use std::time::Duration;
 
     use axum::body::{BodyDataStream, Bytes, to_bytes};
+    use milonga_frontend_server::request_memory::BYTES_MAX;
     use miniature::{Cluster, Fault};
     use serde_json::Value;
 
@@ -615,12 +616,16 @@ mod tests {
         }
     }
 
-    /// ETCD-13. Regression: large puts filled the memory while they waited for the log.
+    /// BODY-1. Regression: large puts filled the memory while they waited for the log.
     #[tokio::test(start_paused = true)]
     async fn a_large_put_holds_its_memory_until_it_is_answered() {
         let cluster = Cluster::new(1, 1, 8, 1);
         let front = frontend(&cluster).await;
-        let _others = front.request_memory().fill(50_000);
+        let mut others = MemoryShare::default();
+        front
+            .request_memory()
+            .grow(&mut others, BYTES_MAX - 50_000)
+            .unwrap();
         let json = async |letters: usize| {
             let put = json!({"key": "YQ==", "value": "A".repeat(letters)});
             answer(&front, Request::post("/v3/kv/put"), put).await["error"].take()

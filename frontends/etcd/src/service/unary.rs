@@ -15,6 +15,7 @@ use flate2::bufread::GzDecoder;
 use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::StreamBody;
+use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
 use prost::Message;
 use tonic::Status;
 
@@ -22,7 +23,6 @@ use crate::protocol::error::EtcdError;
 use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
 use crate::protocol::protobuf;
-use crate::request_memory::{BodyError, MemoryShare, RequestMemory};
 
 const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");

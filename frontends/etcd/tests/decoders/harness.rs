@@ -1,4 +1,4 @@
-//! Feeds any bytes to the decoders of the etcd front end, and checks their memory (ETCD-14).
+//! Feeds any bytes to the decoders of the etcd front end, and checks their memory (ETCD-13).
 //!
 //! Requests go through the public routes, so that tonic and the handlers see them, too. libFuzzer's
 //! target in `tests/fuzz` includes this file.
@@ -151,7 +151,7 @@ impl Harness {
         });
         assert!(
             memory.bytes_max <= decoder.memory_max(input.len()) as u64,
-            "ETCD-14: {decoder:?} of {path} took {} bytes for {}",
+            "ETCD-13: {decoder:?} of {path} took {} bytes for {}",
             memory.bytes_max,
             input.len()
         );

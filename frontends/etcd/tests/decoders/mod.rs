@@ -1,4 +1,4 @@
-//! ETCD-14: no input makes a decoder panic, or take memory out of proportion.
+//! ETCD-13: no input makes a decoder panic, or take memory out of proportion.
 //!
 //! `MILONGA_DECODER_INPUTS` sets the number of damaged inputs for each decoder.
 

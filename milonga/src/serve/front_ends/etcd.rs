@@ -9,7 +9,6 @@ use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
 use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdServer, Frontend, FrontendInfo, FrontendLimits};
-use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_http::log_routes;
 
 use super::port::{EncryptionOptions, listen, parse_url};
@@ -135,7 +134,7 @@ impl EtcdAssembly {
             Ok((transport, Frontend::retention(&log, &keyspace).run()))
         })?;
         let upkeep = metrics.clone().upkeep(log.host().clock.clone());
-        let others = log_routes(&log, &RequestMemory::new(&log.host().clock))
+        let others = log_routes(&log, server.frontend().request_memory())
             .route("/metrics", get(|| async move { metrics.response() }));
         tokio::select! {
             biased;
