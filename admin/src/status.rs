@@ -8,7 +8,9 @@ use std::time::Duration;
 use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
 use milonga_client::{Log, Position, Unavailable, control};
 use milonga_objects::{Objects, RetentionPolicy};
-use milonga_wire::{Chain, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode};
+use milonga_wire::{
+    Address, Chain, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
+};
 use serde::Serialize;
 
 pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
@@ -172,7 +174,10 @@ impl ClusterStatus {
         let decided = match log.newest_layout().await {
             Ok(decided) => decided,
             Err(Unavailable::Deadline(_, last)) => {
-                return Ok(Self::unreadable(last));
+                return Ok(match control::moved_layout_servers(log).await {
+                    Some(addresses) => Self::moved(&addresses),
+                    None => Self::unreadable(last),
+                });
             }
             Err(error) => return Err(error),
         };
@@ -283,16 +288,28 @@ impl ClusterStatus {
 
     /// The status without a readable layout.
     pub fn unreadable(why: String) -> Self {
-        let (text, fix) = match why.strip_prefix("the layout servers answer at") {
-            Some(at) => (
-                format!("answer at{at}"),
-                "update `layout` in the configuration of servers and in the cluster files of clients",
+        Self::without_layout(
+            format!("are too few: {why}"),
+            "start a majority of the layout servers; compare `layout` and `ca` in the cluster file with theirs; if most of their directories are lost, see `milonga cluster backup --help`",
+        )
+    }
+
+    /// The status while the layout servers answer at `addresses` that the layout does not list.
+    fn moved(addresses: &[Address]) -> Self {
+        let at = addresses
+            .iter()
+            .map(Address::as_str)
+            .collect::<Vec<_>>()
+            .join(" ");
+        Self::without_layout(
+            format!(
+                "answer at {at}, but the layout lists other addresses; if servers were moved, run `milonga cluster relocate {at} …` with the new address of each server"
             ),
-            None => (
-                format!("are too few: {why}"),
-                "start a majority of the layout servers; compare `layout` and `ca` in the cluster file with theirs; if most of their directories are lost, see `milonga cluster backup --help`",
-            ),
-        };
+            "update `layout` in the configuration of servers and in the cluster files of clients",
+        )
+    }
+
+    fn without_layout(text: String, fix: &str) -> Self {
         Self {
             health: ClusterHealth::Unavailable,
             issues: vec![issue("no-majority", "the layout servers", text, fix)],

@@ -37,7 +37,7 @@ pub use copy::repair::{RepairError, RepairResult, repair};
 pub use copy::reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};
 pub use copy::sole_copies::{ReappendError, find_sole_copies, reappend_records};
 pub use health::appendable::{AppendObstacle, check_appendable};
-pub use health::describe::{describe, is_empty, listed_servers, metrics};
+pub use health::describe::{describe, is_empty, listed_servers, metrics, moved_layout_servers};
 pub use health::probe::{ClusterProbe, ProbedServer, probe_all};
 pub use health::readiness::{NotReady, check_standby_ready, check_unit_ready};
 pub use health::slow_units::replace_slow_units;

@@ -11,6 +11,7 @@ use milonga_wire::{
 };
 
 use crate::cluster::calls::ServerFailure;
+use crate::cluster::layouts::LayoutsError;
 use crate::log::Log;
 
 /// Timeout of a description, before the server is taken for down or its failure is confirmed.
@@ -92,6 +93,15 @@ pub(crate) async fn describe_writable(
     };
     let probed = log.calls.unit(&unit, term, UnitRequest::Probe).await;
     probed.is_ok().then_some(description)
+}
+
+/// The configured addresses at which layout servers answer although the layout lists others, if
+/// that made the last [`Log::newest_layout`] fail.
+pub async fn moved_layout_servers(log: &Log) -> Option<Vec<Address>> {
+    match log.shared.layouts.last_error().await? {
+        LayoutsError::Relocated(addresses) => Some(addresses),
+        _ => None,
+    }
 }
 
 /// True if a unit holds no entries. It may be sealed all the same, for a term that never came.
