@@ -255,7 +255,7 @@ async fn units_chains_and_spares_come_and_go_while_appends_go_on() {
             .layout
             .origin
             .change
-            .contains("1 chains instead of 2")
+            .contains("1 chain instead of 2")
     );
 
     done(&log, ChangeRequest::AddSpare { unit: new(4) }).await;

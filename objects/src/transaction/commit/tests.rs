@@ -124,6 +124,7 @@ async fn read_only_transactions_append_nothing_and_write_only_ones_replay_nothin
     writes.put(&other, "k", "2");
     let position = objects.append(writes).await.unwrap();
     assert_eq!(cluster.seen("q", "end") + cluster.seen("u", "read"), 0);
+    assert_eq!(cluster.seen("q", "tail"), 0);
 
     let read = objects.transact(|txn| {
         Ok::<_, PlayError>((txn.get(&one, b"k")?, txn.get_versioned(&other, b"k")?))

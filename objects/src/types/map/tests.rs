@@ -144,6 +144,7 @@ async fn a_conditional_delete_removes_only_what_was_expected() {
     assert_eq!(right, CasResult::Done(Position(2)));
     // Nothing lay between the state here and the updates, so nothing was asked or read.
     assert_eq!(cluster.seen("q", "end") + cluster.seen("u", "read"), 0);
+    assert_eq!(cluster.seen("q", "tail"), 0);
     assert_eq!(map.get(b"").await.unwrap(), None);
 }
 
@@ -160,12 +161,14 @@ async fn a_conditional_update_after_records_of_others_confirms_no_end() {
     let done = map.cas("k", ExpectedValue::value("a"), "b").await.unwrap();
     assert_eq!(done, CasResult::Done(Position(2)));
     assert_eq!(cluster.seen("q", "end") + cluster.seen("u", "read"), 0);
+    assert_eq!(cluster.seen("q", "tail"), 0);
 
     other.put("k", "c").await.unwrap();
     cluster.forget();
     let lost = map.cas("k", ExpectedValue::value("b"), "d").await.unwrap();
     assert!(matches!(lost, CasResult::Conflict { .. }));
     assert_eq!(cluster.seen("q", "end"), 0);
+    assert_eq!(cluster.seen("q", "tail"), 0);
     assert!(cluster.seen("u", "read") > 0);
 }
 
