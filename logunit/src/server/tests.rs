@@ -61,6 +61,7 @@ impl Network for Layouts {
                 let described = ServerDescription {
                     term: request.head.term,
                     blank: false,
+                    end: Position(20),
                     state: ServerState::Serving,
                     ..ServerDescription::new(
                         ServerKind::Sequencer,
