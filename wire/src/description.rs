@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::versioned::VersionedDescription;
 use crate::{Identity, Incarnation, Position, ServerName, Term};
 
 /// Kind of a server.
@@ -70,8 +69,7 @@ pub struct CaretakerStatus {
 
 /// Description that a server gives of itself: every fact about it that caretakers, retention and
 /// `cluster status` act on. Fields for another kind of server are zero or empty.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(from = "VersionedDescription", into = "VersionedDescription")]
+#[derive(Clone, Debug, Eq, PartialEq)] // Encoded by `versioned.rs`.
 pub struct ServerDescription {
     /// Kind of the server.
     pub kind: ServerKind,

@@ -1,7 +1,7 @@
 //! Layouts: the units that hold each position in a term, and the proof that a layout was decided.
 //!
-//! Pure data and look-ups. Clients compute the next layout (`milonga-client`, `control/change/plan.rs`);
-//! layout servers decide it (`acceptor.rs`).
+//! Pure data and look-ups. Clients compute the next layout (`milonga-client`,
+//! `control/change/plan.rs`); layout servers decide it (`acceptor.rs`).
 //!
 //! - L1 Segments are in order, none is empty, they cover every position from 0 and only the last is
 //!   open.
@@ -19,7 +19,6 @@ use crate::limits::{
     REMOVED_MAX, SEGMENTS_MAX, SERVERS_MAX, STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN, TEXT_BYTES_MAX,
     WINDOW_POSITIONS,
 };
-use crate::versioned::{VersionedLayout, VersionedSettings};
 use crate::{
     Address, ClusterId, Identity, Incarnation, InvalidName, Position, ServerName, Span, Spread,
     Stripes, Term,
@@ -162,8 +161,7 @@ impl Segment {
 }
 
 /// Settings of the whole cluster, made by operators. `docs/formats.md` shows how to add one.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(from = "VersionedSettings", into = "VersionedSettings")]
+#[derive(Clone, Debug, Eq, PartialEq)] // Encoded by `versioned.rs`.
 pub struct ClusterSettings {
     /// Wanted units per chain, at most 255. Shorter chains are healed with spares.
     pub replicas: u16,
@@ -253,8 +251,7 @@ pub struct LayoutOrigin {
 }
 
 /// Layout of a term: all servers, and the chain of each position.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(from = "VersionedLayout", into = "VersionedLayout")]
+#[derive(Clone, Debug, Eq, PartialEq)] // Encoded by `versioned.rs`.
 #[doc(alias = "projection")]
 pub struct Layout {
     /// The cluster.

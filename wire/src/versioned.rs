@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, Identity, Incarnation, Layout,
@@ -29,9 +29,30 @@ pub struct UnreadableFormat {
     pub known: u32,
 }
 
+/// Encodes a struct as its versioned enum, through their conversions.
+macro_rules! encode_as {
+    ($plain:ty, $versioned:ty) => {
+        impl Serialize for $plain {
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                <$versioned>::from(self.clone()).serialize(to)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $plain {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                <$versioned>::deserialize(from).map(Self::from)
+            }
+        }
+    };
+}
+
+encode_as!(ClusterSettings, VersionedSettings);
+encode_as!(Layout, VersionedLayout);
+encode_as!(ServerDescription, VersionedDescription);
+
 /// The settings of a cluster, as encoded.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum VersionedSettings {
+enum VersionedSettings {
     V1(#[serde(with = "SettingsV1")] ClusterSettings),
 }
 
@@ -61,7 +82,7 @@ impl From<VersionedSettings> for ClusterSettings {
 
 /// A layout, as encoded.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum VersionedLayout {
+enum VersionedLayout {
     V1(#[serde(with = "LayoutV1")] Layout),
 }
 
@@ -100,7 +121,7 @@ impl From<VersionedLayout> for Layout {
 
 /// The description of a server, as encoded.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum VersionedDescription {
+enum VersionedDescription {
     V1(#[serde(with = "DescriptionV1")] ServerDescription),
 }
 
