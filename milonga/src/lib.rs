@@ -40,17 +40,10 @@
 )]
 
 pub mod cli;
-mod client_thread;
-mod connect;
 mod dev;
 mod failure;
-mod local_path;
-mod node;
 mod output;
-mod restore_with_topics;
 mod serve;
-mod size;
-mod write_mode;
 
 pub use dev::{DevBuilder, DevCluster};
 pub use failure::{Failure, FailureKind};

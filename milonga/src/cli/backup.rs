@@ -10,9 +10,9 @@ use milonga_admin::stopped_cluster::StoppedCluster;
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
 use crate::output::{notice, progress, show_on};
-use crate::restore_with_topics::restore_with_topics;
+use crate::serve::front_ends::restore::restore_with_topics;
+use crate::serve::local_path::local_path;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArguments {

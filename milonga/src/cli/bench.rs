@@ -13,7 +13,7 @@ use milonga_client::Log;
 use milonga_host::join_all;
 
 use self::failover::FailoverArgs;
-use crate::connect::ClusterAccess;
+use super::connect::ClusterAccess;
 use crate::failure::{Failure, Outcome};
 use crate::output::OutputFormat;
 

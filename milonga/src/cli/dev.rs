@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
+use super::connect::DEV_DIR;
 use super::context::{CommandContext, block_on};
-use crate::connect::DEV_DIR;
 use crate::dev::{self, ControlRequest, ControlVerb, DevOptions};
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
 use crate::output::printed;
+use crate::serve::local_path::local_path;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

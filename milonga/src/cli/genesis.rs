@@ -5,9 +5,9 @@ use milonga_wire::{Address, Layout, Spread, WriteMode};
 
 use super::context::CommandContext;
 use super::printed_layout::printed_layout;
+use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::Outcome;
 use crate::output::{counted, printed};
-use crate::write_mode::{DEFAULT_WRITES, write_mode};
 
 /// Positions per stripe: few enough that many writers keep all chains busy, enough for large
 /// batches.

@@ -14,9 +14,9 @@ use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::local_path::local_path;
 use crate::output::{counted, json, line, or_dash, table};
 use crate::serve::ServerRole;
+use crate::serve::local_path::local_path;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

@@ -9,9 +9,9 @@ use milonga_admin::mirror::{MirrorProcess, Promotion, PromotionNotice, promote};
 use milonga_client::Log;
 use milonga_client::control::MirrorCopier;
 
+use super::connect::ClusterAccess;
 use super::context::CommandContext;
 use super::log::report_lost;
-use crate::connect::ClusterAccess;
 use crate::failure::Outcome;
 use crate::output::{notice, printed};
 use crate::serve::admin::{self, MetricsRegistry};

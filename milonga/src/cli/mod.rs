@@ -7,6 +7,7 @@ mod certs;
 mod change;
 mod cluster;
 mod completions;
+mod connect;
 mod context;
 mod cursor;
 mod dashboard;
@@ -53,8 +54,8 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+use self::connect::ClusterAccess;
 use self::context::{CommandContext, block_on};
-use crate::connect::ClusterAccess;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{OutputFormat, notice, sanitize};
 use crate::serve::ServerRole;

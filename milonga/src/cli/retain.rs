@@ -8,7 +8,7 @@ use super::log::{SNAPSHOTS_HINT, print_trim};
 use crate::failure::Outcome;
 use crate::output::{notice, printed};
 use crate::serve::front_ends::with_keyspaces;
-use crate::size::parse_size;
+use crate::serve::size::parse_size;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

@@ -10,8 +10,8 @@ use milonga_wire::{ServerName, Span};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
 use crate::output::{counted, notice, progress, show_on};
+use crate::serve::local_path::local_path;
 
 /// Most spans and violations printed of each kind.
 const SHOWN_MAX: usize = 20;

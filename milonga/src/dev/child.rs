@@ -8,10 +8,9 @@ use milonga_client::{ClusterConfig, Log};
 use milonga_wire::WriteMode;
 use rustix::process::Signal;
 
-use super::folder::last_line;
+use super::folder::{CLUSTER_FILE, last_line};
 use super::process::send_signal;
 use super::supervisor::ListedServer;
-use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
 
 /// The child process and its cluster; dropping it stops both.

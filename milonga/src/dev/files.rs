@@ -7,9 +7,8 @@ use milonga_host::{Clock, Random};
 use milonga_wire::{Role as Certified, ServerName};
 use toml::{Table, Value};
 
-use super::folder::{config_file, write_file};
+use super::folder::{CLUSTER_FILE, config_file, write_file};
 use super::plan::{DevPlan, PlannedServer};
-use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
 use crate::serve::ServerRole;
 

@@ -9,6 +9,7 @@ mod plan;
 mod process;
 mod supervisor;
 mod thread;
+pub(crate) mod write_mode;
 
 use std::path::{Path, PathBuf};
 
@@ -19,16 +20,17 @@ use tempfile::TempDir;
 
 pub(crate) use self::child::ClusterChild;
 pub(crate) use self::control::{ControlRequest, ControlVerb, ask, is_stopped};
+pub(crate) use self::folder::CLUSTER_FILE;
 
 use self::control::{ControlReply, ControlSocket};
 use self::files::CaretakerOptions;
 use self::front_ends::{FrontendAddresses, FrontendTasks};
 use self::plan::ClusterShape;
 use self::supervisor::DevSupervisor;
+use self::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
 use crate::output::{line, notice};
-use crate::write_mode::write_mode;
+use crate::serve::local_path::local_path;
 
 /// Options of `milonga dev`.
 #[derive(Debug, clap::Args)]

@@ -19,10 +19,10 @@ use milonga_wire::{Address, Spread, UnreadableFormat, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::folder::{plan_file, write_file};
+use crate::dev::write_mode::DEFAULT_WRITES;
 use crate::failure::{Failure, Outcome};
 use crate::output::counted;
 use crate::serve::ServerRole;
-use crate::write_mode::DEFAULT_WRITES;
 
 /// Range of default ports, below the system's ephemeral ports, so that no other program takes the
 /// port of a server while it is down.

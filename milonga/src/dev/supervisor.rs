@@ -16,15 +16,14 @@ use milonga_wire::{ServerState, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, CaretakerOptions};
-use super::folder::{processes_file, write_file};
+use super::folder::{CLUSTER_FILE, processes_file, write_file};
 use super::plan::{ClusterShape, DevPlan, PlannedServer, check_format};
 use super::process::{self, ServerProcess};
 use super::thread::ServerThread;
-use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, or_dash};
-use crate::restore_with_topics::restore_with_topics;
 use crate::serve::ServerRole;
+use crate::serve::front_ends::restore::restore_with_topics;
 
 /// Time until the cluster accepts appends.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,12 +11,12 @@ use milonga_wire::CaretakerStatus;
 use tokio::sync::watch;
 
 use super::admin::local_check;
+use super::client_thread::ClientThread;
 use super::described::DescribedService;
+use super::node::Node;
 use super::parts::{ServerRole, ServiceParts, open_node};
 use super::settings::{CaretakerConfig, DirectorySetting, ServerConfig};
-use crate::client_thread::ClientThread;
 use crate::failure::{Failure, Outcome};
-use crate::node::Node;
 
 pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let (dir, config, settings, caretaker) = settings.read(|keys| {

@@ -5,15 +5,19 @@
 pub(crate) mod admin;
 mod audit;
 mod bounded;
+mod client_thread;
 mod described;
 pub(crate) mod front_ends;
 mod layout;
+pub(crate) mod local_path;
 mod logunit;
+mod node;
 mod parts;
 pub(crate) mod process;
 pub(crate) mod readiness;
 mod sequencer;
 pub(crate) mod settings;
+pub(crate) mod size;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -24,8 +28,8 @@ use milonga_host::quic::ServerHandle;
 use milonga_host::{BoxFuture, DiskThread, Runtime, SettingsReader, Shutdown};
 use milonga_wire::ServerName;
 
+use self::node::Node;
 use crate::failure::{Failure, Outcome};
-use crate::node::Node;
 use audit::AuditedService;
 use described::DescribedService;
 pub(crate) use parts::ServerRole;

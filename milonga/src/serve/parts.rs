@@ -6,9 +6,9 @@ use milonga_host::{BoxFuture, DiskThread, Service};
 use milonga_wire::ServerKind;
 
 use super::admin::{MetricsRegistry, ReadinessCheck};
+use super::node::Node;
 use super::settings::ServerConfig;
 use crate::failure::{Failure, Outcome};
-use crate::node::Node;
 
 #[derive(Copy, Clone, Debug, Eq, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -7,8 +7,8 @@ use milonga_logunit::UnitService;
 use milonga_sequencer::Sequencer;
 
 use super::admin::{READY_TIMEOUT, ReadinessCheck};
+use super::node::Node;
 use super::settings::ServerConfig;
-use crate::node::Node;
 
 /// A front end is ready if it passes its `own` check, and the log can take records.
 pub(crate) fn of_front_end(

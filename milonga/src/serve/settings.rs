@@ -18,7 +18,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Value;
 
-use crate::local_path::local_path;
+use super::local_path::local_path;
 
 const EXPECTED_NAME: &str =
     "1 to 63 of a-z, 0-9, `-` and `.`, with `@REGION` if it has a place, as in its certificate";

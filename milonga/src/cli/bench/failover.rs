@@ -22,9 +22,9 @@ use milonga_wire::WriteMode;
 use serde::Serialize;
 
 use crate::dev::ClusterChild;
+use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
-use crate::write_mode::{DEFAULT_WRITES, write_mode};
 
 /// Minimum time that clients continue after the kill.
 const AFTER: Duration = Duration::from_secs(2);

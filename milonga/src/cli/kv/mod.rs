@@ -33,7 +33,7 @@ use super::input::{given_value, read_value};
 use crate::cli::object::open_user_object;
 use crate::failure::Outcome;
 use crate::output::{json, line, printed};
-use crate::size::parse_size;
+use crate::serve::size::parse_size;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

@@ -10,7 +10,7 @@ use crate::cli::context::CommandContext;
 use crate::cli::object::open_user_object;
 use crate::failure::Outcome;
 use crate::output::counted;
-use crate::size::parse_size;
+use crate::serve::size::parse_size;
 
 /// New storage of values.
 #[derive(Debug, clap::Args)]

@@ -22,7 +22,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 use crate::serve::front_ends::topics::namespace_admin;
 use crate::serve::front_ends::with_keyspaces;
-use crate::size::{parse_size, parse_size_with_unit};
+use crate::serve::size::{parse_size, parse_size_with_unit};
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;

@@ -12,11 +12,11 @@ use milonga_etcd::{EtcdServer, Frontend, FrontendInfo, FrontendLimits};
 use milonga_http::log_routes;
 
 use super::port::{EncryptionOptions, listen, parse_url};
-use crate::client_thread::ClientThread;
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
 use crate::serve::admin::MetricsRegistry;
-use crate::size::parse_size;
+use crate::serve::client_thread::ClientThread;
+use crate::serve::local_path::local_path;
+use crate::serve::size::parse_size;
 
 /// Default keyspace.
 pub(crate) const KEYSPACE: &str = "etcd";

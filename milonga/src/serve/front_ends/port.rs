@@ -7,7 +7,7 @@ use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::listener::ClientListener;
 
 use crate::failure::Outcome;
-use crate::node::reload_at_hangup;
+use crate::serve::node::reload_at_hangup;
 use crate::serve::process::raise_descriptors;
 
 /// Exceptions from the rule that clients of other machines need TLS and a certificate.

@@ -9,10 +9,10 @@ use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Transport, join_all};
 use milonga_wire::TraceId;
 
+use crate::dev::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
 
-pub(crate) const CLUSTER_FILE: &str = "milonga.toml";
 pub(crate) const DEV_DIR: &str = "milonga-dev";
 
 /// Deadline if the cluster's `milonga dev` is stopped: it may be starting.
