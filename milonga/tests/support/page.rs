@@ -365,7 +365,8 @@ pub(crate) fn check_flags(path: &str) {
             info = info.is_none().then(|| begins.to_owned());
             continue;
         }
-        let is_command = line.starts_with("milonga ") && info.is_some();
+        let is_shell = matches!(info.as_deref(), Some("" | "sh"));
+        let is_command = is_shell && line.starts_with("milonga ");
         if !is_command {
             continue;
         }
