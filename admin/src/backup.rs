@@ -14,6 +14,7 @@
 //!   trimmed them. A cluster's id does not prove that: wiped or restored servers may keep their
 //!   certificates.
 
+mod mapped;
 pub mod offline;
 mod outcome;
 pub(crate) mod stored;

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use milonga_client::control::SavedLog;
 use milonga_client::{Backpointers, Entry, EntryKind, Position, Span, StreamId};
-use milonga_host::fs::FsDisk;
 use milonga_logunit::storage::SlotContent;
 use milonga_logunit::store::view::StoreView;
 use milonga_wire::Identity;
 
+use super::mapped::MappedDisk;
 use super::{BATCH_BYTES, BATCH_ENTRIES, BackupFileError, BackupSummary, OpenBackupError, STORE};
 
 /// A complete backup, opened to be restored.
@@ -17,7 +17,7 @@ pub(crate) struct StoredBackup {
     path: PathBuf,
     view: StoreView,
     /// Keeps the directory locked.
-    _disk: FsDisk,
+    _disk: MappedDisk,
 }
 
 impl StoredBackup {
@@ -26,7 +26,7 @@ impl StoredBackup {
             return Err(OpenBackupError::Unfinished(dir.to_owned()));
         };
         let path = dir.join(STORE);
-        let disk = FsDisk::read_only(&path).map_err(|why| BackupFileError::io(&path, why))?;
+        let disk = MappedDisk::at(&path).map_err(|why| BackupFileError::io(&path, why))?;
         let view =
             StoreView::open(&disk).map_err(|why| BackupFileError::Store(path.clone(), why))?;
         let saved = Self {
