@@ -97,21 +97,31 @@ impl Caretaker {
 
     /// Supervises the cluster and trims the log until the future is dropped.
     pub fn run(self) -> BoxFuture<'static, ()> {
+        self.run_while(&|| true)
+    }
+
+    /// Like [`Caretaker::run`], but asks `goes_on` before each check, and returns once that is
+    /// false. So it abandons no term that a check has begun. Copies go on in the client's tasks.
+    pub fn run_while(self, goes_on: &(dyn Fn() -> bool + Sync)) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let log = self.log.clone();
             let clock = &log.host().clock;
-            tokio::join!(
+            let checks = restart_after_panic(clock, (self, goes_on), |(caretaker, goes_on)| {
+                Box::pin(caretaker.supervise(*goes_on))
+            });
+            // Only the checks ever end.
+            tokio::select! {
                 biased;
-                restart_after_panic(clock, self, |caretaker| Box::pin(caretaker.supervise())),
-                restart_after_panic(clock, log.clone(), |log| Box::pin(replace_slow_units(log))),
-                restart_after_panic(clock, log.clone(), |log| Box::pin(run_retention(log))),
-                restart_after_panic(clock, log.clone(), |log| Box::pin(export_status(log)))
-            );
+                () = checks => {}
+                () = restart_after_panic(clock, &log, |log| Box::pin(replace_slow_units(log))) => {}
+                () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
+                () = restart_after_panic(clock, &log, |log| Box::pin(export_status(log))) => {}
+            }
         })
     }
 
-    async fn supervise(&mut self) {
-        loop {
+    async fn supervise(&mut self, goes_on: &(dyn Fn() -> bool + Sync)) {
+        while goes_on() {
             let pause = self.log.host().random.jittered(ClusterWatchdog::INTERVAL);
             let clock = &self.log.host().clock;
             let reports = clock.within(pause, self.reports.next()).await;

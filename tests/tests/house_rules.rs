@@ -182,13 +182,18 @@ const PURE: [&str; 3] = [
 ];
 
 /// Code that runs on simulated machines as well as on real ones.
-const SIMULATED: [&str; 6] = [
+const SIMULATED: [&str; 11] = [
     "wire/src/",
     "sequencer/src/",
     "logunit/src/",
     "layout/src/",
     "client/src/",
     "objects/src/",
+    "admin/src/caretaker.rs",
+    "admin/src/caretaker/",
+    "admin/src/probe.rs",
+    "admin/src/status.rs",
+    "admin/src/status/",
 ];
 
 /// The only code that names quinn.

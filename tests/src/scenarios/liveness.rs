@@ -50,7 +50,9 @@ pub async fn check_liveness(workload: &Workload, cluster: &Cluster) {
         check_replication(workload, cluster, REPLICATION_WITHIN).await;
         is_checking.store(false, Ordering::Relaxed);
     };
-    tokio::join!(biased; checks, take_care(&caretaker, || is_checking.load(Ordering::Relaxed)));
+    let goes_on = || is_checking.load(Ordering::Relaxed);
+    // Without reports: I19 must hold even if all are lost.
+    tokio::join!(biased; checks, take_care(world, &caretaker, None, &goes_on));
 }
 
 /// Checks that an append to all chains is acknowledged within five seconds, in one region.
