@@ -157,7 +157,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "milonga-wire",
         ],
     ),
-    ("tests/miniature", &["milonga-host", "milonga-wire"]),
+    (
+        "tests/miniature",
+        &[
+            "milonga-host",
+            "milonga-layout",
+            "milonga-logunit",
+            "milonga-sequencer",
+            "milonga-wire",
+        ],
+    ),
     ("tests/model", &[]),
     ("frontends/etcd/proto/generator", &[]),
     (

@@ -124,9 +124,9 @@ mod tests {
     use milonga_wire::Role;
 
     use super::*;
-    use crate::testing::{Cluster, Fault};
+    use crate::testing::{Cluster, Fault, Slot};
 
-    /// In this cluster the time of a record is its position. Some positions hold no record.
+    /// Each record has a time of its own. Some positions hold no record.
     #[tokio::test(start_paused = true)]
     async fn a_time_is_found_among_holes() {
         let cluster = Cluster::new(2, 1, 3);
@@ -142,14 +142,18 @@ mod tests {
         }
         let end = log.end().await.unwrap().position.0;
         assert_eq!(end, 820);
+        let time_of = |position: u64| {
+            let holds = |unit: &&str| matches!(cluster.slot(unit, position), Some(Slot::Data(..)));
+            cluster.time_ms(["u-00", "u-10"].into_iter().find(holds).unwrap(), position)
+        };
         for (time, position) in [
             (0, 0),
-            (200, 200),
-            (201, 231),
-            (231, 231),
-            (700, 727),
-            (789, 789),
-            (790, end),
+            (time_of(200), 200),
+            (time_of(200) + 1, 231),
+            (time_of(231), 231),
+            (time_of(727) - 1, 727),
+            (time_of(789), 789),
+            (time_of(789) + 1, end),
         ] {
             let found = log.position_at(time).await.unwrap();
             assert_eq!(found, Position(position), "{time}");
@@ -166,11 +170,13 @@ mod tests {
         for _ in 0..20 {
             log.append("x").await.unwrap();
         }
+        let times: Vec<u64> = (0..20).map(|at| cluster.time_ms("u-00", at)).collect();
         for position in [9, 10, 19] {
             cluster.damage("u-00", position);
         }
-        for (time, position) in [(8, 8), (9, 9), (11, 9), (12, 12), (19, 19)] {
-            assert_eq!(log.position_at(time).await.unwrap().0, position, "{time}");
+        for (record, position) in [(8, 8), (9, 9), (11, 9), (12, 12), (19, 19)] {
+            let found = log.position_at(times[record]).await.unwrap();
+            assert_eq!(found.0, position, "{record}");
         }
 
         cluster.rule(|server, _| (server == "u-00").then_some(Fault::Down));

@@ -289,6 +289,7 @@ async fn objects_work_in_a_trimmed_log_whose_sequencer_does_not_know_their_strea
     {
         cluster.forget_stream(stream);
     }
+    cluster.next_term().await;
 
     checked.put("k", "1").await.unwrap();
     append_untold(&objects, |txn| {

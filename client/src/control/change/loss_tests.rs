@@ -8,11 +8,13 @@ use milonga_wire::{Position, Request, Role, SequencerRequest, ServerEntry, Span,
 
 use crate::control::health::maintenance::{maintain, return_removed_now};
 use crate::control::request::apply::renumber_chains;
-use crate::control::request::tests::{address, dead, done, evict, fill_up, open, refused};
+use crate::control::request::tests::{
+    address, dead, done, evict, fill_up, maintain_for_a_while, open, refused,
+};
 use crate::control::*;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
-use crate::testing::{Cluster, Fault, rebuild};
+use crate::testing::{Cluster, Fault, Slot, rebuild};
 use crate::verify::{VerifyOptions, verify};
 
 /// P7; H32: its units cannot be given up one by one, since each may hold what the others do not. An
@@ -217,7 +219,7 @@ async fn a_removed_unit_is_not_emptied_before_lost_positions_are_trimmed() {
             .map(|unit| unit.name.to_string())
             .collect()
     };
-    maintain(&log).await;
+    maintain_for_a_while(&log).await;
     assert!(removed().contains(&"u-01".to_owned()), "{:?}", removed());
     assert!(cluster.slot("u-01", 3).is_some());
 
@@ -367,12 +369,14 @@ async fn the_only_survivor_of_a_full_restart_continues_if_an_admin_forces_it() {
         let entry = log.read(Position(position)).await.unwrap();
         assert!(entry.payload().is_some(), "{position}");
     }
+    done(&log, ChangeRequest::MinReplicas(1)).await;
     assert_eq!(log.append("on").await.unwrap(), Position(100));
 }
 
 /// Restarts a chain of two with `count` records. Each unit has lost some positions, and says so.
 async fn restarted_without(count: u8, lost: [&[u64]; 2]) -> (Cluster, Log) {
     let cluster = Cluster::new(1, 2, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, count).await;
     for (unit, lost) in cluster.layout().units.iter().zip(lost) {
@@ -383,7 +387,7 @@ async fn restarted_without(count: u8, lost: [&[u64]; 2]) -> (Cluster, Log) {
             .await;
         cluster.restart_unit(name);
         cluster.lose_sync(name);
-        lost.iter().for_each(|at| cluster.put(name, *at, None));
+        cluster.lose(name, lost.iter().copied());
     }
     (cluster, log)
 }
@@ -416,7 +420,7 @@ async fn restart_before_any_copy(cluster: &Cluster, log: &Log, unit: &str, lost:
     if !lost.is_empty() {
         cluster.lose_sync(unit);
     }
-    lost.iter().for_each(|at| cluster.put(unit, *at, None));
+    cluster.lose(unit, lost.iter().copied());
     reconfigure(log, "a test", None).await.unwrap();
 }
 
@@ -424,6 +428,7 @@ async fn restart_before_any_copy(cluster: &Cluster, log: &Log, unit: &str, lost:
 #[tokio::test(start_paused = true)]
 async fn records_that_the_units_lose_in_separate_restarts_are_found_lost() {
     let cluster = Cluster::new(1, 2, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
 
@@ -463,6 +468,7 @@ async fn holes_that_outlast_a_term_are_not_found_lost() {
 #[tokio::test(start_paused = true)]
 async fn a_repeated_report_of_one_unit_makes_no_hole_a_loss() {
     let cluster = Cluster::new(1, 2, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
     cluster.put("u-01", 3, None);
@@ -479,6 +485,7 @@ async fn a_repeated_report_of_one_unit_makes_no_hole_a_loss() {
 #[tokio::test(start_paused = true)]
 async fn a_record_behind_many_gaps_of_a_unit_is_not_found_lost() {
     let cluster = Cluster::new(1, 2, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     let records = vec![bytes::Bytes::from("x"); 5_000];
     log.append_batch(&records, &[]).await.unwrap();
@@ -555,6 +562,7 @@ async fn a_trimmed_chain_is_given_up_without_a_spare() {
 /// A chain of one with 12 records, and a new unit whose copy of them has reached position 8.
 async fn with_unfinished_copy() -> (Cluster, Log) {
     let cluster = Cluster::new(1, 1, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, 12).await;
     add_unfinished_copy(&cluster, &log).await;
@@ -568,14 +576,19 @@ async fn add_unfinished_copy(cluster: &Cluster, log: &Log) {
     let unit = address(&cluster.add_unit("s-0"));
     done(log, ChangeRequest::AddUnit { chain: 0, unit }).await;
     done(log, ChangeRequest::Replicas(2)).await;
-    (0..8).for_each(|at| cluster.put("s-0", at, cluster.slot("u-00", at)));
+    for at in 0..8 {
+        // The junk of a declared loss is left out.
+        if let record @ Some(Slot::Data(..)) = cluster.slot("u-00", at) {
+            cluster.write("s-0", at, record).await;
+        }
+    }
 }
 
 /// Restarts `u-00` without the positions from 3 on.
 fn lose_most(cluster: &Cluster) {
     cluster.restart_unit("u-00");
     cluster.lose_sync("u-00");
-    (3..12).for_each(|position| cluster.put("u-00", position, None));
+    cluster.lose("u-00", 3..12);
 }
 
 /// The positions below 12 that read as records once both units are listed for all, and agree.
@@ -730,7 +743,9 @@ async fn an_unfinished_copy_counts_above_a_long_hole() {
     cluster.burn(5_000, &[]);
     let far = log.append("far").await.unwrap();
     add_unfinished_copy(&cluster, &log).await;
-    cluster.put("s-0", far.0, cluster.slot("u-00", far.0));
+    cluster
+        .write("s-0", far.0, cluster.slot("u-00", far.0))
+        .await;
     cluster.damage("u-00", far.0);
 
     let all = Span::new(Position::FIRST, far.next());
@@ -745,7 +760,9 @@ async fn an_unfinished_copy_counts_above_a_long_hole() {
 async fn healing_reads_no_trimmed_part_of_a_lost_span() {
     let cluster = Cluster::new(1, 1, 1_024);
     let log = cluster.client(Role::Admin);
-    cluster.burn(50_000, &[]);
+    for _ in 0..5 {
+        cluster.burn(10_000, &[]);
+    }
     let kept = log.append("kept").await.unwrap();
     let all = Span::new(Position::FIRST, kept.next());
     done(&log, ChangeRequest::DeclareLost(all)).await;
@@ -767,6 +784,7 @@ const SKIPPED: u64 = 2_000;
 /// term that declares this is in effect, and no position is filled yet.
 async fn with_skipped_positions() -> (Cluster, Log) {
     let cluster = Cluster::new(1, 1, 256);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, 3).await;
     let (unit, batch, end) = (cluster.layout().units[0].identity, 10, Position(SKIPPED));

@@ -6,7 +6,9 @@ use milonga_wire::{Address, Position, Role, ServerEntry, Span};
 
 use crate::control::change::loss_tests::beyond;
 use crate::control::health::maintenance::{maintain, return_removed_now};
-use crate::control::request::tests::{address, dead, done, evict, fill_up, refused};
+use crate::control::request::tests::{
+    address, dead, done, evict, fill_up, maintain_for_a_while, refused,
+};
 use crate::control::*;
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, rebuild};
@@ -16,6 +18,7 @@ use crate::testing::{Cluster, Fault, Gate, rebuild};
 /// 6..10.
 async fn late_unit(showing: &[&str]) -> (Cluster, Log, ServerEntry) {
     let cluster = Cluster::new(1, 3, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
     let late = cluster.layout().units[2].clone();
@@ -33,7 +36,7 @@ async fn late_unit(showing: &[&str]) -> (Cluster, Log, ServerEntry) {
     assert_eq!(log.append("new").await.unwrap(), Position(6));
 
     cluster.heal();
-    maintain(&log).await;
+    maintain_for_a_while(&log).await;
     (cluster, log, late)
 }
 
@@ -206,9 +209,10 @@ async fn records_above_too_low_an_end_are_appended_again() {
 #[tokio::test(start_paused = true)]
 async fn a_chain_that_was_given_up_below_its_first_record_keeps_its_records() {
     let cluster = Cluster::new(2, 1, 4);
+    cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
-    fill_up(&log, 8).await;
-    (0..4).for_each(|position| cluster.put("u-00", position, None));
+    cluster.burn(4, &[]);
+    fill_up(&log, 4).await;
     let removed = cluster.layout().units[1].clone();
     dead(&cluster, "u-10");
     cluster.restart_sequencer("q-0");
@@ -273,7 +277,7 @@ async fn the_last_listed_copy_is_read_before_a_removed_unit_is_emptied() {
         cluster.damage_unnoticed("u-00", 5);
         cluster.heal();
 
-        maintain(&log).await;
+        maintain_for_a_while(&log).await;
         assert!(cluster.slot("u-01", 5).is_some(), "{needed} of {replicas}");
         let refused = reset_removed_unit(&log, &removed, false).await;
 
@@ -337,7 +341,7 @@ async fn a_removed_unit_is_kept_if_the_others_restart_on_older_directories() {
     assert!(!return_removed_now(&log).await);
     assert!(reset_removed_unit(&log, &removed, false).await.is_err());
     rebuild(&log, "a test").await.unwrap();
-    maintain(&log).await;
+    maintain_for_a_while(&log).await;
 
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
     assert_eq!(alone[0].1, lacks("9..10"));
@@ -353,7 +357,7 @@ async fn a_removed_unit_is_kept_if_later_restarts_show_no_loss() {
     }
     rebuild(&log, "a test").await.unwrap();
 
-    maintain(&log).await;
+    maintain_for_a_while(&log).await;
 
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
     assert_eq!(alone[0].1, lacks("9..10"));
@@ -403,7 +407,7 @@ async fn a_removed_unit_is_kept_until_a_new_one_has_the_second_copy() {
     let unit = address(&cluster.add_unit("s-0"));
     done(&log, ChangeRequest::AddUnit { chain: 0, unit }).await;
 
-    maintain(&log).await;
+    maintain_for_a_while(&log).await;
     assert!(cluster.slot("u-01", 5).is_some());
 
     cluster.heal();
@@ -517,7 +521,7 @@ async fn records_are_appended_again_once_if_the_end_was_set_below_the_trim_point
     let cluster = Cluster::new(1, 1, 4);
     let log = cluster.client(Role::Admin);
     fill_up(&log, 10).await;
-    cluster.trim("u-00", 8);
+    cluster.trim("u-00", 8).await;
     let removed = cluster.layout().units[0].address.clone();
     dead(&cluster, "u-00");
     cluster.restart_sequencer("q-0");

@@ -140,7 +140,7 @@ mod tests {
             .unwrap();
         check_unit_ready(&log, &unit).await.unwrap();
 
-        cluster.put(unit.name.as_str(), 0, None);
+        cluster.damage(unit.name.as_str(), 0);
 
         let ready = check_unit_ready(&log, &unit).await;
         assert!(matches!(ready, Err(NotReady::LacksRecords(_))), "{ready:?}");

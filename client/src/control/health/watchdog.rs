@@ -194,7 +194,7 @@ mod tests {
         let troubles: [Trouble; 3] = [
             ("u-01 restarted", |cluster| cluster.restart_unit("u-01")),
             ("the disk of u-01 failed", |cluster| {
-                cluster.fail_disk("u-01")
+                cluster.fail_disk("u-01");
             }),
             ("u-01 does not answer", |cluster| {
                 cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));

@@ -10,6 +10,7 @@ use milonga_wire::{
     WriteMode,
 };
 
+use crate::control::health::maintenance::maintain;
 use crate::control::*;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
@@ -77,6 +78,13 @@ pub(crate) fn address(server: &ServerEntry) -> String {
 pub(crate) async fn done(log: &Log, request: ChangeRequest) -> Arc<DecidedLayout> {
     let done = apply_request(log, &request, "a test").await;
     done.unwrap_or_else(|error| panic!("{request:?}: {error}"))
+}
+
+/// Maintains the cluster for five times as long as a removed unit must answer before it returns.
+/// Beside a unit that may not return, [`maintain`] goes on for more than an hour.
+pub(crate) async fn maintain_for_a_while(log: &Log) {
+    let time = 5 * log.options.return_after;
+    let _ = log.host().clock.within(time, maintain(log)).await;
 }
 
 pub(crate) async fn refused(log: &Log, request: ChangeRequest) -> ChangeRequestError {

@@ -319,7 +319,9 @@ mod tests {
                     expected.push(position.0);
                 }
             }
-            cluster.burn(gap, &[]);
+            if gap > 0 {
+                cluster.burn(gap, &[]);
+            }
             let end = log.end_of(&[stream(2), stream(3)]).await.unwrap();
             let together = reader(&log, &end);
             assert_eq!(matches!(together.plan, MergePlan::Scan { .. }), gap == 0);

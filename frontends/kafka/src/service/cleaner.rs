@@ -420,8 +420,7 @@ mod tests {
 
     use super::*;
 
-    /// Regression: after a trim without a retention, no group expired. Here a record's time is its
-    /// position.
+    /// Regression: after a trim without a retention, no group expired.
     #[tokio::test(start_paused = true)]
     async fn old_records_are_found_after_a_trim() {
         let cluster = miniature::Cluster::new(1, 1, 1, 1);
@@ -430,9 +429,10 @@ mod tests {
         for _ in 0..20 {
             log.append("x").await.unwrap();
         }
+        let [kept, trimmed] = [15, 5].map(|position| cluster.time_ms("u-00", position));
         log.trim(Position(10)).await.unwrap();
 
-        for (time_ms, position) in [(15, 15), (5, 0)] {
+        for (time_ms, position) in [(kept, 15), (trimmed, 0)] {
             let found = older_than(&Objects::new(&log), 0, time_ms).await;
             assert_eq!(found.unwrap(), Position(position));
         }

@@ -510,11 +510,11 @@ async fn a_group_of_an_old_copy_is_kept_for_another_week() {
     committed.await.unwrap();
     promote_copy(&original, &copy).await;
     let own = front_end(&copy, 2).await;
-    // In this cluster the time of a record is its position.
     let adopted = own.membership().adopted().unwrap();
+    let adopted_ms = copy.time_ms("u-00", adopted.0);
 
-    for (since, groups) in [(adopted, 1), (adopted.next(), 0)] {
-        own.cleaner().clean_up_at(WEEK_MS + since.0).await.unwrap();
+    for (since_ms, groups) in [(adopted_ms, 1), (adopted_ms + 1, 0)] {
+        own.cleaner().clean_up_at(WEEK_MS + since_ms).await.unwrap();
         assert_eq!(own.namespace().read(|it| it.groups.len()).await, Ok(groups));
     }
 }
