@@ -810,7 +810,7 @@ fn servers_that_cannot_start_say_why_in_one_sentence() {
     unit("unit-2", &dir, "127.0.0.1:0", &[]).refused(1, &["unit-1"]);
     unit("unit-3", &dir, "127.0.0.1:0", &[]).refused(1, &["unit-3.pem"]);
     unit("app", &path("other"), "127.0.0.1:0", &[]).refused(1, &["writer", "--role server"]);
-    unit("unit-1", &dir, "127.0.0.1:0", &["--file-bytes", "7"]).refused(1, &["file-bytes"]);
+    unit("unit-1", &dir, "127.0.0.1:0", &["--file-bytes", "7"]).refused(2, &["file-bytes"]);
     let stranger = format!("{certs}/unit-2.pem");
     let key = format!("{certs}/unit-2.key");
     unit(
