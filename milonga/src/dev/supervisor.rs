@@ -218,7 +218,7 @@ impl DevSupervisor {
             let genesis = self.plan.genesis();
             match &mut self.backup {
                 Some(restore) => {
-                    drop(restore_with_topics(restore, log, &genesis, &|_, _| {}).await?)
+                    drop(restore_with_topics(restore, log, &genesis, &|_, _| {}).await?);
                 }
                 None => drop(control::init(log, &genesis).await?),
             }
