@@ -20,6 +20,7 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{Position, Refusal, Stamp, StreamId};
 
+use crate::append::batch::{write_batch, write_batch_as};
 use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedOutcome};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -67,62 +68,66 @@ impl Log {
         Ok(appended)
     }
 
-    /// [`Log::append_batch`]. The first of several appends that shared a batch also gets all of it,
-    /// if all of it is in the log.
+    /// Like [`Log::append_batch`], and also returns the records of appends that went with this one.
+    ///
+    /// Small concurrent appends to the same streams are written as one batch. If all of that batch
+    /// is in the log, its first append gets it as a [`SharedBatch`](crate::SharedBatch), and the
+    /// others get `None`. A process that also replays these streams can then apply the records
+    /// without reading them back.
     ///
     /// # Errors
-    /// [`AppendError`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// [`AppendError`], which says whether the records may be in the log.
     pub async fn append_shared(&self, records: &[Bytes], streams: &[StreamId]) -> SharedOutcome {
         check_records(records, streams)?;
         if batcher::is_batchable(records) && self.calls.trace.is_none() && !self.calls.uses_reserve
         {
             return batcher::append_batched(self, records, streams).await;
         }
-        let appended = self.append_alone(records, streams, RecordOrder::None);
+        let appended = append_alone(self, records, streams, RecordOrder::None);
         Ok((appended.await?, None))
     }
 
-    /// [`Log::append_batch`], but the records keep their order, as those of a
-    /// [`Producer`](crate::Producer) do. Shares no token with other appends.
+    /// Like [`Log::append_batch`], but the records keep their order if some of them must be written
+    /// again, as those of a [`Producer`](crate::Producer) do.
+    ///
+    /// The call shares no batch with concurrent appends, so many small calls are slower.
     ///
     /// # Errors
-    /// [`AppendError`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// [`AppendError`], which says whether the records may be in the log.
     pub async fn append_in_order(
         &self,
         records: &[Bytes],
         streams: &[StreamId],
     ) -> Result<Appended, AppendError> {
         check_records(records, streams)?;
-        self.append_alone(records, streams, RecordOrder::Kept).await
+        append_alone(self, records, streams, RecordOrder::Kept).await
     }
+}
 
-    /// [`Log::append_in_order`] under a given stamp. The records must be proved not to be in the
-    /// log.
-    pub(crate) fn append_as<'a>(
-        &'a self,
-        stamp: Stamp,
-        records: &'a [Bytes],
-        streams: &'a [StreamId],
-    ) -> BoxFuture<'a, Result<Appended, AppendError>> {
-        Box::pin(async move {
-            check_records(records, streams)?;
-            let outcome = self.write_batch_as(stamp, records, streams).await;
-            outcome.part(0, records.len())
-        })
-    }
-
-    async fn append_alone(
-        &self,
-        records: &[Bytes],
-        streams: &[StreamId],
-        order: RecordOrder,
-    ) -> Result<Appended, AppendError> {
-        let deadline = self.options.deadline;
-        let outcome = self.write_batch(records, streams, deadline, order).await;
+/// [`Log::append_in_order`] under a given stamp. The records must be proved not to be in the
+/// log.
+pub(crate) fn append_as<'a>(
+    log: &'a Log,
+    stamp: Stamp,
+    records: &'a [Bytes],
+    streams: &'a [StreamId],
+) -> BoxFuture<'a, Result<Appended, AppendError>> {
+    Box::pin(async move {
+        check_records(records, streams)?;
+        let outcome = write_batch_as(log, stamp, records, streams).await;
         outcome.part(0, records.len())
-    }
+    })
+}
+
+async fn append_alone(
+    log: &Log,
+    records: &[Bytes],
+    streams: &[StreamId],
+    order: RecordOrder,
+) -> Result<Appended, AppendError> {
+    let deadline = log.options.deadline;
+    let outcome = write_batch(log, records, streams, deadline, order).await;
+    outcome.part(0, records.len())
 }
 
 /// Checks the limits of one append before anything is sent.

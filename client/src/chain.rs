@@ -139,7 +139,7 @@ impl<'a> ChainClient<'a> {
 
     /// The unit that answers reads above the watermark, alone or for all.
     pub(crate) fn reader(&self) -> &'a ServerEntry {
-        if self.chain.parallel {
+        if self.chain.is_parallel() {
             self.head()
         } else {
             self.tail()
@@ -168,7 +168,7 @@ impl<'a> ChainClient<'a> {
         slice: &BatchSlice,
         payload: &Payload,
     ) -> Result<WriteResult, WriteFailure> {
-        if self.chain.parallel {
+        if self.chain.is_parallel() {
             return self.write_to_all(slice, payload).await;
         }
         for (index, unit) in self.units().enumerate() {
@@ -280,7 +280,7 @@ impl<'a> ChainClient<'a> {
 
     /// The chain's watermark, from its tail, or from all units in a chain of parallel writes.
     pub(crate) async fn watermark(&self, stripes: Stripes) -> Result<Position, Interruption> {
-        if !self.chain.parallel {
+        if !self.chain.is_parallel() {
             return self.watermark_of(self.tail(), stripes).await;
         }
         let watermarks = self.units().map(|unit| self.watermark_of(unit, stripes));
@@ -349,7 +349,7 @@ impl<'a> ChainClient<'a> {
         spans: &[Span],
         end: ConfirmedEnd,
     ) -> Result<(), Interruption> {
-        if self.chain.parallel || self.layout.is_parallel() {
+        if self.chain.is_parallel() || self.layout.is_parallel() {
             return self.resolve_fenced(spans, end).await;
         }
         let head = self.head();

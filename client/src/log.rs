@@ -1,26 +1,37 @@
 //! The client's handle to the log: state that all operations share, and the reaction to failures.
+//!
+//! [`Log`] is a facade. Its public methods stand beside the code that carries them out, in
+//! `append/`, `read/` and `trim.rs`. The steps behind them are functions of those modules, so that
+//! imports show which depends on which. Each part of the shared state has a type that owns it.
+
+mod ends;
+mod latency;
+mod supervision;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use milonga_host::sync::Mutex;
-use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
+use milonga_host::{BoxFuture, Host, run_unpaused};
 use milonga_wire::{
-    Address, Caller, Chain, ConfirmedEnd, DecidedLayout, HealthReport, Layout, LayoutRequest,
-    Refusal, Role, SequencerReply, SequencerRequest, ServerName, Session, Span, Term, TraceId,
+    Address, Caller, Chain, DecidedLayout, HealthReport, Layout, LayoutRequest, Position, Refusal,
+    Role, SequencerReply, SequencerRequest, ServerName, Session, Span, Term, TraceId, WriteKind,
     truncate,
 };
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::ends::KnownEnds;
+use self::latency::UsualLatency;
+use self::supervision::Supervision;
 use crate::append::early::EarlyAppends;
 use crate::append::queue::AppendQueue;
-use crate::chain::ChainClient;
 use crate::chain::full::FullUnits;
+use crate::chain::key::by_chain;
 use crate::chain::nearest::RoundTrips;
 use crate::chain::watermark::Watermarks;
+use crate::chain::{ChainClient, closed_end};
 use crate::cluster::calls::{Calls, ServerFailure};
 use crate::cluster::layouts::{Layouts, LayoutsError};
 use crate::cluster::metrics::ClientMetrics;
@@ -67,37 +78,18 @@ pub(crate) struct LogState {
     pub(crate) session: Session,
     /// Number of this session's next append.
     pub(crate) requests: AtomicU64,
-    /// The highest end returned so far: a session never reports a lower one (7.4).
-    pub(crate) highest_end: AtomicU64,
-    /// The newest confirmed end, the basis of fills (C5).
-    pub(crate) confirmed: Mutex<Option<ConfirmedEnd>>,
+    pub(crate) ends: KnownEnds,
     pub(crate) watermarks: Watermarks,
     pub(crate) round_trips: RoundTrips,
     pub(crate) metrics: ClientMetrics,
-    /// Moving average of the time that an append or a read takes, in microseconds. Decides for how
-    /// long a hole is left to its writer.
-    latency_us: AtomicU64,
-    /// Allows one attempt to change the layout at a time.
-    attempt_lock: tokio::sync::Mutex<()>,
-    /// Number of attempts that have ended.
-    attempts_ended: AtomicU64,
+    pub(crate) latency: UsualLatency,
+    pub(crate) supervision: Supervision,
     pub(crate) changes: ChangeHistory,
-    /// The last term whose layout was checked for missing servers.
-    checked_term: AtomicU64,
-    /// Set while this client restores full replication.
-    pub(crate) maintaining: AtomicBool,
-    /// The last time at which too few units answered for any new term, and the term then.
-    pub(crate) outage_seen: Mutex<Option<(Term, Moment)>>,
-    /// Time of the last report of a suspect.
-    suspect_reported: Mutex<Option<Moment>>,
-    /// Time of the last report of damage.
-    pub(crate) damage_reported: Mutex<Option<Moment>>,
+    /// Counts reads, which take turns among the replicas.
     pub(crate) reads_begun: AtomicU64,
     pub(crate) append_queue: AppendQueue,
     pub(crate) full: FullUnits,
     pub(crate) early: EarlyAppends,
-    /// The last term whose sequencer has a version without record times.
-    pub(crate) untimed_term: AtomicU64,
 }
 
 impl Log {
@@ -111,7 +103,7 @@ impl Log {
     ) -> Self {
         let calls = Calls::new(host.clone(), caller.cluster, options.call);
         let layouts = Layouts::new(calls.clone(), layout_servers);
-        let session = Session::new(host.random.id());
+        let session = Session(host.random.id());
         let unused = CancellationToken::new();
         let user = Arc::new(unused.clone().drop_guard());
         let shared = LogState {
@@ -122,25 +114,17 @@ impl Log {
             layouts,
             session,
             requests: AtomicU64::new(0),
-            highest_end: AtomicU64::new(0),
-            confirmed: Mutex::new(None),
+            ends: KnownEnds::default(),
             watermarks: Watermarks::default(),
             round_trips: RoundTrips::default(),
             metrics: ClientMetrics::new(),
-            latency_us: AtomicU64::new(2_000),
-            attempt_lock: tokio::sync::Mutex::default(),
-            attempts_ended: AtomicU64::new(0),
+            latency: UsualLatency::default(),
+            supervision: Supervision::default(),
             changes: ChangeHistory::default(),
-            checked_term: AtomicU64::new(u64::MAX),
-            maintaining: AtomicBool::new(false),
-            outage_seen: Mutex::new(None),
-            suspect_reported: Mutex::new(None),
-            damage_reported: Mutex::new(None),
             reads_begun: AtomicU64::new(0),
             append_queue: AppendQueue::default(),
             full: FullUnits::default(),
             early: EarlyAppends::default(),
-            untimed_term: AtomicU64::new(u64::MAX),
         };
         Self {
             shared: Arc::new(shared),
@@ -209,26 +193,32 @@ impl Log {
     }
 
     /// The network, clock, randomness and tasks that this client uses.
-    #[doc(hidden)] // For the crates beside this one.
+    ///
+    /// Code that builds on the log can take its time and start its tasks here, in place of calling
+    /// the operating system or tokio. It then also runs in a deterministic simulation.
     pub fn host(&self) -> &Host {
         &self.shared.host
     }
 
-    /// The identity and role in this client's certificate.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The name and role in this client's certificate, and the streams that it is limited to.
+    ///
+    /// Servers check each request against them. With [`Caller::may`], a program can skip work that
+    /// would be refused.
     pub fn caller(&self) -> &Caller {
         &self.shared.caller
     }
 
-    /// True if the cluster is a mirror, as far as this client knows: it takes no appends.
-    #[doc(hidden)] // For the crates beside this one.
+    /// True if the cluster is a mirror of another one, and so takes no appends.
+    ///
+    /// This asks no server. It is false until the client has learnt a layout, so call
+    /// [`Log::layout`] first if this is the client's first operation.
     pub fn is_mirror(&self) -> bool {
         let known = self.shared.layouts.known();
         known.is_some_and(|known| known.layout.settings.is_mirror())
     }
 
-    /// The session in the stamps of this client's appends.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The random identifier that this client and its clones put into the [`Stamp`](crate::Stamp)
+    /// of each record. A reader can recognise its own records by it. Each new client has another.
     pub fn session(&self) -> Session {
         self.shared.session
     }
@@ -243,9 +233,7 @@ impl Log {
             Some(known) => known,
             None => Box::pin(self.first_layout()).await?,
         };
-        let (checked, term) = (&self.shared.checked_term, decided.layout.term.0);
-        if checked.load(Ordering::Relaxed) != term {
-            checked.store(term, Ordering::Relaxed);
+        if self.shared.supervision.is_new_term(decided.layout.term) {
             self.supervise(ClusterTrouble::NewLayout);
         }
         Ok(decided)
@@ -271,9 +259,11 @@ impl Log {
 
     /// Reads the newest decided layout from a majority of the layout servers.
     ///
+    /// Unlike [`Log::layout`], this always costs a round trip. Appends and reads do not need it,
+    /// since servers tell them of a newer layout. It is for programs that show or change a cluster.
+    ///
     /// # Errors
     /// [`Unavailable`] if the deadline passes without a majority.
-    #[doc(hidden)] // For the crates beside this one.
     pub fn newest_layout(&self) -> BoxFuture<'_, Result<Arc<DecidedLayout>, Unavailable>> {
         Box::pin(async move {
             let mut backoff = self.backoff();
@@ -289,9 +279,10 @@ impl Log {
         })
     }
 
-    /// The decided layout of `term`, if a majority of the layout servers answers and one of those
-    /// knows it.
-    #[doc(hidden)] // For the crates beside this one.
+    /// The layout that was decided for `term`, which may have ended long ago.
+    ///
+    /// Asks the layout servers once. `None` proves nothing: the term may be undecided or forgotten,
+    /// or fewer than a majority may have answered.
     pub fn layout_of(&self, term: Term) -> BoxFuture<'_, Option<DecidedLayout>> {
         Box::pin(async move { self.shared.layouts.decided_at(term).await.ok()? })
     }
@@ -462,7 +453,7 @@ impl Log {
     async fn attempt(&self, backoff: &Backoff, term: Term, trouble: ClusterTrouble) {
         let shared = &self.shared;
         let limit = backoff.remaining().max(self.grace());
-        let made = shared.attempts_ended.load(Ordering::Relaxed);
+        let made = shared.supervision.attempts_ended();
         let (mut done, ended) = oneshot::channel::<()>();
         // A caller that is not polled must not queue for the lock.
         self.background(|log| async move {
@@ -470,11 +461,11 @@ impl Log {
             let _alone = tokio::select! {
                 biased;
                 () = done.closed() => return,
-                alone = shared.attempt_lock.lock() => alone,
+                alone = shared.supervision.take_turn() => alone,
             };
-            if !log.is_newer_than(term) && shared.attempts_ended.load(Ordering::Relaxed) == made {
+            if !log.is_newer_than(term) && shared.supervision.attempts_ended() == made {
                 (shared.supervisor)(log.clone(), trouble).await;
-                shared.attempts_ended.fetch_add(1, Ordering::Relaxed);
+                shared.supervision.count_attempt();
             }
         });
         if shared.host.clock.within(limit, ended).await.is_err() {
@@ -505,28 +496,52 @@ impl Log {
         .await;
     }
 
+    /// Recovers `span`, which some unit does not know, from the units of its chain. Needs the
+    /// control role, and works only below the open segment of a decided layout. Returns false if it
+    /// was not possible.
+    pub(crate) async fn recover_span(&self, span: Span) -> bool {
+        if !self.caller().may(Role::Control) {
+            return false;
+        }
+        let Some(decided) = self.shared.layouts.known() else {
+            return false;
+        };
+        let layout = &decided.layout;
+        let start = layout.open_segment().start;
+        let span = span.intersect(Span::new(Position::FIRST, start));
+        if span.is_empty() {
+            return false;
+        }
+        let end = closed_end(layout);
+        for (chain, spans) in by_chain(layout, &[span]).values() {
+            if let Err(error) = self
+                .chain(layout, chain)
+                .recover(spans, WriteKind::Copy, end)
+                .await
+            {
+                tracing::debug!(%error, %span, "could not recover");
+                return false;
+            }
+        }
+        true
+    }
+
     /// Reports the server that caused `failure`, at most once per call timeout. The caretakers
     /// probe it themselves.
     pub(crate) async fn suspect(&self, failure: &ServerFailure) {
         let Some(server) = failure.server().filter(|_| self.caller().may(Role::Writer)) else {
             return;
         };
-        if !self.is_due(&self.shared.suspect_reported) {
+        if !self
+            .shared
+            .supervision
+            .suspect_reports
+            .admit(self.host().clock.now(), self.options.call)
+        {
             return;
         }
         let why = truncate(failure.to_string());
         self.report(HealthReport::Suspect { server, why }).await;
-    }
-
-    /// True unless the `last` report is newer than a call timeout. Notes the time of the next one.
-    pub(crate) fn is_due(&self, last: &Mutex<Option<Moment>>) -> bool {
-        let now = self.shared.host.clock.now();
-        let mut last = last.lock();
-        let is_due = last.is_none_or(|last| now.since(last) >= self.options.call);
-        if is_due {
-            *last = Some(now);
-        }
-        is_due
     }
 
     /// Reports to the layout servers what this client may not repair itself. One that accepts it is
@@ -548,22 +563,6 @@ impl Log {
                 }
             }
         })
-    }
-
-    /// Records the duration of an append or a read.
-    pub(crate) fn record_latency(&self, time: Duration) {
-        let sample = time.as_micros() as u64;
-        let old = self.shared.latency_us.load(Ordering::Relaxed);
-        self.shared
-            .latency_us
-            .store(old - old / 8 + sample / 8, Ordering::Relaxed);
-    }
-
-    /// Time for which a hole is left to its writer: a small multiple of the usual latency.
-    pub(crate) fn hole_wait(&self) -> Duration {
-        let usual = Duration::from_micros(self.shared.latency_us.load(Ordering::Relaxed));
-        let most = self.options.hole_wait_max;
-        (usual * 8).clamp(self.options.hole_wait_min.min(most), most)
     }
 }
 

@@ -18,6 +18,7 @@ use milonga_host::{BoxFuture, Moment, join_all};
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{Chain, ConfirmedEnd, Layout, Position, ServerEntry, Span};
 
+use crate::chain::holes::resolve_holes;
 use crate::chain::key::{ChainKey, by_chain};
 use crate::chain::spans;
 use crate::chain::{ChainClient, UnitContent};
@@ -25,6 +26,8 @@ use crate::cluster::metrics::observe;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::{ClusterTrouble, Log};
 use crate::read::entry::{Entry, EntryKind};
+use crate::read::hand_over::check_current_in;
+use crate::read::lost::read_lost;
 
 /// Maximum number of positions in one round of reads.
 const ROUND_POSITIONS: u64 = 8_192;
@@ -50,7 +53,7 @@ impl Log {
     /// [`Unavailable`].
     pub async fn read(&self, position: Position) -> Result<Entry, Unavailable> {
         let mut backoff = self.backoff();
-        match self.read_round(Span::one(position), &mut backoff).await? {
+        match read_round(self, Span::one(position), &mut backoff).await? {
             ReadRound::Entries(entries) => Ok(entries.into_iter().next().unwrap_or(Entry {
                 position,
                 kind: EntryKind::Unknown,
@@ -89,7 +92,7 @@ impl Log {
             return Ok(vec![]);
         }
         let mut backoff = self.backoff();
-        let round = self.read_round(span, &mut backoff).await?;
+        let round = read_round(self, span, &mut backoff).await?;
         observe(&self.shared.metrics.read, backoff.waited());
         match round {
             ReadRound::Entries(entries) => Ok(entries),
@@ -97,375 +100,384 @@ impl Log {
         }
     }
 
-    /// Reads each of `positions`, which ascend and lie below a confirmed end. Uses as few calls as
-    /// possible, to all chains at once. Entries that are not on their whole chain are resolved
-    /// afterwards.
+    /// Reads scattered positions, such as those from an index, and returns one entry for each.
+    ///
+    /// `positions` must ascend, and lie below an end that [`Log::end`] has returned. All chains are
+    /// asked at once, in as few calls as possible. Holes and partial writes are resolved as by
+    /// [`Log::read`]. All entries are held in memory, so ask for large ones in portions.
     ///
     /// # Errors
-    /// [`Unavailable`].
-    #[doc(hidden)] // For the crates beside this one.
+    /// [`Unavailable`]. The call can be repeated.
     pub async fn read_each(&self, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
-        self.read_first(positions, usize::MAX).await
+        read_first(self, positions, usize::MAX).await
     }
+}
 
-    /// Reads the first of `positions`, at least one. Stops after the call that reaches
-    /// `bytes_enough` of payload.
-    pub(crate) fn read_first<'a>(
-        &'a self,
-        positions: &'a [Position],
-        bytes_enough: usize,
-    ) -> BoxFuture<'a, Result<Vec<Entry>, Unavailable>> {
-        Box::pin(async move {
-            let mut backoff = self.backoff();
-            let mut entries: Vec<Entry> = vec![];
-            let mut rest: Vec<Position> = positions.to_vec();
-            let mut bytes = 0;
-            while !rest.is_empty() {
-                let decided = self.layout().await?;
-                let layout = &decided.layout;
-                let asked = &rest[..rest.len().min(SPANS_MAX)];
-                let mut some = vec![];
-                match self
-                    .read_units(layout, &spans::of_positions(asked), true)
-                    .await
-                {
-                    Ok((found, _)) => {
-                        let whole = found.into_iter().filter(UnitContent::is_final);
-                        whole.for_each(|found| add_entries(&mut some, found));
-                        // Each chain answers in order.
-                        some.sort_by_key(|entry| entry.position);
-                    }
-                    Err(trouble) => self.on_error(&mut backoff, layout.term, trouble).await?,
+/// Reads the first of `positions`, at least one. Stops after the call that reaches
+/// `bytes_enough` of payload.
+pub(crate) fn read_first<'a>(
+    log: &'a Log,
+    positions: &'a [Position],
+    bytes_enough: usize,
+) -> BoxFuture<'a, Result<Vec<Entry>, Unavailable>> {
+    Box::pin(async move {
+        let mut backoff = log.backoff();
+        let mut entries: Vec<Entry> = vec![];
+        let mut rest: Vec<Position> = positions.to_vec();
+        let mut bytes = 0;
+        while !rest.is_empty() {
+            let decided = log.layout().await?;
+            let layout = &decided.layout;
+            let asked = &rest[..rest.len().min(SPANS_MAX)];
+            let mut some = vec![];
+            match read_units(log, layout, &spans::of_positions(asked), true).await {
+                Ok((found, _)) => {
+                    let whole = found.into_iter().filter(UnitContent::is_final);
+                    whole.for_each(|found| add_entries(&mut some, found));
+                    // Each chain answers in order.
+                    some.sort_by_key(|entry| entry.position);
                 }
-                let before = rest.len();
+                Err(trouble) => log.on_error(&mut backoff, layout.term, trouble).await?,
+            }
+            let before = rest.len();
+            remove_found(&mut rest, &some);
+            if rest.len() == before {
+                some = resolve_front(log, &rest).await?;
                 remove_found(&mut rest, &some);
-                if rest.len() == before {
-                    some = self.resolve_front(&rest).await?;
-                    remove_found(&mut rest, &some);
-                }
-                let payloads = some.iter().filter_map(Entry::payload);
-                bytes += payloads.map(bytes::Bytes::len).sum::<usize>();
-                entries.extend(some);
-                if bytes >= bytes_enough && rest.first() != positions.first() {
-                    break;
-                }
             }
-            entries.sort_by_key(|entry| entry.position);
-            Ok(front_of(positions, entries))
-        })
-    }
-
-    /// Resolves the first of `positions`, and those adjacent ones that the same round returns. An
-    /// unreadable range thus takes one deadline, not one per position.
-    async fn resolve_front(&self, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
-        let front = &positions[..positions.len().min(SPANS_MAX)];
-        let entries = self.read_some(spans::of_positions(front)[0]).await?;
-        if entries.is_empty() {
-            return Ok(vec![self.read(positions[0]).await?]);
-        }
-        Ok(entries)
-    }
-
-    /// Reads the front of `span`, and retries until there is a result.
-    pub(crate) fn read_round<'a>(
-        &'a self,
-        span: Span,
-        backoff: &'a mut crate::cluster::retry::Backoff,
-    ) -> BoxFuture<'a, Result<ReadRound, Unavailable>> {
-        Box::pin(async move {
-            let mut waiting = PendingHoles::default();
-            loop {
-                let decided = self.layout().await?;
-                let layout = &decided.layout;
-                match self.try_read_round(layout, span, &mut waiting).await {
-                    Ok(Some(round)) => return Ok(round),
-                    Ok(None) if std::mem::take(&mut waiting.slept) && !backoff.is_over() => {}
-                    Ok(None) => {
-                        backoff
-                        .pause(|| {
-                            let start = span.start;
-                            if self.caller().may_resolve() {
-                                format!("positions from {start} on are being resolved")
-                            } else {
-                                format!(
-                                    "positions from {start} on are holes that no writer or caretaker has filled yet"
-                                )
-                            }
-                        })
-                        .await?;
-                    }
-                    Err(Interruption::Unknown {
-                        unit,
-                        span: unknown,
-                    }) if layout.lost_around(span.start).is_some() => {
-                        let asked = unknown.intersect(window_of(span));
-                        if let Some(entries) = self.read_lost(layout, asked).await {
-                            return Ok(ReadRound::Entries(entries));
-                        }
-                        let unknown = Interruption::Unknown {
-                            unit,
-                            span: unknown,
-                        };
-                        self.on_error(backoff, layout.term, unknown).await?;
-                    }
-                    // H32: a read of possibly lost data ends by its deadline. Only the first
-                    // position may be answered so, since a gap is never skipped.
-                    Err(Interruption::Unknown { span: unknown, .. })
-                        if backoff.is_over() && unknown.contains(span.start) =>
-                    {
-                        let unknown = window_of(unknown.intersect(span));
-                        let entries = entries_of(unknown, &EntryKind::Unknown);
-                        return Ok(ReadRound::Entries(entries.collect()));
-                    }
-                    Err(unknown @ Interruption::Unknown { .. }) if !backoff.is_over() => {
-                        // This pause may end at the deadline, and the answer above is better than
-                        // an error.
-                        let _ = self.on_error(backoff, layout.term, unknown).await;
-                    }
-                    Err(trouble) => self.on_error(backoff, layout.term, trouble).await?,
-                }
-            }
-        })
-    }
-
-    /// Makes one attempt. `None` asks for another: holes were resolved, or left to their writers
-    /// for a moment. Only holes that stayed empty during the wait are resolved.
-    async fn try_read_round(
-        &self,
-        layout: &Layout,
-        span: Span,
-        waiting: &mut PendingHoles,
-    ) -> Result<Option<ReadRound>, Interruption> {
-        let window = window_of(span);
-        let is_found =
-            |found: &[UnitContent]| front(found, span.start).is_some_and(UnitContent::is_final);
-        let (mut found, is_final) = self.read_units(layout, &[window], true).await?;
-        if !is_found(&found) && !is_final {
-            (found, _) = self.read_units(layout, &[window], false).await?;
-        }
-        if is_found(&found) {
-            return Ok(Some(ReadRound::Entries(leading_entries(span.start, found))));
-        }
-        if let Some(UnitContent::Unknown(unknown) | UnitContent::Damaged(unknown)) =
-            front(&found, span.start)
-        {
-            let (chain, _) = layout.chain_of(span.start);
-            let unit = self.chain(layout, chain).reader().name.to_string();
-            return Err(Interruption::Unknown {
-                unit,
-                span: *unknown,
-            });
-        }
-        // Unwritten at the tail: beyond the end, in flight, or a hole.
-        let end = match self.confirmed(layout.term) {
-            Some(known) if span.start < known.end => known,
-            Some(_) | None => {
-                // Holes are resolved after a hand-over, too.
-                let end = self.with_outdated_reads().end().await?;
-                ConfirmedEnd {
-                    end: end.counter,
-                    term: end.term,
-                }
-            }
-        };
-        if end.term != layout.term {
-            return Ok(None);
-        }
-        if span.start >= end.end {
-            self.check_current_in(layout)?;
-            return Ok(Some(ReadRound::Ended(end)));
-        }
-        let holes = found.iter().filter_map(|found| match found {
-            UnitContent::Unwritten(hole) => Some(below(*hole, end.end)),
-            _ => None,
-        });
-        let holes: Vec<Span> = holes.filter(|hole| !hole.is_empty()).collect();
-        let Some(first) = holes.first().filter(|hole| hole.start == span.start) else {
-            return Ok(None);
-        };
-        if !self.options.resolve_holes {
-            // The known end may be old, and a newer layout may have dropped this tail since (H40).
-            if self.end().await?.term != layout.term {
-                return Ok(None);
-            }
-            let entries = entries_of(*first, &EntryKind::Unwritten);
-            return Ok(Some(ReadRound::Entries(entries.collect())));
-        }
-        let clock = &self.shared.host.clock;
-        let waited_for = spans::intersect(&waiting.holes, &holes);
-        if waited_for.is_empty() {
-            // One wait for all holes, with repeated checks: most are written within a moment.
-            let wait = self.hole_wait();
-            *waiting = PendingHoles {
-                holes,
-                until: Some(clock.now().plus(wait)),
-                pause: wait / HOLE_CHECKS,
-                slept: false,
-                waited: Duration::ZERO,
-            };
-        } else {
-            waiting.holes = waited_for;
-        }
-        let now = clock.now();
-        match waiting.until.filter(|until| now < *until) {
-            Some(until) => {
-                let pause = waiting.pause.min(until.since(now));
-                clock.sleep(pause).await;
-                waiting.waited += pause;
-                waiting.pause *= 2;
-                waiting.slept = true;
-            }
-            None => Box::pin(self.resolve_holes(layout, &waiting.holes, end)).await?,
-        }
-        Ok(None)
-    }
-
-    /// Reads `wanted` from the units, in order, and tells whether all answers are final: from
-    /// tails, or from all units of a chain. With `spread`, a near unit answers below the watermark;
-    /// its "unwritten" and "unknown" do not count.
-    fn read_units<'a>(
-        &'a self,
-        layout: &'a Layout,
-        wanted: &'a [Span],
-        spread: bool,
-    ) -> BoxFuture<'a, Result<(Vec<UnitContent>, bool), Interruption>> {
-        Box::pin(async move {
-            let groups = by_chain(layout, wanted);
-            let turn = self.shared.reads_begun.fetch_add(1, Ordering::Relaxed) as usize;
-            let (round_trips, clock) = (&self.shared.round_trips, &self.shared.host.clock);
-            let times = round_trips.uneven(turn, clock, &self.calls, layout);
-            let times = times.as_deref();
-            let reads = groups.iter().map(|(key, (chain, spans))| async move {
-                let chain_of = self.chain(layout, chain);
-                let bound = self.shared.watermarks.position_of(layout, chain, *key);
-                let is_below = spread && spans.first().is_some_and(|span| span.start < bound);
-                let unit = if is_below {
-                    chain_of.nearest(times, turn)
-                } else {
-                    chain_of.reader()
-                };
-                let is_final = if chain.parallel {
-                    !is_below
-                } else {
-                    unit.identity == chain_of.tail().identity
-                };
-                // Another unit may hold entries that the chain lacks, so it is read below the
-                // watermark only.
-                let limit = if is_final { Position(u64::MAX) } else { bound };
-                let asked = spans
-                    .iter()
-                    .map(|span| below(*span, limit))
-                    .filter(|span| !span.is_empty());
-                let asked: Vec<Span> = asked.take(SPANS_MAX).collect();
-                let found = if chain.parallel && is_final {
-                    self.read_undamaged(&chain_of, &asked).await?
-                } else {
-                    let found = chain_of.read(unit, asked, self.options.read_bytes).await;
-                    if !found.as_ref().is_ok_and(|found| found.iter().all(is_known)) {
-                        round_trips.avoid(unit, clock.now());
-                    }
-                    let found = found?;
-                    self.note_damage(unit, &found);
-                    found
-                };
-                if is_final && spans.last().is_some_and(|span| span.end > bound) {
-                    self.refresh_watermark(layout, chain, *key, spans[0].start)
-                        .await;
-                }
-                Ok::<_, Interruption>((found, is_final))
-            });
-            let (mut all, mut only_final) = (vec![], true);
-            for result in join_all(reads).await {
-                let (mut found, is_final) = result?;
-                only_final &= is_final;
-                if all.is_empty() {
-                    all = found;
-                } else {
-                    all.append(&mut found);
-                }
-            }
-            if groups.len() > 1 {
-                all.sort_by_key(|found| found.span().start);
-            }
-            Ok((all, only_final))
-        })
-    }
-
-    /// Reads what all units hold, from the first one that is not damaged there.
-    async fn read_undamaged(
-        &self,
-        chain: &ChainClient<'_>,
-        asked: &[Span],
-    ) -> Result<Vec<UnitContent>, Interruption> {
-        let mut found = vec![];
-        for unit in chain.units() {
-            let bytes_max = self.options.read_bytes;
-            found = chain.read_whole(unit, asked, bytes_max).await?;
-            self.note_damage(unit, &found);
-            let is_damaged = |found: &UnitContent| matches!(found, UnitContent::Damaged(_));
-            if !found.iter().any(is_damaged) {
+            let payloads = some.iter().filter_map(Entry::payload);
+            bytes += payloads.map(bytes::Bytes::len).sum::<usize>();
+            entries.extend(some);
+            if bytes >= bytes_enough && rest.first() != positions.first() {
                 break;
             }
         }
-        Ok(found)
-    }
+        entries.sort_by_key(|entry| entry.position);
+        Ok(front_of(positions, entries))
+    })
+}
 
-    /// Reports or repairs damaged records in `found`, an answer of `unit`, at most once per call
-    /// timeout. The reader gets them from another unit, so the damage would go unnoticed.
-    fn note_damage(&self, unit: &ServerEntry, found: &[UnitContent]) {
-        let is_damaged = |found: &&UnitContent| matches!(found, UnitContent::Damaged(_));
-        let damaged = found.iter().filter(is_damaged).map(UnitContent::span);
-        let spans: Vec<Span> = damaged.take(SPANS_MAX).collect();
-        if spans.is_empty() || !self.is_due(&self.shared.damage_reported) {
-            return;
-        }
-        tracing::warn!(unit = %unit.name, first = %spans[0], "records are damaged");
-        let unit = unit.name.clone();
-        self.supervise(ClusterTrouble::DamagedUnit { unit, spans });
+/// Resolves the first of `positions`, and those adjacent ones that the same round returns. An
+/// unreadable range thus takes one deadline, not one per position.
+async fn resolve_front(log: &Log, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
+    let front = &positions[..positions.len().min(SPANS_MAX)];
+    let entries = log.read_some(spans::of_positions(front)[0]).await?;
+    if entries.is_empty() {
+        return Ok(vec![log.read(positions[0]).await?]);
     }
+    Ok(entries)
+}
 
-    /// Refreshes the watermark of the chain that holds `position`, if the known one is old.
-    async fn refresh_watermark(
-        &self,
-        layout: &Layout,
-        chain: &Chain,
-        key: ChainKey,
-        position: Position,
-    ) {
-        let (watermarks, clock) = (&self.shared.watermarks, &self.shared.host.clock);
-        if chain.units.len() < 2 || !watermarks.is_old(key, clock) {
-            return;
-        }
-        let (_, stripes) = layout.chain_of(position);
-        let Ok(first) = self.chain(layout, chain).watermark(stripes).await else {
-            return;
-        };
-        if !watermarks.record(layout, chain, key, first, clock, self.options.hole_wait_max) {
-            return;
-        }
-        let is_hole = |end: ConfirmedEnd| first < end.end;
-        if self.options.resolve_holes && self.confirmed(layout.term).is_some_and(is_hole) {
-            self.background(|log| log.advance_watermark(key, first));
-        } else {
-            watermarks.end_resolving(key);
-        }
-    }
-
-    /// Reads from the hole that holds back the watermark of `key`, which resolves it. Otherwise all
-    /// later reads would go to the tail.
-    fn advance_watermark(self, key: ChainKey, hole: Position) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            for number in 0..ADVANCE_ROUNDS_MAX {
-                let start = hole.plus(number * ROUND_POSITIONS);
-                let round = Span::new(start, start.plus(ROUND_POSITIONS));
-                match self.read_some(round).await {
-                    Ok(entries) if entries.len() as u64 == ROUND_POSITIONS => {}
-                    Ok(_) | Err(_) => break,
+/// Reads the front of `span`, and retries until there is a result.
+pub(crate) fn read_round<'a>(
+    log: &'a Log,
+    span: Span,
+    backoff: &'a mut crate::cluster::retry::Backoff,
+) -> BoxFuture<'a, Result<ReadRound, Unavailable>> {
+    Box::pin(async move {
+        let mut waiting = PendingHoles::default();
+        loop {
+            let decided = log.layout().await?;
+            let layout = &decided.layout;
+            match try_read_round(log, layout, span, &mut waiting).await {
+                Ok(Some(round)) => return Ok(round),
+                Ok(None) if std::mem::take(&mut waiting.slept) && !backoff.is_over() => {}
+                Ok(None) => {
+                    backoff
+                    .pause(|| {
+                        let start = span.start;
+                        if log.caller().may_resolve() {
+                            format!("positions from {start} on are being resolved")
+                        } else {
+                            format!(
+                                "positions from {start} on are holes that no writer or caretaker has filled yet"
+                            )
+                        }
+                    })
+                    .await?;
                 }
+                Err(Interruption::Unknown {
+                    unit,
+                    span: unknown,
+                }) if layout.lost_around(span.start).is_some() => {
+                    let asked = unknown.intersect(window_of(span));
+                    if let Some(entries) = read_lost(log, layout, asked).await {
+                        return Ok(ReadRound::Entries(entries));
+                    }
+                    let unknown = Interruption::Unknown {
+                        unit,
+                        span: unknown,
+                    };
+                    log.on_error(backoff, layout.term, unknown).await?;
+                }
+                // H32: a read of possibly lost data ends by its deadline. Only the first
+                // position may be answered so, since a gap is never skipped.
+                Err(Interruption::Unknown { span: unknown, .. })
+                    if backoff.is_over() && unknown.contains(span.start) =>
+                {
+                    let unknown = window_of(unknown.intersect(span));
+                    let entries = entries_of(unknown, &EntryKind::Unknown);
+                    return Ok(ReadRound::Entries(entries.collect()));
+                }
+                Err(unknown @ Interruption::Unknown { .. }) if !backoff.is_over() => {
+                    // This pause may end at the deadline, and the answer above is better than
+                    // an error.
+                    let _ = log.on_error(backoff, layout.term, unknown).await;
+                }
+                Err(trouble) => log.on_error(backoff, layout.term, trouble).await?,
             }
-            self.shared.watermarks.end_resolving(key);
-        })
+        }
+    })
+}
+
+/// Makes one attempt. `None` asks for another: holes were resolved, or left to their writers
+/// for a moment. Only holes that stayed empty during the wait are resolved.
+async fn try_read_round(
+    log: &Log,
+    layout: &Layout,
+    span: Span,
+    waiting: &mut PendingHoles,
+) -> Result<Option<ReadRound>, Interruption> {
+    let window = window_of(span);
+    let is_found =
+        |found: &[UnitContent]| front(found, span.start).is_some_and(UnitContent::is_final);
+    let (mut found, is_final) = read_units(log, layout, &[window], true).await?;
+    if !is_found(&found) && !is_final {
+        (found, _) = read_units(log, layout, &[window], false).await?;
     }
+    if is_found(&found) {
+        return Ok(Some(ReadRound::Entries(leading_entries(span.start, found))));
+    }
+    if let Some(UnitContent::Unknown(unknown) | UnitContent::Damaged(unknown)) =
+        front(&found, span.start)
+    {
+        let (chain, _) = layout.chain_of(span.start);
+        let unit = log.chain(layout, chain).reader().name.to_string();
+        return Err(Interruption::Unknown {
+            unit,
+            span: *unknown,
+        });
+    }
+    // Unwritten at the tail: beyond the end, in flight, or a hole.
+    let end = match log.shared.ends.confirmed_in(layout.term) {
+        Some(known) if span.start < known.end => known,
+        Some(_) | None => {
+            // Holes are resolved after a hand-over, too.
+            let end = log.with_outdated_reads().end().await?;
+            ConfirmedEnd {
+                end: end.counter,
+                term: end.term,
+            }
+        }
+    };
+    if end.term != layout.term {
+        return Ok(None);
+    }
+    if span.start >= end.end {
+        check_current_in(log, layout)?;
+        return Ok(Some(ReadRound::Ended(end)));
+    }
+    let holes = found.iter().filter_map(|found| match found {
+        UnitContent::Unwritten(hole) => Some(below(*hole, end.end)),
+        _ => None,
+    });
+    let holes: Vec<Span> = holes.filter(|hole| !hole.is_empty()).collect();
+    let Some(first) = holes.first().filter(|hole| hole.start == span.start) else {
+        return Ok(None);
+    };
+    if !log.options.resolve_holes {
+        // The known end may be old, and a newer layout may have dropped this tail since (H40).
+        if log.end().await?.term != layout.term {
+            return Ok(None);
+        }
+        let entries = entries_of(*first, &EntryKind::Unwritten);
+        return Ok(Some(ReadRound::Entries(entries.collect())));
+    }
+    let clock = &log.shared.host.clock;
+    let waited_for = spans::intersect(&waiting.holes, &holes);
+    if waited_for.is_empty() {
+        // One wait for all holes, with repeated checks: most are written within a moment.
+        let wait = log.shared.latency.hole_wait(&log.options);
+        *waiting = PendingHoles {
+            holes,
+            until: Some(clock.now().plus(wait)),
+            pause: wait / HOLE_CHECKS,
+            slept: false,
+            waited: Duration::ZERO,
+        };
+    } else {
+        waiting.holes = waited_for;
+    }
+    let now = clock.now();
+    match waiting.until.filter(|until| now < *until) {
+        Some(until) => {
+            let pause = waiting.pause.min(until.since(now));
+            clock.sleep(pause).await;
+            waiting.waited += pause;
+            waiting.pause *= 2;
+            waiting.slept = true;
+        }
+        None => Box::pin(resolve_holes(log, layout, &waiting.holes, end)).await?,
+    }
+    Ok(None)
+}
+
+/// Reads `wanted` from the units, in order, and tells whether all answers are final: from
+/// tails, or from all units of a chain. With `spread`, a near unit answers below the watermark;
+/// its "unwritten" and "unknown" do not count.
+fn read_units<'a>(
+    log: &'a Log,
+    layout: &'a Layout,
+    wanted: &'a [Span],
+    spread: bool,
+) -> BoxFuture<'a, Result<(Vec<UnitContent>, bool), Interruption>> {
+    Box::pin(async move {
+        let groups = by_chain(layout, wanted);
+        let turn = log.shared.reads_begun.fetch_add(1, Ordering::Relaxed) as usize;
+        let (round_trips, clock) = (&log.shared.round_trips, &log.shared.host.clock);
+        let times = round_trips.uneven(turn, clock, &log.calls, layout);
+        let times = times.as_deref();
+        let reads = groups.iter().map(|(key, (chain, spans))| async move {
+            let chain_of = log.chain(layout, chain);
+            let bound = log.shared.watermarks.position_of(layout, chain, *key);
+            let is_below = spread && spans.first().is_some_and(|span| span.start < bound);
+            let unit = if is_below {
+                chain_of.nearest(times, turn)
+            } else {
+                chain_of.reader()
+            };
+            let is_final = if chain.is_parallel() {
+                !is_below
+            } else {
+                unit.identity == chain_of.tail().identity
+            };
+            // Another unit may hold entries that the chain lacks, so it is read below the
+            // watermark only.
+            let limit = if is_final { Position(u64::MAX) } else { bound };
+            let asked = spans
+                .iter()
+                .map(|span| below(*span, limit))
+                .filter(|span| !span.is_empty());
+            let asked: Vec<Span> = asked.take(SPANS_MAX).collect();
+            let found = if chain.is_parallel() && is_final {
+                read_undamaged(log, &chain_of, &asked).await?
+            } else {
+                let found = chain_of.read(unit, asked, log.options.read_bytes).await;
+                if !found.as_ref().is_ok_and(|found| found.iter().all(is_known)) {
+                    round_trips.avoid(unit, clock.now());
+                }
+                let found = found?;
+                note_damage(log, unit, &found);
+                found
+            };
+            if is_final && spans.last().is_some_and(|span| span.end > bound) {
+                refresh_watermark(log, layout, chain, *key, spans[0].start).await;
+            }
+            Ok::<_, Interruption>((found, is_final))
+        });
+        let (mut all, mut only_final) = (vec![], true);
+        for result in join_all(reads).await {
+            let (mut found, is_final) = result?;
+            only_final &= is_final;
+            if all.is_empty() {
+                all = found;
+            } else {
+                all.append(&mut found);
+            }
+        }
+        if groups.len() > 1 {
+            all.sort_by_key(|found| found.span().start);
+        }
+        Ok((all, only_final))
+    })
+}
+
+/// Reads what all units hold, from the first one that is not damaged there.
+async fn read_undamaged(
+    log: &Log,
+    chain: &ChainClient<'_>,
+    asked: &[Span],
+) -> Result<Vec<UnitContent>, Interruption> {
+    let mut found = vec![];
+    for unit in chain.units() {
+        let bytes_max = log.options.read_bytes;
+        found = chain.read_whole(unit, asked, bytes_max).await?;
+        note_damage(log, unit, &found);
+        let is_damaged = |found: &UnitContent| matches!(found, UnitContent::Damaged(_));
+        if !found.iter().any(is_damaged) {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+/// Reports or repairs damaged records in `found`, an answer of `unit`, at most once per call
+/// timeout. The reader gets them from another unit, so the damage would go unnoticed.
+fn note_damage(log: &Log, unit: &ServerEntry, found: &[UnitContent]) {
+    let is_damaged = |found: &&UnitContent| matches!(found, UnitContent::Damaged(_));
+    let damaged = found.iter().filter(is_damaged).map(UnitContent::span);
+    let spans: Vec<Span> = damaged.take(SPANS_MAX).collect();
+    if spans.is_empty()
+        || !log
+            .shared
+            .supervision
+            .damage_reports
+            .admit(log.host().clock.now(), log.options.call)
+    {
+        return;
+    }
+    tracing::warn!(unit = %unit.name, first = %spans[0], "records are damaged");
+    let unit = unit.name.clone();
+    log.supervise(ClusterTrouble::DamagedUnit { unit, spans });
+}
+
+/// Refreshes the watermark of the chain that holds `position`, if the known one is old.
+async fn refresh_watermark(
+    log: &Log,
+    layout: &Layout,
+    chain: &Chain,
+    key: ChainKey,
+    position: Position,
+) {
+    let (watermarks, clock) = (&log.shared.watermarks, &log.shared.host.clock);
+    if chain.units.len() < 2 || !watermarks.is_old(key, clock) {
+        return;
+    }
+    let (_, stripes) = layout.chain_of(position);
+    let Ok(first) = log.chain(layout, chain).watermark(stripes).await else {
+        return;
+    };
+    if !watermarks.record(layout, chain, key, first, clock, log.options.hole_wait_max) {
+        return;
+    }
+    let is_hole = |end: ConfirmedEnd| first < end.end;
+    if log.options.resolve_holes
+        && log
+            .shared
+            .ends
+            .confirmed_in(layout.term)
+            .is_some_and(is_hole)
+    {
+        log.background(|log| advance_watermark(log, key, first));
+    } else {
+        watermarks.end_resolving(key);
+    }
+}
+
+/// Reads from the hole that holds back the watermark of `key`, which resolves it. Otherwise all
+/// later reads would go to the tail.
+fn advance_watermark(log: Log, key: ChainKey, hole: Position) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        for number in 0..ADVANCE_ROUNDS_MAX {
+            let start = hole.plus(number * ROUND_POSITIONS);
+            let round = Span::new(start, start.plus(ROUND_POSITIONS));
+            match log.read_some(round).await {
+                Ok(entries) if entries.len() as u64 == ROUND_POSITIONS => {}
+                Ok(_) | Err(_) => break,
+            }
+        }
+        log.shared.watermarks.end_resolving(key);
+    })
 }
 
 /// Holes that are left to their writers for a moment.

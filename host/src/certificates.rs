@@ -7,7 +7,7 @@
 //!
 //! Except for `fs.rs`, this is the only file here that accesses files.
 //!
-//! Source: RFC 5280, section 4.1 (the fields and their order).
+//! Source: RFC 5280, "Subject Alternative Name" and "Basic Constraints".
 
 use std::fs;
 use std::io;
@@ -19,6 +19,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use milonga_wire::{Caller, ClusterId, InvalidName, Role};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use x509_parser::extensions::GeneralName;
 
 /// Scheme of the URIs.
 pub const SCHEME: &str = "milonga://";
@@ -26,26 +27,6 @@ const STREAMS_MAX: usize = 64;
 
 /// Last second of the year 9999, the latest end of any certificate.
 const LATEST: u64 = 253_402_300_799;
-
-/// DER tags.
-const BOOLEAN: u8 = 0x01;
-const OCTET_STRING: u8 = 0x04;
-const OBJECT_IDENTIFIER: u8 = 0x06;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-const SET: u8 = 0x31;
-/// Context-specific tags, of parts of a certificate and of its alternative names.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const DNS_NAME: u8 = 0x82;
-const URI: u8 = 0x86;
-const IP_ADDRESS: u8 = 0x87;
-/// Identifiers of the extensions read here: the common prefix, then the last number of each.
-const EXTENSION: [u8; 2] = [0x55, 0x1d];
-const SUBJECT_KEY_IDENTIFIER: u8 = 14;
-const SUBJECT_ALT_NAME: u8 = 17;
-const BASIC_CONSTRAINTS: u8 = 19;
 
 /// Error of a certificate or key that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -120,18 +101,6 @@ pub enum CertificateSubject {
     Member(Caller),
 }
 
-/// Attribute of a distinguished name. Its tag states the type of its text, and must be preserved:
-/// names are compared byte by byte.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct NameAttribute {
-    /// Object identifier of its type.
-    pub kind: Vec<u64>,
-    /// The DER tag of its value.
-    pub tag: u8,
-    /// Its value.
-    pub text: String,
-}
-
 /// Relevant fields of a certificate. Reading them proves nothing: see `tls.rs`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Certificate {
@@ -145,16 +114,12 @@ pub struct Certificate {
     pub not_after: i64,
     /// Distinguished name of its issuer, as text.
     pub issuer: String,
-    /// Distinguished name of its holder.
-    pub name: Vec<NameAttribute>,
-    /// The same in DER. Members find their issuer by it, byte for byte.
+    /// Distinguished name of its holder, in DER. Members find their issuer by it, byte for byte.
     pub name_der: Vec<u8>,
     /// Distinguished name of its issuer, in DER.
     pub issuer_der: Vec<u8>,
     /// Its public key with the algorithm, in DER.
     pub public_key: Vec<u8>,
-    /// Identifier of its key, if given.
-    pub key_id: Option<Vec<u8>>,
 }
 
 impl Certificate {
@@ -171,14 +136,20 @@ impl Certificate {
     /// # Errors
     /// [`CertificateError::NotMilonga`] or [`CertificateError::BadStream`].
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
-        let not_x509 = || CertificateError::not_milonga("it is not an X.509 certificate");
-        let fields = CertificateFields::read(der).ok_or_else(not_x509)?;
-        let (mut uris, mut hosts) = (vec![], vec![]);
-        for (tag, name) in &fields.alternative_names {
-            match *tag {
-                DNS_NAME => hosts.extend(std::str::from_utf8(name).map(str::to_owned)),
-                URI => uris.extend(std::str::from_utf8(name)),
-                IP_ADDRESS => hosts.extend(address_of(name).map(|it| it.to_string())),
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(not_x509)?;
+        // Both fail for an extension that is malformed or given twice.
+        let names = parsed.subject_alternative_name().map_err(not_x509)?;
+        let constraints = parsed.basic_constraints().map_err(not_x509)?;
+
+        let mut uris = vec![];
+        let mut hosts = vec![];
+        for name in names.iter().flat_map(|names| &names.value.general_names) {
+            match *name {
+                GeneralName::DNSName(host) => hosts.push(host.to_owned()),
+                GeneralName::URI(uri) => uris.push(uri),
+                GeneralName::IPAddress(bytes) => {
+                    hosts.extend(address_of(bytes).map(|address| address.to_string()));
+                }
                 _ => {} // Names of other kinds are ignored.
             }
         }
@@ -187,21 +158,22 @@ impl Certificate {
             let why = format!("it does not carry exactly one {SCHEME}… name");
             return Err(CertificateError::not_milonga(why));
         };
-        let issuer = distinguished_name(fields.issuer).ok_or_else(not_x509)?;
-        let issuer = issuer.iter().map(NameAttribute::to_string);
+        let is_authority = constraints.is_some_and(|constraints| constraints.value.ca);
         Ok(Self {
-            subject: subject_of(identity, fields.is_authority)?,
+            subject: subject_of(identity, is_authority)?,
             hosts,
-            not_before: fields.not_before,
-            not_after: fields.not_after,
-            issuer: issuer.collect::<Vec<_>>().join(", "),
-            name: distinguished_name(fields.subject).ok_or_else(not_x509)?,
-            name_der: fields.subject.to_vec(),
-            issuer_der: fields.issuer.to_vec(),
-            public_key: fields.public_key.to_vec(),
-            key_id: fields.key_id.map(<[u8]>::to_vec),
+            not_before: parsed.validity().not_before.timestamp(),
+            not_after: parsed.validity().not_after.timestamp(),
+            issuer: parsed.issuer().to_string(),
+            name_der: parsed.subject().as_raw().to_vec(),
+            issuer_der: parsed.issuer().as_raw().to_vec(),
+            public_key: parsed.public_key().raw.to_vec(),
         })
     }
+}
+
+fn not_x509(why: impl std::fmt::Display) -> CertificateError {
+    CertificateError::not_milonga(format!("it is not an X.509 certificate ({why})"))
 }
 
 /// The first certificate in a PEM text, in DER.
@@ -262,196 +234,6 @@ fn address_of(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
         .ok()
-}
-
-impl std::fmt::Display for NameAttribute {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let short = match self.kind.as_slice() {
-            [2, 5, 4, 3] => "CN",
-            [2, 5, 4, 6] => "C",
-            [2, 5, 4, 7] => "L",
-            [2, 5, 4, 8] => "ST",
-            [2, 5, 4, 10] => "O",
-            [2, 5, 4, 11] => "OU",
-            other => {
-                let numbers: Vec<String> = other.iter().map(ToString::to_string).collect();
-                return write!(f, "{}={}", numbers.join("."), self.text);
-            }
-        };
-        write!(f, "{short}={}", self.text)
-    }
-}
-
-/// Unread rest of the content of a DER value.
-struct Der<'a>(&'a [u8]);
-
-impl<'a> Der<'a> {
-    /// Takes the next value: its tag and its content. None at the end, or if it is incomplete.
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let (&tag, rest) = self.0.split_first()?;
-        let (&first, rest) = rest.split_first()?;
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            // Lengths of one to three bytes, which suffices for any certificate.
-            0x81..=0x83 => {
-                let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-                let length = bytes
-                    .iter()
-                    .fold(0, |length, byte| length << 8 | usize::from(*byte));
-                (length, rest)
-            }
-            _ => return None, // Not a DER length, or out of bounds.
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((tag, content))
-    }
-
-    /// Takes the next value, which must have this tag.
-    fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
-        let (found, content) = self.next()?;
-        (found == tag).then_some(content)
-    }
-
-    /// Takes the next value if it has this tag.
-    fn take_if(&mut self, tag: u8) -> Option<&'a [u8]> {
-        if self.0.first() == Some(&tag) {
-            self.take(tag)
-        } else {
-            None
-        }
-    }
-
-    /// Values in a sequence or set, which must all be complete.
-    fn all(mut self) -> Option<Vec<(u8, &'a [u8])>> {
-        let mut values = vec![];
-        while !self.0.is_empty() {
-            values.push(self.next()?);
-        }
-        Some(values)
-    }
-}
-
-struct CertificateFields<'a> {
-    issuer: &'a [u8],
-    not_before: i64,
-    not_after: i64,
-    subject: &'a [u8],
-    public_key: &'a [u8],
-    is_authority: bool,
-    alternative_names: Vec<(u8, &'a [u8])>,
-    key_id: Option<&'a [u8]>,
-}
-
-impl<'a> CertificateFields<'a> {
-    fn read(der: &'a [u8]) -> Option<Self> {
-        let mut signed = Der(Der(der).take(SEQUENCE)?);
-        let mut fields = Der(signed.take(SEQUENCE)?);
-        fields.take_if(VERSION);
-        fields.next()?; // Its serial number.
-        fields.take(SEQUENCE)?; // The algorithm of its signature.
-        let issuer = fields.take(SEQUENCE)?;
-        let mut times = Der(fields.take(SEQUENCE)?);
-        let (not_before, not_after) = (parse_time(times.next()?)?, parse_time(times.next()?)?);
-        let subject = fields.take(SEQUENCE)?;
-        let from_key = fields.0;
-        fields.take(SEQUENCE)?;
-        let public_key = &from_key[..from_key.len() - fields.0.len()];
-        let mut found = Self {
-            issuer,
-            not_before,
-            not_after,
-            subject,
-            public_key,
-            is_authority: false,
-            alternative_names: vec![],
-            key_id: None,
-        };
-        for (tag, content) in fields.all()? {
-            if tag == EXTENSIONS {
-                let extensions = Der(Der(content).take(SEQUENCE)?).all()?;
-                for (_, extension) in extensions {
-                    found.extend(Der(extension))?;
-                }
-            }
-        }
-        Some(found)
-    }
-
-    fn extend(&mut self, mut extension: Der<'a>) -> Option<()> {
-        let id = extension.take(OBJECT_IDENTIFIER)?;
-        extension.take_if(BOOLEAN); // The `critical` flag.
-        let mut value = Der(extension.take(OCTET_STRING)?);
-        let Some(&[id]) = id.strip_prefix(&EXTENSION) else {
-            return Some(());
-        };
-        match id {
-            BASIC_CONSTRAINTS => {
-                let is_authority = Der(value.take(SEQUENCE)?).take_if(BOOLEAN);
-                self.is_authority = is_authority.is_some_and(|is| is != [0]);
-            }
-            SUBJECT_ALT_NAME => {
-                let names = Der(value.take(SEQUENCE)?).all()?;
-                self.alternative_names.extend(names);
-            }
-            SUBJECT_KEY_IDENTIFIER => self.key_id = Some(value.take(OCTET_STRING)?),
-            _ => {} // Other extensions do not identify the holder.
-        }
-        Some(())
-    }
-}
-
-fn distinguished_name(content: &[u8]) -> Option<Vec<NameAttribute>> {
-    let mut attributes = vec![];
-    for (tag, set) in Der(content).all()? {
-        for (_, attribute) in Der(set).all()? {
-            let mut parts = Der(attribute);
-            let kind = numbers(parts.take(OBJECT_IDENTIFIER)?)?;
-            let (text_tag, text) = parts.next().filter(|_| tag == SET)?;
-            attributes.push(NameAttribute {
-                kind,
-                tag: text_tag,
-                text: String::from_utf8_lossy(text).into_owned(),
-            });
-        }
-    }
-    Some(attributes)
-}
-
-/// Decodes an object identifier. Its first two numbers are encoded as one.
-fn numbers(identifier: &[u8]) -> Option<Vec<u64>> {
-    let mut numbers = vec![0];
-    let mut number = 0_u64;
-    for byte in identifier {
-        number = number.checked_mul(128)? | u64::from(byte & 0x7f);
-        if byte & 0x80 == 0 {
-            numbers.push(std::mem::take(&mut number));
-        }
-    }
-    let first = numbers.get(1)? / 40;
-    numbers[0] = first.min(2);
-    numbers[1] -= numbers[0] * 40;
-    Some(numbers)
-}
-
-/// Parses `YYMMDDhhmmssZ`, from 1950 on, or `YYYYMMDDhhmmssZ`, into seconds since 1970.
-fn parse_time((tag, text): (u8, &[u8])) -> Option<i64> {
-    let text = std::str::from_utf8(text).ok()?;
-    let century = match tag {
-        UTC_TIME if text < "50" => "20",
-        UTC_TIME => "19",
-        GENERALIZED_TIME => "",
-        _ => return None, // Not a time.
-    };
-    let digits = century.to_owned() + text.strip_suffix('Z')?;
-    let is_whole = digits.len() == 14 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let part = |from: usize| &digits[from..from + 2];
-    let text = is_whole.then(|| {
-        let [month, day, hour, minute, second] = [4, 6, 8, 10, 12].map(part);
-        format!("{}-{month}-{day}T{hour}:{minute}:{second}Z", &digits[..4])
-    })?;
-    let time = humantime::parse_rfc3339(&text).ok()?;
-    i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()
 }
 
 /// Formats seconds since 1970 as RFC 3339.

@@ -1,7 +1,8 @@
 //! Directory of a server on a real file system. Except for `certificates.rs`, the only file here
 //! that accesses files.
 //!
-//! Reads use `pread`, not memory maps: an I/O error on a mapped page would kill the process.
+//! Servers read with `pread`, not through memory maps: an I/O error on a mapped page would kill the
+//! process. Offline commands, which can simply be run again, have [`map_closed_file`].
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, IoSlice};
@@ -10,6 +11,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -163,6 +165,23 @@ pub fn open_regular(path: &Path) -> io::Result<fs::File> {
 /// As [`open_regular`].
 pub fn read_regular(path: &Path) -> io::Result<String> {
     io::read_to_string(open_regular(path)?)
+}
+
+/// Maps a regular file into memory, so that a file larger than memory can be read without copies.
+///
+/// This is for offline commands, and for files that no process writes any more: a snapshot of etcd,
+/// or a closed file of a backup. If the disk cannot read a page, or the file is shortened while it
+/// is mapped, the process ends with `SIGBUS`. So a server must not use it.
+///
+/// # Errors
+/// As [`open_regular`], and those of `mmap`.
+#[allow(unsafe_code)]
+pub fn map_closed_file(path: &Path) -> io::Result<Bytes> {
+    let file = open_regular(path)?;
+    // SAFETY: The map is read-only, and callers name only files that are no longer written. No
+    // program can rule out that another one changes a file; see above for the consequence.
+    let map = unsafe { memmap2::Mmap::map(&file) }?;
+    Ok(Bytes::from_owner(map))
 }
 
 /// Checks the kind of a file that was opened without blocking, and lets it block from now on.

@@ -31,7 +31,7 @@ pub use random::Random;
 pub use runtime::{DiskThread, Runtime};
 pub use sched::ask_for_short_slice;
 pub use server_metrics::ServerMetrics;
-pub use settings::{InvalidSettings, ServerSettings, SettingsReader};
+pub use settings::{InRange, InvalidSettings, SettingPath, SettingsReader};
 pub use shutdown::Shutdown;
 pub use tasks::{Tasks, WeakTasks, run_blocking, run_unpaused};
 pub use testing::memory_disk::{self, MemoryDisk};

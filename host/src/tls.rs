@@ -45,7 +45,7 @@ use crate::certificates::{self, Certificate, CertificateError, CertificateSubjec
 use crate::{Clock, Peer};
 
 /// ALPN name and version of the protocol.
-pub const PROTOCOL: &[u8] = b"milonga/1";
+pub const PROTOCOL: &[u8] = b"milonga/2";
 
 /// Warnings start this long before a certificate expires.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 86_400);
@@ -934,6 +934,29 @@ mod tests {
         let renewed = leaf(&ca, "a");
         credentials.reload_pem(texts(&renewed, &ca)).unwrap();
         assert_ne!(shown(), first);
+    }
+
+    /// W3: a peer of format 1 is refused in the handshake, before any frame is read.
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_of_another_format_is_refused_in_the_handshake() {
+        let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
+        let credentials =
+            Credentials::from_pem(texts(&leaf(&ca, "a"), &ca), &clock(NOW_MS)).unwrap();
+        let mut config = credentials.client_config(&Peer::at("a:1".parse().unwrap(), None));
+        config.alpn_protocols = vec![b"milonga/1".to_vec()];
+        let mut client =
+            rustls::ClientConnection::new(config.into(), "a".try_into().unwrap()).unwrap();
+        let mut server = rustls::ServerConnection::new(credentials.server_config().into()).unwrap();
+
+        let mut hello = vec![];
+        client.write_tls(&mut hello).unwrap();
+        server.read_tls(&mut hello.as_slice()).unwrap();
+        let refused = server.process_new_packets().unwrap_err();
+
+        assert!(
+            explain(&refused.to_string(), CertificateOwner::Ours)
+                .contains("different versions of the protocol")
+        );
     }
 
     /// The reasons come from two libraries and the network. These are real examples.

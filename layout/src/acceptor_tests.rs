@@ -41,7 +41,9 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
             chains: vec![Chain::new(vec![identity(10)])],
         }],
         spares: vec![],
+        placeholders: vec![],
         lost: vec![],
+        found_lost: vec![],
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin {

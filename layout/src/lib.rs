@@ -16,7 +16,7 @@ mod store;
 mod stream_names;
 
 pub use acceptor::{Acceptor, AcceptorStep, DurableChange, InvalidHistory, LAYOUT_BYTES_MAX, Vote};
-pub use config::LayoutConfig;
+pub use config::{LayoutConfig, LayoutSettings};
 pub use progress::ProgressTable;
 pub use reports::{ReceivedReport, ReportList};
 pub use server::LayoutService;

@@ -73,7 +73,7 @@ impl SuspectProber {
             }
             JoinOutcome::Waits => {}
             JoinOutcome::Refused(respond) => {
-                self.metrics.refused.iter().for_each(|it| it.increment(1));
+                self.metrics.refused.increment(1);
                 respond.send(Err(Refusal::busy("failure confirmations")));
             }
         }
@@ -97,7 +97,7 @@ impl SuspectProber {
     }
 
     pub(crate) fn count_refused(&self) {
-        self.metrics.refused.iter().for_each(|it| it.increment(1));
+        self.metrics.refused.increment(1);
     }
 
     /// Probes `suspect` until no request waits.
@@ -197,26 +197,25 @@ fn timeout_for(within: Duration, factor: u32) -> Duration {
 }
 
 struct ProbeMetrics {
-    healthy: [Counter; 2],
-    failed: [Counter; 2],
-    refused: [Counter; 2],
+    healthy: Counter,
+    failed: Counter,
+    refused: Counter,
 }
 
 impl ProbeMetrics {
     fn new(name: &ServerName) -> Self {
-        let (server, help) = (ServerMetrics::of(name), "Failure confirmations by result.");
-        // The second name is the former one, kept for one more version.
-        let counters = |outcome, former| {
-            [
-                ("milonga_layout_suspect_probes_total", outcome),
-                ("milonga_layout_opinions_total", former),
-            ]
-            .map(|(metric, outcome)| server.counter_of(metric, help, ("outcome", outcome)))
+        let server = ServerMetrics::of(name);
+        let counter = |outcome| {
+            server.counter_of(
+                "milonga_layout_suspect_probes_total",
+                "Failure confirmations by result.",
+                ("outcome", outcome),
+            )
         };
         Self {
-            healthy: counters("healthy", "well"),
-            failed: counters("failed", "trouble"),
-            refused: counters("refused", "refused"),
+            healthy: counter("healthy"),
+            failed: counter("failed"),
+            refused: counter("refused"),
         }
     }
 
@@ -226,7 +225,7 @@ impl ProbeMetrics {
         } else {
             &self.healthy
         };
-        outcome.iter().for_each(|it| it.increment(count as u64));
+        outcome.increment(count as u64);
     }
 }
 

@@ -17,9 +17,9 @@ use milonga_host::{
     Clock, Disk, Host, Moment, Responder, ServerMetrics, Service, WeakTasks, net, run_blocking,
 };
 use milonga_wire::{
-    CLOCK_MS, Caller, ClusterId, DecidedLayout, HealthReport, Identity, Incarnation, LayoutReply,
-    LayoutRequest, Position, Rank, Refusal, Reply, Request, ServerDescription, ServerKind,
-    ServerName, Term, admit,
+    Caller, ClusterId, DecidedLayout, HealthReport, Identity, Incarnation, LayoutReply,
+    LayoutRequest, Rank, Refusal, Reply, Request, ServerDescription, ServerKind, ServerName,
+    ServerState, Term, admit,
 };
 
 use tokio::sync::{Notify, mpsc};
@@ -254,7 +254,6 @@ impl LayoutService {
                     .map(PendingAnswer::AfterProbe)
                     .inspect_err(|_| self.prober.count_refused());
             }
-            LayoutRequest::Withdrawn(never) => match never {},
             LayoutRequest::Prepare { rank } => {
                 let mut state = self.state.lock();
                 let promised = self.prepare(&mut state, term, rank)?;
@@ -385,27 +384,24 @@ impl LayoutService {
         let mut state = self.state.lock();
         state.is_full = self.disk.free_bytes().is_ok_and(|free| free < FREE_MIN);
         let newest = state.acceptor.newest();
-        let in_one_word = match (state.store.failed(), newest) {
-            (Some(_), _) => "failed",
-            (None, None) => "blank",
-            (None, Some(_)) if state.is_full => "full",
-            (None, Some(_)) => "serving",
+        let condition = match (state.store.failed(), newest) {
+            (Some(_), _) => ServerState::Failed,
+            (None, None) => ServerState::Blank,
+            (None, Some(_)) if state.is_full => ServerState::Full,
+            (None, Some(_)) => ServerState::Serving,
         };
         ServerDescription {
-            kind: ServerKind::Layout,
-            name: self.name.clone(),
-            identity: self.identity,
-            incarnation: self.incarnation,
             term: newest.map_or(Term::GENESIS, |newest| newest.layout.term),
             blank: newest.is_none(),
-            end: Position::FIRST,
-            trimmed: Position::FIRST,
             bytes: state.store.bytes(),
-            reads: 0,
-            state: in_one_word.to_owned(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            damaged: 0,
-            busy_per_mille: 0,
+            state: condition,
+            ..ServerDescription::new(
+                ServerKind::Layout,
+                self.name.clone(),
+                self.identity,
+                self.incarnation,
+                self.clock.wall_ms(),
+            )
         }
     }
 }
@@ -519,10 +515,7 @@ impl LayoutService {
                 Err(refusal) => Err(refusal),
             },
             Request::Describe => Ok(Reply::Described(self.describe().into())),
-            Request::Metrics => Ok(Reply::Metrics(BTreeMap::from([(
-                CLOCK_MS.to_owned(),
-                self.clock.wall_ms(),
-            )]))),
+            Request::Metrics => Ok(Reply::Metrics(BTreeMap::new())),
             Request::Traced(_) => Err(Refusal::wrapped()),
             Request::Unit(_) => Err(Refusal::wrong_kind("log unit")),
             Request::Sequencer(_) => Err(Refusal::wrong_kind("sequencer")),

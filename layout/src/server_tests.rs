@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, CallError, Network, Peer, Random, Tasks};
 use milonga_wire::{
-    HealthReport, Layout, Payload, RequestHead, RequestTarget, Role, SequencerReply,
-    SequencerRequest, UnitProgress, UnitReply, UnitRequest,
+    HealthReport, Layout, Payload, Position, RequestHead, RequestTarget, Role, SequencerReply,
+    SequencerRequest, ServerState, UnitProgress, UnitReply, UnitRequest,
 };
 use tokio::sync::{Semaphore, oneshot};
 
@@ -279,10 +279,10 @@ async fn a_full_disk_refuses_votes_until_there_is_room() {
     disk.0.set_full(true);
     assert_eq!(propose(&server, 5).await, Err(Refusal::DiskFull));
     assert!(ask(&server, 0, LayoutRequest::Confirm).await.is_ok());
-    assert_eq!(server.describe().state, "full");
+    assert_eq!(server.describe().state, ServerState::Full);
     assert!(server.ready().unwrap_err().contains("full"));
     disk.0.set_full(false);
-    assert_eq!(server.describe().state, "serving");
+    assert_eq!(server.describe().state, ServerState::Serving);
     assert!(propose(&server, 6).await.is_ok());
     assert!(server.ready().is_ok());
 }
@@ -342,7 +342,7 @@ async fn the_server_describes_itself_and_why_it_is_not_ready() {
         other => panic!("{other:?}"),
     };
     assert!(describe().await.blank);
-    assert_eq!(describe().await.state, "blank");
+    assert_eq!(describe().await.state, ServerState::Blank);
 
     initialise(&server).await;
 
@@ -437,20 +437,16 @@ impl Network for Gated {
             if request.head.request == Request::Describe {
                 assert!(within <= Duration::from_millis(500));
                 let described = ServerDescription {
-                    kind: ServerKind::LogUnit,
-                    name: peer.name.clone().unwrap(),
-                    identity: *self.there.lock(),
-                    incarnation: Incarnation(1),
                     term: Term(0),
                     blank: false,
-                    end: Position::FIRST,
-                    trimmed: Position::FIRST,
-                    bytes: 0,
-                    reads: 0,
-                    state: "serving".to_owned(),
-                    version: String::new(),
-                    damaged: 0,
-                    busy_per_mille: 0,
+                    state: ServerState::Serving,
+                    ..ServerDescription::new(
+                        ServerKind::LogUnit,
+                        peer.name.clone().unwrap(),
+                        *self.there.lock(),
+                        Incarnation(1),
+                        0,
+                    )
                 };
                 let reply = Ok(Reply::Described(described.into()));
                 let payload = Payload::new();

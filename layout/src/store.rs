@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use milonga_host::Disk;
 use milonga_host::disk::{CommitError, is_full, replace_file};
-use milonga_wire::{ClusterId, DecidedLayout, Identity, ServerName, Term};
+use milonga_wire::{ClusterId, DecidedLayout, Identity, ServerName, Term, UnreadableFormat};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +32,8 @@ use crate::progress::ProgressTable;
 use crate::stream_names::StreamNames;
 
 const MAGIC: [u8; 8] = *b"milongaL";
-/// The format version written, and the newest that can be read.
-const VERSION: u32 = 1;
+/// The format version that is written and read.
+const VERSION: u32 = 2;
 /// Magic, version, length of the body, crc.
 const HEADER: usize = 20;
 /// Largest body: a layout and its acceptances, with room to spare.
@@ -113,16 +113,9 @@ pub enum OpenError {
         /// A file in it.
         file: String,
     },
-    /// Written by a newer version.
-    #[error(
-        "`{file}` has format version {found}, this program reads up to {VERSION}; use a newer one"
-    )]
-    Version {
-        /// The file.
-        file: String,
-        /// Its version.
-        found: u32,
-    },
+    /// It was written in another format.
+    #[error(transparent)]
+    Format(#[from] UnreadableFormat),
     /// A file is damaged or missing.
     #[error(
         "`{file}` is damaged ({why}); move the directory away and let `cluster set layout-servers=A,B,C` replace this server; \
@@ -432,17 +425,18 @@ fn read_file<T: DeserializeOwned>(
     let number = |at: usize| {
         u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
     };
-    if number(8) > VERSION {
-        return Err(OpenError::Version {
-            file: name.to_owned(),
-            found: number(8),
-        });
-    }
     let body = body
         .get(..number(12) as usize)
         .ok_or_else(|| damaged("it is too short"))?;
     if number(16) != crc(&header[..16], body) {
         return Err(damaged("its checksum is wrong"));
+    }
+    // The header is the same in every format, so damage is not taken for another format.
+    if number(8) != VERSION {
+        return Err(OpenError::Format(UnreadableFormat {
+            found: number(8),
+            known: VERSION,
+        }));
     }
     *total_bytes += size;
     postcard::from_bytes(body).map_err(|error| damaged(&error.to_string()))

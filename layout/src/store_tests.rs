@@ -418,15 +418,21 @@ fn a_damaged_file_is_named_and_nothing_is_served_from_it() {
     assert!(matches!(open(disk), Err(OpenError::Damaged { .. })));
 }
 
-/// VOTE-3: an older version does not change what a newer one wrote.
+/// VOTE-3: another format is not damage.
 #[test]
-fn a_newer_format_is_refused_by_its_version() {
+fn an_older_or_newer_format_is_refused_by_its_version() {
     let whole = Handle::new();
     drop(open(Arc::clone(&whole)).unwrap());
-    let disk = whole.0.crashed(false);
-    disk.0.damage("identity", |bytes| bytes[8] = 2);
+    for found in [VERSION - 1, VERSION + 1] {
+        let disk = whole.0.crashed(false);
+        disk.0.damage("identity", |bytes| {
+            bytes[8..12].copy_from_slice(&found.to_le_bytes());
+            let sum = crc(&bytes[..16], &bytes[HEADER..]);
+            bytes[16..HEADER].copy_from_slice(&sum.to_le_bytes());
+        });
 
-    let refused = open(disk).map(|_| ()).unwrap_err();
+        let refused = open(disk).map(|_| ()).unwrap_err();
 
-    assert!(matches!(refused, OpenError::Version { found: 2, .. }));
+        assert!(matches!(refused, OpenError::Format(format) if format.found == found));
+    }
 }

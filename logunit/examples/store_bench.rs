@@ -103,7 +103,7 @@ impl Maker {
                     request: position.0,
                     record: 0,
                 },
-                time_ms: None,
+                time_ms: 0,
                 streams: vec![StreamLink {
                     stream: StreamId([(position.0 % 100) as u8; 16]),
                     backpointers: Backpointers::Known(before.collect()),

@@ -2,14 +2,45 @@
 
 use std::time::Duration;
 
-use milonga_host::SettingsReader;
+use clap::Parser;
+use milonga_host::InRange;
 use milonga_wire::limits::{ENTRY_BYTES_MAX, FRAME_BYTES_MAX};
 use milonga_wire::{Address, ClusterId, ServerName};
+use serde::{Deserialize, Serialize};
 
 use crate::store::StoreOptions;
 
 const WEEK: u64 = 7 * 24 * 3_600;
 const YEAR: u64 = 365 * 24 * 3_600;
+
+/// Settings of a log unit. Each field is both a flag and a key of its file.
+#[derive(Clone, Debug, Parser, Serialize, Deserialize)]
+#[command(next_help_heading = "Storage")]
+#[serde(default, rename_all = "kebab-case")]
+pub struct UnitSettings {
+    /// Size in bytes of the largest record that may be appended.
+    #[arg(long, value_name = "BYTES", default_value_t = InRange(ENTRY_BYTES_MAX as u64))]
+    entry_bytes_max: InRange<1, { ENTRY_BYTES_MAX as u64 }>,
+    /// Most bytes of requests that may wait for the disk.
+    #[arg(long, value_name = "BYTES", default_value_t = InRange(64 << 20))]
+    queue_bytes_max: InRange<{ FRAME_BYTES_MAX as u64 }, { 4 << 30 }>,
+    /// Size of a data file in bytes.
+    #[arg(long, value_name = "BYTES", default_value_t = InRange(256 << 20))]
+    file_bytes: InRange<{ 2 * FRAME_BYTES_MAX as u64 }, { 4 << 30 }>,
+    /// Seconds between two scrubs, which read all records to find damage. 0 turns scrubs off.
+    #[arg(long, value_name = "SECONDS", default_value_t = InRange(WEEK))]
+    scrub_every: InRange<0, YEAR>,
+    /// Most bytes that a scrub reads per second. 0 turns scrubs off.
+    #[arg(long, value_name = "BYTES", default_value_t = InRange(8 << 20))]
+    scrub_bytes_per_second: InRange<0, { 16 << 30 }>,
+}
+
+impl Default for UnitSettings {
+    /// The defaults of the flags.
+    fn default() -> Self {
+        Self::parse_from(["milonga"])
+    }
+}
 
 /// Configuration of [`crate::UnitService::start`], and of its store.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -40,26 +71,19 @@ pub struct ScrubOptions {
 }
 
 impl UnitConfig {
-    /// Reads the keys of a log unit.
-    pub fn read(keys: &mut SettingsReader) -> Self {
-        // Accepted for one more version: files are not mapped any more.
-        keys.switch("map");
-        let entry_bytes = keys.number("entry-bytes-max", 1..=ENTRY_BYTES_MAX as u64);
-        let queue_bytes = keys.number("queue-bytes-max", FRAME_BYTES_MAX as u64..=4 << 30);
-        let file_bytes = keys.number("file-bytes", 2 * FRAME_BYTES_MAX as u64..=4 << 30);
-        let every = keys.number("scrub-every", 0..=YEAR).unwrap_or(WEEK);
-        let speed = keys.number("scrub-bytes-per-second", 0..=16 << 30);
+    /// Configures the log unit `name`, in the cluster of these layout servers.
+    pub fn new(name: ServerName, layout_servers: Vec<Address>, settings: &UnitSettings) -> Self {
         let scrub = ScrubOptions {
-            every: Duration::from_secs(every),
-            bytes_per_second: speed.unwrap_or(8 << 20),
+            every: Duration::from_secs(settings.scrub_every.0),
+            bytes_per_second: settings.scrub_bytes_per_second.0,
         };
         Self {
-            name: keys.name(),
-            file_bytes: file_bytes.unwrap_or(256 << 20),
-            entry_bytes_max: entry_bytes.unwrap_or(ENTRY_BYTES_MAX as u32),
-            queue_bytes_max: queue_bytes.unwrap_or(64 << 20),
-            layout_servers: keys.layout(),
-            scrub: (every > 0 && scrub.bytes_per_second > 0).then_some(scrub),
+            name,
+            file_bytes: settings.file_bytes.0,
+            entry_bytes_max: settings.entry_bytes_max.0 as u32,
+            queue_bytes_max: settings.queue_bytes_max.0 as usize,
+            layout_servers,
+            scrub: (!scrub.every.is_zero() && scrub.bytes_per_second > 0).then_some(scrub),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
     }

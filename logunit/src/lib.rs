@@ -8,6 +8,6 @@ mod server;
 pub mod storage;
 pub mod unit;
 
-pub use config::{ScrubOptions, UnitConfig};
+pub use config::{ScrubOptions, UnitConfig, UnitSettings};
 pub use server::UnitService;
 pub mod store;

@@ -41,9 +41,9 @@ use milonga_host::{
     BoxFuture, Clock, DiskThread, Host, Moment, Network, Random, Responder, Service,
 };
 use milonga_wire::{
-    Address, CLOCK_MS, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
-    Request as WireRequest, RequestHead, RequiredRole, Role, ServerDescription, ServerKind, Term,
-    UNISSUED_WRITES, UnitProgress, UnitReply, UnitRequest, WriteKind, admit,
+    Address, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
+    Request as WireRequest, RequestHead, RequiredRole, Role, ServerDescription, ServerKind,
+    ServerState, Term, UnitProgress, UnitReply, UnitRequest, WriteKind, admit,
 };
 
 use crate::config::UnitConfig;
@@ -93,6 +93,8 @@ pub struct UnitService {
     random: Random,
     metrics: UnitMetrics,
     reads: AtomicU64,
+    /// A time that no stored record exceeds. Raised before a commit, so it is final after a seal.
+    latest_record_ms: AtomicU64,
     /// True if the last read took [`SLOW_READ`] or longer.
     is_reading_slow: AtomicBool,
     disk_bytes: AtomicU64,
@@ -130,7 +132,7 @@ struct UnitStatus {
     blank: bool,
     end: Position,
     trimmed: Position,
-    condition: &'static str,
+    condition: ServerState,
     has_failed: bool,
     damaged: u64,
     free_bytes: Option<u64>,
@@ -184,7 +186,7 @@ impl UnitService {
     ) -> Arc<Self> {
         let incarnation = Incarnation(host.random.next());
         let metrics = UnitMetrics::new(&config.name);
-        metrics.note_time(storage.latest_ms());
+        let latest_record_ms = AtomicU64::new(storage.latest_ms());
         let unit = Unit::new(&*storage, incarnation, config.entry_bytes_max);
         let core = UnitCore { unit, storage };
         let service = Arc::new(Self {
@@ -195,6 +197,7 @@ impl UnitService {
             random: host.random.clone(),
             metrics,
             reads: AtomicU64::new(0),
+            latest_record_ms,
             is_reading_slow: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(0),
             core: AsyncMutex::new(core),
@@ -364,20 +367,25 @@ impl UnitService {
     pub fn describe(&self) -> ServerDescription {
         let status = *self.status.lock();
         ServerDescription {
-            kind: ServerKind::LogUnit,
-            name: self.config.name.clone(),
-            identity: status.recipient.identity,
-            incarnation: status.recipient.incarnation,
             term: status.term,
             blank: status.blank,
             end: status.end,
             trimmed: status.trimmed,
             bytes: self.disk_bytes(),
             reads: self.reads.load(Ordering::Relaxed),
-            state: status.condition.to_owned(),
+            state: status.condition,
             version: self.config.version.clone(),
             damaged: status.damaged,
             busy_per_mille: self.load.lock().per_mille(self.clock.now()),
+            latest_record_ms: self.latest_record_ms.load(Ordering::Relaxed),
+            unissued_writers: self.issue_checks.distrusted().iter().cloned().collect(),
+            ..ServerDescription::new(
+                ServerKind::LogUnit,
+                self.config.name.clone(),
+                status.recipient.identity,
+                status.recipient.incarnation,
+                self.clock.wall_ms(),
+            )
         }
     }
 
@@ -385,15 +393,8 @@ impl UnitService {
         let mut totals = self.metrics.totals();
         let reads = self.reads.load(Ordering::Relaxed);
         totals.insert("reads".to_owned(), reads);
-        totals.insert(CLOCK_MS.to_owned(), self.clock.wall_ms());
         let free = self.status.lock().free_bytes;
         totals.extend(free.map(|free| ("disk-free-bytes".to_owned(), free)));
-        let distrusted = self.issue_checks.distrusted();
-        totals.extend(
-            distrusted
-                .iter()
-                .map(|by| (format!("{UNISSUED_WRITES}{by}"), 1)),
-        );
         totals
     }
 
@@ -648,7 +649,7 @@ impl UnitService {
             }
             let changes = !batch.is_empty();
             if changes {
-                self.metrics.count_batch(&batch);
+                self.metrics.count_batch(&batch);self.latest_record_ms.fetch_max(batch.latest_ms(), Ordering::Relaxed);
             }
             let before = self.clock.now();
             let replies = unit.commit(batch);

@@ -121,7 +121,7 @@ pub struct ScrubResult {
     pub done: bool,
 }
 
-/// Minimum number of records searched for the latest time. Records of old versions have no time.
+/// Number of unreadable records after which the search for the latest time ends.
 const TIME_SEARCH_RECORDS: u32 = 64;
 
 /// A log unit's store.
@@ -240,8 +240,8 @@ pub trait Storage: Send + 'static {
     /// [`CommitError::Failed`]: the store must not be used any more.
     fn reset(&mut self, identity: Identity) -> Result<(), CommitError>;
 
-    /// The time of the last record that has one, in milliseconds since 1970; lower records have no
-    /// later time. 0 if none of the last records has one.
+    /// The time of the last readable record, in milliseconds since 1970; lower records have no
+    /// later time. 0 without such a record.
     fn latest_ms(&mut self) -> u64 {
         let DurableState { trimmed, end, .. } = self.durable();
         let (mut to, mut step, mut searched) = (end, 1_024, 0);
@@ -256,16 +256,8 @@ pub trait Storage: Send + 'static {
                 rest.start = run.end;
             }
             for position in records.into_iter().rev() {
-                let read = self.read(position);
-                if let Ok((
-                    EntryHead {
-                        time_ms: Some(time_ms),
-                        ..
-                    },
-                    _,
-                )) = read
-                {
-                    return time_ms;
+                if let Ok((head, _)) = self.read(position) {
+                    return head.time_ms;
                 }
                 searched += 1;
             }

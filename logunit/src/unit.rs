@@ -60,8 +60,8 @@ use std::cmp::Ordering;
 
 use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
 use milonga_wire::{
-    Backpointers, Identity, Incarnation, Payload, Position, Refusal, SealReply, StreamId, Stripes,
-    Term, UnitProgress, UnitReply, UnitRequest, WriteKind,
+    Backpointers, Identity, Incarnation, Payload, Position, Refusal, SealReply, ServerState,
+    StreamId, Stripes, Term, UnitProgress, UnitReply, UnitRequest, WriteKind, WriteMode,
 };
 
 pub use batch::CommandBatch;
@@ -101,8 +101,8 @@ struct UnitState {
     /// True if this incarnation was sealed.
     sealed: bool,
     announced: Option<(Term, Position)>,
-    /// True if clients write to all units at once in the announced term.
-    parallel: bool,
+    /// Write mode of the announced term.
+    writes: WriteMode,
     member_from: Option<Position>,
     trimmed: Position,
     end: Position,
@@ -210,7 +210,7 @@ impl Unit {
                 term: durable.term,
                 sealed: false,
                 announced: None,
-                parallel: false,
+                writes: WriteMode::Chain,
                 member_from: None,
                 trimmed: durable.trimmed,
                 end: durable.end,
@@ -265,21 +265,21 @@ impl Unit {
         self.damages
     }
 
-    /// State in one word, as shown by `cluster status`.
-    pub fn condition(&self, room: FreeSpace) -> &'static str {
+    /// The state that the unit reports, while its disk has this much `room`.
+    pub fn condition(&self, room: FreeSpace) -> ServerState {
         let state = &self.state;
         if self.failure.is_some() {
-            "failed"
+            ServerState::Failed
         } else if state.blank {
-            "blank"
+            ServerState::Blank
         } else if state.member_from.is_none() {
-            "restarted"
+            ServerState::Restarted
         } else if state.announced_in(state.term).is_err() {
-            "sealed"
+            ServerState::Sealed
         } else if room < FreeSpace::Plenty {
-            "full"
+            ServerState::Full
         } else {
-            "serving"
+            ServerState::Serving
         }
     }
 
@@ -511,8 +511,7 @@ impl Unit {
                 Ok(()) => return PendingReply::Sealed,
                 Err(refusal) => Err(refusal),
             },
-            UnitRequest::Announce { start } => announce(batch, term, start, false),
-            UnitRequest::AnnounceParallel { start } => announce(batch, term, start, true),
+            UnitRequest::Announce { start, writes } => announce(batch, term, start, writes),
             UnitRequest::Fence { spans, end } => self.fence(batch, term, &spans, end),
             UnitRequest::Trim { to, watermark } => trim(batch, term, to, watermark),
             UnitRequest::Probe => {
@@ -652,11 +651,11 @@ fn announce(
     batch: &mut CommandBatch<'_>,
     term: Term,
     start: Position,
-    parallel: bool,
+    writes: WriteMode,
 ) -> Result<UnitReply, Refusal> {
     batch.state.check_term(term)?;
     match batch.state.announced {
-        Some((announced, _)) if announced == term && batch.state.parallel != parallel => {
+        Some((announced, _)) if announced == term && batch.state.writes != writes => {
             let why = format!("term {term} was announced with the other kind of writes");
             return Err(Refusal::malformed(why));
         }
@@ -678,7 +677,7 @@ fn announce(
         batch.changes.push(StorageChange::Listed);
     }
     batch.state.announced = Some((term, start));
-    batch.state.parallel = parallel;
+    batch.state.writes = writes;
     batch.state.member_from.get_or_insert(start);
     Ok(UnitReply::Announced)
 }

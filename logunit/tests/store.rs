@@ -11,7 +11,7 @@ use milonga_logunit::storage::{
 use milonga_logunit::store::inspect::{inspect, walk};
 use milonga_logunit::store::view::StoreView;
 use milonga_logunit::store::{FIRST_FILE_BYTES, OpenError, StoreOptions, UnitStore};
-use milonga_wire::{Backpointers, Position, PositionHolder, Stripes, Term};
+use milonga_wire::{Backpointers, Position, PositionHolder, Stripes, Term, UnreadableFormat};
 
 fn fail_syncs(disk: &MemoryDisk) {
     disk.set_faults(Some(Box::new(|operation| match operation {
@@ -186,21 +186,15 @@ fn a_store_knows_the_latest_time_whatever_stands_above_it() {
         span: span(31, 9_000),
         term: Term(1),
     };
-    let batch = [
-        timed(3, Some(70)),
-        timed(5_000, None),
-        timed(20, Some(90)),
-        timed(30, None),
-        junk,
-    ];
+    let batch = [timed(3, 70), timed(20, 90), junk];
     store.commit(&batch[..1]).unwrap();
     assert_eq!(store.latest_ms(), 70);
-    store.commit(&batch[2..]).unwrap();
+    store.commit(&batch[1..]).unwrap();
     drop(store);
     disk.crash(0, &mut |_, _| false);
     let mut store = open(&disk);
     assert_eq!(store.latest_ms(), 90);
-    assert_eq!(store.read(Position(20)).unwrap().0.time_ms, Some(90));
+    assert_eq!(store.read(Position(20)).unwrap().0.time_ms, 90);
     store.commit(&[StorageChange::Trim(Position(21))]).unwrap();
     assert_eq!(store.latest_ms(), 0);
 }
@@ -776,7 +770,7 @@ fn a_directory_that_is_not_this_servers_is_refused() {
     drop(process);
     assert!(matches!(
         try_open(&copy),
-        Err(OpenError::NewerVersion { found: 3, known: 1 })
+        Err(OpenError::Format(UnreadableFormat { found: 3, known: 2 }))
     ));
     assert_eq!(bytes_of(&mut open(&disk), 1)[8..], [1]);
 }
@@ -812,12 +806,12 @@ fn a_file_of_a_later_version_is_refused_and_one_of_another_unit_ignored() {
         let (later, foreign) = (changed(8), changed(20));
         let refused = try_open(&later).err();
         assert!(
-            matches!(refused, Some(OpenError::NewerVersion { .. })),
+            matches!(refused, Some(OpenError::Format(_))),
             "{name}: {refused:?}"
         );
         let looked = StoreView::open(&*later.attach()).err();
         assert!(
-            matches!(looked, Some(OpenError::NewerVersion { .. })),
+            matches!(looked, Some(OpenError::Format(_))),
             "{name}: {looked:?}"
         );
         assert!(!open(&foreign).durable().synced, "{name}: it is missed");

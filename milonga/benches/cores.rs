@@ -16,7 +16,7 @@ use milonga_sequencer::PositionCounter;
 use milonga_wire::{
     BatchSlice, BootstrapPage, Chain, ClusterId, ClusterSettings, DecidedLayout, Identity,
     Incarnation, Layout, LayoutOrigin, Payload, Position, Request, RequestHead, RequestTarget,
-    Segment, ServerEntry, Session, Span, Stamp, StreamId, Term, UnitRequest, WriteKind,
+    Segment, ServerEntry, Session, Span, Stamp, StreamId, Term, UnitRequest, WriteKind, WriteMode,
 };
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
@@ -63,7 +63,9 @@ fn serving() -> PositionCounter {
         }],
         units: vec![unit],
         spares: vec![],
+        placeholders: vec![],
         lost: vec![],
+        found_lost: vec![],
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),
@@ -74,6 +76,7 @@ fn serving() -> PositionCounter {
             acceptances: vec![],
         },
         complete: true,
+        latest_record_ms: 0,
         driver: [1; 16],
         page: 0,
         last: true,
@@ -96,7 +99,10 @@ fn writing() -> (Unit, UnitStore) {
     let start = Position::FIRST;
     let announce = PreparedCommand {
         term: Term::GENESIS,
-        command: UnitRequest::Announce { start },
+        command: UnitRequest::Announce {
+            start,
+            writes: WriteMode::Chain,
+        },
         payload: Payload::new(),
         confirmed: false,
     };
@@ -117,7 +123,7 @@ fn write(first: u64) -> PreparedCommand {
             request: first.0,
             record: 0,
         },
-        time_ms: None,
+        time_ms: 0,
         run: first,
         streams: vec![],
         lengths: vec![SIZE as u32; RUN as usize],
@@ -143,7 +149,7 @@ fn sequencer_token(bencher: Bencher<'_, '_>, (in_use, per_token): (u64, usize)) 
         let scattered = u128::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         StreamId(scattered.rotate_left(64).to_be_bytes())
     };
-    let mut take = |streams: &[StreamId]| counter.issue(Term::GENESIS, 1, streams);
+    let mut take = |streams: &[StreamId]| counter.issue(Term::GENESIS, 1, streams, 0);
     for number in 0..in_use {
         take(&[stream(number)]).expect("one stream may be asked for");
     }

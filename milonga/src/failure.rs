@@ -6,13 +6,19 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use milonga_admin::backup::{BackupError, BackupFileError, OfflineBackupError, OpenBackupError};
+use milonga_admin::mirror::PromotionError;
+use milonga_admin::restore::RestoreBackupError;
+use milonga_admin::stopped_cluster::StoppedClusterError;
 use milonga_client::control::{
     ChangeError, ChangeRequestError, InitError, MirrorError, PlanError, ReappendError, RepairError,
     ResetError, RestoreError,
 };
 use milonga_client::{AppendError, ServerFailure, TrimError, Unavailable};
+use milonga_frontend_server::entries::StartPositionError;
+use milonga_frontend_server::listener::ListenError;
+use milonga_frontend_server::refusal::RefusalClass;
 use milonga_host::CallError;
-use milonga_kafka::StartError;
 use milonga_objects::lock::LockError;
 use milonga_objects::map::LeaseError;
 use milonga_objects::retention::RetentionError;
@@ -132,42 +138,10 @@ impl std::error::Error for Failure {}
 
 /// The kind of failure for a refusal.
 fn code_of(refusal: &Refusal) -> FailureKind {
-    match refusal {
-        Refusal::Busy { .. }
-        | Refusal::Draining
-        | Refusal::Unconfirmed { .. }
-        | Refusal::StaleTerm { .. }
-        | Refusal::FutureTerm { .. }
-        | Refusal::NotAnnounced { .. }
-        | Refusal::NotBootstrapped { .. }
-        | Refusal::WrongIncarnation { .. }
-        | Refusal::Outranked { .. }
-        | Refusal::Decided { .. }
-        | Refusal::OverQuota { .. }
-        | Refusal::TooFewReplicas { .. }
-        | Refusal::Fenced { .. }
-        | Refusal::Behind { .. } => FailureKind::Unavailable,
-        Refusal::AlreadyInitialised | Refusal::InUse { .. } | Refusal::Mirror => {
-            FailureKind::Conflict
-        }
-        Refusal::WrongCluster { .. }
-        | Refusal::WrongServer { .. }
-        | Refusal::WrongRole { .. }
-        | Refusal::Unknown { .. }
-        | Refusal::OutOfWindow { .. }
-        | Refusal::BeyondEnd { .. }
-        | Refusal::Trimmed { .. }
-        | Refusal::AboveWatermark { .. }
-        | Refusal::DiskFull
-        | Refusal::DiskFailed { .. }
-        | Refusal::TooLarge { .. }
-        | Refusal::Malformed { .. }
-        | Refusal::WrongKind { .. }
-        | Refusal::NotListed
-        | Refusal::TooManyStreams { .. }
-        | Refusal::SizeRequired
-        | Refusal::OtherStream { .. }
-        | Refusal::TermJump { .. } => FailureKind::Failed,
+    match RefusalClass::of(refusal) {
+        RefusalClass::Temporary => FailureKind::Unavailable,
+        RefusalClass::Conflict => FailureKind::Conflict,
+        RefusalClass::Permanent => FailureKind::Failed,
     }
 }
 
@@ -312,6 +286,37 @@ convert! {
             | Superseded,
         Damage: Diverged | Unreadable,
     }
+    PromotionError wraps Unavailable | Handover {
+        Conflict: NotMirror,
+    }
+    BackupFileError {
+        Failed: Io | NotRegular | Store | Commit,
+        Damage: DamagedSummary,
+    }
+    BackupError wraps File | Unavailable | Play {
+        Conflict: ForeignFile | TrimmedBeyond | AboveEnd | OtherEntry,
+        Unavailable: TrimmedStreams | MirrorLacksSnapshots | MirrorLacksRecords,
+        Damage: Irreparable | Unreadable,
+    }
+    OfflineBackupError wraps File {
+        Conflict: NotEmpty | NotCreated | DifferentRecords,
+        NotFound: NoListedUnit,
+        Damage: Missing,
+    }
+    OpenBackupError wraps File {
+        NotFound: Unfinished | OutOfRange,
+        Damage: OtherSummary | Incomplete,
+    }
+    RestoreBackupError wraps Copy | Update | Append {
+        Conflict: SameCluster,
+    }
+    StoppedClusterError {
+        Failed: Io | UnitStore | LayoutStore,
+        Usage: NoUnit,
+        Conflict: NotOneCluster,
+        NotFound: NotFound,
+        Damage: DamagedIdentity,
+    }
     RepairError wraps Change | Unit as "not repaired" {
         Failed: WrongRole,
         NotFound: NotListed,
@@ -357,8 +362,12 @@ convert! {
         Unknown: Undecided,
         Unavailable: Late,
     }
-    StartError wraps Open {
-        Conflict: Unreachable,
+    StartPositionError wraps Unavailable {
+        Conflict: BeyondEnd,
+    }
+    ListenError {
+        Usage: NotWriter | NoHostName,
+        Failed: Bind,
     }
 }
 
@@ -374,6 +383,7 @@ macro_rules! refused {
 }
 
 refused!(
+    milonga_admin::caretaker::CaretakerRoleError,
     milonga_client::ConfigError,
     milonga_client::ConnectError,
     milonga_certs::IssueError,
@@ -401,7 +411,7 @@ mod tests {
             Refusal::WrongRole {
                 has: milonga_wire::Role::Reader,
                 needs: milonga_wire::Role::Writer,
-                verb: "take tokens".to_owned(),
+                verb: "append".to_owned(),
             },
         );
         let append = AppendError::NotAppended { why: role };

@@ -11,37 +11,40 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Features
+//!
+//! Each front end is a feature, and all are on by default:
+//!
+//! - `etcd` adds `milonga etcd` and `dev --etcd`. It includes `http`, which is served on its port.
+//! - `kafka` adds `milonga kafka`, `dev --kafka`, and the step `send` of `kv txn`. Without it,
+//!   commands such as `object remove` refuse a log that has topics.
+//! - `http` adds `milonga http` and `dev --http`.
+//!
+//! [`DevCluster`] needs none of them. Tests that only start a cluster build faster without the
+//! front ends and their libraries for gRPC and compression:
+//!
+//! ```toml
+//! [dev-dependencies]
+//! milonga = { version = "0.2", default-features = false }
+//! ```
 
-mod authority_mask;
-mod backup;
-mod bench;
-mod caretaker;
+#![cfg_attr(
+    not(all(feature = "etcd", feature = "kafka")),
+    allow(
+        dead_code,
+        unused_imports,
+        unused_variables,
+        reason = "the build with all front ends finds what none of them uses"
+    )
+)]
+
 pub mod cli;
-mod client_listener;
-mod client_thread;
-mod connect;
-mod dashboard;
 mod dev;
-mod entry;
-mod etcd;
 mod failure;
-mod front_ends;
-mod history;
-mod kafka;
-mod local_path;
-mod log_api;
-mod mirror;
-mod node;
 mod output;
-mod placement;
-mod probe;
-mod restore;
 mod serve;
-mod size;
-mod status;
-mod stopped_cluster;
-mod tls_listener;
-mod watch;
 
 pub use dev::{DevBuilder, DevCluster};
 pub use failure::{Failure, FailureKind};
+pub use milonga_wire::WriteMode;

@@ -2,11 +2,12 @@
 //! stderr.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{ContentArrangement, Table, presets};
+use milonga_frontend_server::terminal::acts_on_terminals;
+pub(crate) use milonga_frontend_server::terminal::json;
 use rustix::event::{PollFd, PollFlags, poll};
 use serde::Serialize;
 
@@ -74,26 +75,12 @@ macro_rules! printed {
 }
 pub(crate) use printed;
 
-/// `object`, with renamed keys under their former names, too. Scripts may use those for one more
-/// version.
-pub(crate) fn with_former_keys(object: impl Serialize) -> impl Serialize {
-    const FORMER_KEYS: [(&str, &str); 3] = [
-        ("settled", "watermark"),
-        ("left", "removed"),
-        ("settled_read_ms", "replica_read_ms"),
-    ];
-    #[derive(Serialize)]
-    struct Aliased<T> {
-        #[serde(flatten)]
-        object: T,
-        #[serde(flatten)]
-        former: BTreeMap<&'static str, serde_json::Value>,
+/// Formats a number with its noun, whose plural must end in `s`: "1 chain", "2 chains".
+pub(crate) fn counted(number: impl std::fmt::Display, noun: &str) -> String {
+    match number.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        number => format!("{number} {noun}s"),
     }
-    let keys = serde_json::to_value(&object).unwrap_or_default();
-    let former = FORMER_KEYS.iter();
-    let former = former.filter_map(|(former, key)| Some((*former, keys.get(key)?.clone())));
-    let former = former.collect();
-    Aliased { object, former }
 }
 
 /// Formats a table without borders.
@@ -114,34 +101,10 @@ pub(crate) fn table(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> S
     table.trim_fmt()
 }
 
-/// Formats `object` as a line of JSON, with terminal control characters escaped.
-pub(crate) fn json(object: &impl Serialize) -> String {
-    let text = serde_json::to_string(object);
-    let text = text.expect("results have string keys and finite numbers");
-    if !text.contains(acts_on_terminals) {
-        return text;
-    }
-    let escaped = |letter: char| {
-        if acts_on_terminals(letter) {
-            format!("\\u{:04x}", u32::from(letter))
-        } else {
-            letter.to_string()
-        }
-    };
-    text.chars().map(escaped).collect()
-}
-
 /// Width of the terminal, if stdout is one.
 fn columns() -> Option<u16> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     Some(size.ws_col).filter(|columns| *columns > 0)
-}
-
-/// Tells whether a character controls terminals: control characters except line feed and tab, and
-/// marks that reverse text direction.
-fn acts_on_terminals(letter: char) -> bool {
-    letter.is_control() && !matches!(letter, '\n' | '\t')
-        || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Escapes terminal control characters in records and names; line feeds stay.

@@ -28,12 +28,16 @@ mod moved;
 mod network;
 mod observers;
 mod outages;
+mod own_object;
 mod quotas;
 mod readiness;
 mod regions;
 mod retention;
+#[path = "../../objects/examples/cinema/seats.rs"]
+mod seats;
 mod signals;
 mod support;
 mod upgrade;
 mod verify;
 mod watching;
+mod write_modes;

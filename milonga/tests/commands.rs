@@ -99,9 +99,7 @@ fn commands_print_the_json_that_scripts_rely_on() {
         "term",
         "end",
         "watermark",
-        "settled",
         "removed",
-        "left",
         "trimmed",
         "layout_servers",
         "sequencer",
@@ -812,7 +810,7 @@ fn servers_that_cannot_start_say_why_in_one_sentence() {
     unit("unit-2", &dir, "127.0.0.1:0", &[]).refused(1, &["unit-1"]);
     unit("unit-3", &dir, "127.0.0.1:0", &[]).refused(1, &["unit-3.pem"]);
     unit("app", &path("other"), "127.0.0.1:0", &[]).refused(1, &["writer", "--role server"]);
-    unit("unit-1", &dir, "127.0.0.1:0", &["--file-bytes", "7"]).refused(1, &["file-bytes"]);
+    unit("unit-1", &dir, "127.0.0.1:0", &["--file-bytes", "7"]).refused(2, &["file-bytes"]);
     let stranger = format!("{certs}/unit-2.pem");
     let key = format!("{certs}/unit-2.key");
     unit(
@@ -840,7 +838,10 @@ fn a_second_dev_cluster_on_the_same_directory_is_refused() {
     let unit = dev.run(&["inspect", &dev.file("unit-1")]);
     unit.refused(1, &["in use"]);
     assert_eq!(dev.interrupt(), 0);
-    run(&["dev", "--dir", &dir, "--chains", "3"]).refused(1, &["holds a cluster of 1 chains"]);
+    run(&["dev", "--dir", &dir, "--chains", "3"]).refused(
+        1,
+        &["holds a cluster of 1 chain of 2, 1 layout server, 0 standbys"],
+    );
     let inspected = run(&["inspect", &dev.file("unit-1"), "-o", "json"])
         .done()
         .json();

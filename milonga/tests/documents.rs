@@ -1,7 +1,8 @@
 //! Runs the user documentation: a command that fails, or prints something else than the page shows,
 //! fails its test.
 
-use std::path::Path;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::net::Net;
@@ -18,9 +19,39 @@ fn run(path: &str, section: Option<&str>, first: &str) {
     page::run(path, section, first, &machines);
 }
 
+/// The front ends get free ports in place of their usual ones.
 #[test]
-fn the_tour_of_the_readme() {
-    run("README.md", None, "");
+fn the_examples_of_the_readme() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [etcd, kafka] = listeners.map(|it| it.local_addr().unwrap());
+    let addresses = [
+        ("milonga etcd", format!("milonga etcd --listen {etcd}")),
+        ("milonga kafka", format!("milonga kafka --listen {kafka}")),
+        ("etcdctl", format!("etcdctl --endpoints {etcd}")),
+        ("127.0.0.1:9092", kafka.to_string()),
+    ];
+    let home = tempfile::tempdir().unwrap();
+    let machines = Machines {
+        root: home.path(),
+        addresses: addresses.map(|(said, here)| (said.to_owned(), here)).into(),
+        start: &|_, command: &mut Command| command.spawn().unwrap(),
+    };
+    page::run("README.md", None, "", &machines);
+}
+
+#[test]
+fn the_tour() {
+    run("docs/tour.md", None, "");
+}
+
+#[test]
+fn the_two_write_modes() {
+    run("docs/write-modes.md", None, "");
+}
+
+#[test]
+fn an_object_of_your_own() {
+    run("docs/objects.md", None, "milonga dev");
 }
 
 #[test]
@@ -81,8 +112,8 @@ fn failures_and_their_fixes() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/failures.md");
     let page = std::fs::read_to_string(page).unwrap();
     let status = concat!(
-        include_str!("../src/status.rs"),
-        include_str!("../src/status/issues.rs")
+        include_str!("../../admin/src/status.rs"),
+        include_str!("../../admin/src/status/issues.rs")
     );
     let codes = status.split("issue(").skip(1).filter_map(|call| {
         let code = call.trim_start().strip_prefix('"')?;
@@ -123,22 +154,101 @@ fn failures_and_their_fixes() {
 /// Commands that take long or need other machines are not run, but they and their flags must exist.
 #[test]
 fn commands_that_are_not_run_are_spelt_right() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    for page in std::fs::read_dir(docs).unwrap() {
-        let path = page.unwrap().path();
-        if path.extension().is_some_and(|end| end == "md") {
-            let name = path.file_name().unwrap().to_str().unwrap();
-            page::check_flags(&format!("docs/{name}"));
+    for page in files("docs", "md") {
+        let name = page.file_name().unwrap().to_str().unwrap();
+        page::check_flags(&format!("docs/{name}"));
+    }
+}
+
+/// Rust on a page is copied from files that are compiled. Only its indentation may differ.
+#[test]
+fn the_rust_of_the_pages_is_that_of_the_examples() {
+    let cinema = [
+        "objects/examples/cinema/main.rs",
+        "objects/examples/cinema/seats.rs",
+        "milonga/tests/own_object.rs",
+    ];
+    let unindented = |path: &str| {
+        let text = read(&root().join(path));
+        text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
+    };
+    for (page, sources) in [
+        ("README.md", &["objects/examples/hello.rs"][..]),
+        ("docs/guide.md", &["objects/examples/shop.rs"]),
+        ("docs/kafka.md", &["frontends/kafka/examples/outbox.rs"]),
+        ("docs/objects.md", &cinema),
+    ] {
+        let text = unindented(page);
+        assert!(text.contains("```rust\n"), "{page} has no Rust");
+        for block in text.split("```rust\n").skip(1) {
+            let (code, _) = block.split_once("\n```").unwrap();
+            let is_copy = sources.iter().any(|path| unindented(path).contains(code));
+            assert!(is_copy, "{page} differs from {sources:?}:\n{code}");
         }
     }
 }
 
-/// The program in the guide is the example, which is compiled.
 #[test]
-fn the_program_in_the_guide_is_the_example() {
-    let guide = include_str!("../../docs/guide.md");
-    let (_, code) = guide.split_once("```rust\n").unwrap();
-    let (code, _) = code.split_once("```").unwrap();
-    let example = include_str!("../../objects/examples/shop.rs");
-    assert!(example.contains(code), "{code}");
+fn links_lead_to_files_and_headings() {
+    let mut broken = vec![];
+    for page in [".", "docs", "findings"]
+        .into_iter()
+        .flat_map(|it| files(it, "md"))
+    {
+        for rest in read(&page).split("](").skip(1) {
+            let (link, _) = rest.split_once(')').unwrap();
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = match file {
+                "" => page.clone(),
+                file => page.with_file_name(file),
+            };
+            let is_found = target.exists() && (anchor.is_empty() || has_heading(&target, anchor));
+            if !is_found && !link.starts_with("https://") {
+                broken.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn the_indexes_list_every_page_and_every_finding() {
+    for (folder, extension) in [("docs", "md"), ("findings", "sh")] {
+        let index = read(&root().join(folder).join("README.md"));
+        for file in files(folder, extension) {
+            let name = file.file_name().unwrap().to_str().unwrap();
+            let is_listed = name == "README.md" || index.contains(&format!("]({name})"));
+            assert!(is_listed, "{folder}/README.md lacks {name}");
+        }
+    }
+}
+
+/// An anchor is its heading in lower case, with hyphens for spaces and without punctuation.
+fn has_heading(page: &Path, anchor: &str) -> bool {
+    read(page)
+        .lines()
+        .filter(|line| line.starts_with('#'))
+        .any(|line| {
+            line.trim_start_matches(['#', ' '])
+                .to_lowercase()
+                .replace(' ', "-")
+                .replace(|it: char| !it.is_alphanumeric() && it != '-', "")
+                == anchor
+        })
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap()
+}
+
+fn files(folder: &str, extension: &str) -> Vec<PathBuf> {
+    std::fs::read_dir(root().join(folder))
+        .unwrap()
+        .map(|file| file.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|end| end == extension))
+        .collect()
 }

@@ -31,9 +31,14 @@ impl Frontend {
     }
 
     pub(crate) fn start_with(cluster_file: &str, options: &[&str]) -> Self {
+        Self::start_command("etcd", cluster_file, options)
+    }
+
+    /// Starts `milonga etcd` or `milonga http`.
+    pub(crate) fn start_command(command: &str, cluster_file: &str, options: &[&str]) -> Self {
         let mut process = milonga()
             .args(["--cluster", cluster_file, "-o", "json"])
-            .args(["etcd", "--listen", "127.0.0.1:0"])
+            .args([command, "--listen", "127.0.0.1:0"])
             .args(options)
             .stdout(Stdio::piped())
             .spawn()

@@ -108,7 +108,9 @@ fn a_bad_key_of_any_server_is_named_with_its_file() {
     ] {
         let args = [server, "--name", "x", "--listen", "127.0.0.1:1"];
         let more = ["--layout", "127.0.0.1:1", &format!("--{flag}"), value];
-        run(&[&args[..], &more].concat()).refused(1, &[&format!("`{flag}`")]);
+        run(&[&args[..], &more].concat()).refused(2, &[&format!("--{flag}"), "expected"]);
+        std::fs::write(&file, format!("{flag} = {value}")).unwrap();
+        run(&[server, "--config", &config]).refused(1, &[&format!("`{flag}` is {value}")]);
     }
 }
 

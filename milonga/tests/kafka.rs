@@ -255,14 +255,14 @@ fn a_map_is_removed_only_after_its_change_feed() {
     dev.run(&["object", "remove", "m"]).done();
 }
 
-/// KAFKA-9. Regression: without it, a restored copy sent its clients to the original cluster.
+/// Its front ends would stop, and its open transactions would be lost.
 #[test]
-fn the_owner_of_a_namespace_is_removed_only_with_it() {
+fn a_part_of_a_namespace_is_removed_only_with_it() {
     let dev = Dev::start(&SMALL);
     drop(Frontend::start(&dev));
 
     for action in [&["remove"][..], &["roll-back", "--to=1"]] {
-        let ran = dev.run(&[&["object"], action, &["kafka/cluster"]].concat());
+        let ran = dev.run(&[&["object"], action, &["kafka/transactions"]].concat());
         ran.refused(4, &["part of the Kafka namespace"]);
     }
 

@@ -108,6 +108,36 @@ fn records_are_appended_read_and_followed_over_http() {
     assert!(answer.starts_with("HTTP/1.0 403"), "{answer}");
 }
 
+/// No keyspace for etcd's clients is needed, and none is created.
+#[test]
+fn the_api_runs_alone_and_is_listed_in_the_status() {
+    let dev = Dev::start(&[&SMALL[..], &["--http", "127.0.0.1:0"]].concat());
+    let front = Frontend::start_command("http", &dev.file("milonga.toml"), &[]);
+
+    assert_eq!(ask(&front, "POST /v1/log?stream=orders", "a").0, 200);
+    assert_eq!(
+        texts(&ask(&front, "GET /v1/log?stream=orders", "").1),
+        ["a"]
+    );
+    let (status, refusal) = ask(&front, "POST /v3/kv/range", "{}");
+    assert_eq!((status, refusal["error"].is_string()), (404, true));
+    for website in ["Host: example.com", "Origin: https://example.com"] {
+        let stream = front.send(&format!("GET /v1/log HTTP/1.0\r\n{website}"), "");
+        let answer = std::io::read_to_string(stream).unwrap();
+        assert!(answer.starts_with("HTTP/1.0 403"), "{answer}");
+    }
+    assert!(!dev.run(&["object", "list"]).done().out.contains("etcd"));
+
+    let own =
+        json!({"protocol": "http", "address": format!("http://{}", front.address), "lag": {}});
+    let lists_both = || {
+        let status = dev.run(&["cluster", "status", "-o", "json"]).json();
+        let listed = status["front_ends"].as_array().unwrap();
+        listed.len() == 2 && listed.contains(&own)
+    };
+    assert!((0..100).any(|_| lists_both()));
+}
+
 /// Regression: their cursors blocked all trims, and after a trim they were told of a loss.
 #[test]
 fn readers_of_a_quiet_stream_pass_other_records() {

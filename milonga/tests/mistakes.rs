@@ -133,7 +133,7 @@ fn an_interrupted_push_tells_how_to_count_the_pushed_lines() {
 
     let counted = shell(&dev, "writer.toml", advice_in(&error)).done().out;
 
-    assert!(error.contains("after 1 elements") && error.contains("without input"));
+    assert!(error.contains("after 1 element:") && error.contains("without input"));
     assert!(counted.contains("1 of 1"), "{counted}");
     assert_eq!(shell(&dev, "writer.toml", pushed).out.lines().count(), 2);
 }

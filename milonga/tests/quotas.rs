@@ -45,7 +45,7 @@ fn quotas_hold_clients_back_and_say_so() {
         "0",
     ];
     dev.run(&none)
-        .refused(1, &["client-connections", "expected at least 1"]);
+        .refused(2, &["client-connections", "expected at least 1"]);
 }
 
 /// A client learns with its first appends that requests must state their bytes, however many of

@@ -83,7 +83,7 @@ fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
 fn front_ends_are_not_ready_while_a_chain_cannot_take_records() {
     let dev = Dev::start(&[&SMALL[..], &["--no-caretaker"]].concat());
     dev.run(&["cluster", "set", "min-replicas=2"]).done();
-    let front_ends = ["etcd", "kafka"]
+    let front_ends = ["etcd", "kafka", "http"]
         .map(|kind| ProbedProcess::start(&dev, &[kind, "--listen", "127.0.0.1:0"]));
     for front_end in &front_ends {
         front_end.reports(None);

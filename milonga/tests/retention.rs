@@ -218,7 +218,7 @@ fn a_trimmed_value_is_reported_and_blocks_nothing() {
     dev.run(&["kv", "get", "gone"])
         .refused(1, &["put the key again"]);
     let export = dev.run(&["kv", "export"]);
-    export.refused(1, &["1 keys", "`gone`"]);
+    export.refused(1, &["1 key,", "`gone`"]);
     assert_eq!(export.json()["key"], "there");
     let txn = dev.file("txn.json");
     let text = r#"{"if": [{"key": "gone", "exists": true}], "then": [{"put": {"key": "saw", "value": "it"}}]}"#;

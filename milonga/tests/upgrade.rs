@@ -5,9 +5,10 @@
 //! and only shows that restarts cost no append. `deploy/upgrade.sh` builds another revision and
 //! runs this with it.
 
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::support::load::{Load, Wait};
@@ -26,7 +27,7 @@ const SHAPE: [&str; 11] = [
     "1",
     "--spares",
     "0",
-    "--chain-writes",
+    "--writes=chain",
 ];
 
 fn other_build() -> String {
@@ -71,14 +72,16 @@ fn unpack(golden: &Path, to: &Path) {
 }
 
 /// Files of every earlier version give the same answers as then: stores, layouts, backups, and the
-/// records and snapshots of objects. `tests/golden/make.sh` adds a version; none is ever removed.
+/// records and snapshots of objects. `tests/golden/make.sh` adds a version; a released one stays.
 #[test]
 fn files_of_earlier_versions_are_read_as_they_were() {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden");
     let versions = std::fs::read_dir(all)
         .unwrap()
         .map(|entry| entry.unwrap().path());
-    let versions: Vec<_> = versions.filter(|path| path.is_dir()).collect();
+    let versions: Vec<_> = versions
+        .filter(|path| path.is_dir() && !path.ends_with("refused"))
+        .collect();
     assert!(!versions.is_empty());
     for version in versions {
         let files = tempfile::tempdir().unwrap();
@@ -100,6 +103,59 @@ fn files_of_earlier_versions_are_read_as_they_were() {
                 version.display()
             );
         }
+    }
+}
+
+/// Every folder below `dir`, and every file with its bytes.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+    let mut found = BTreeMap::new();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(contents(&path));
+        }
+        found.insert(path.clone(), std::fs::read(path).ok());
+    }
+    found
+}
+
+/// Files of format 1 are not damage. The program that wrote them must find them as they were.
+#[test]
+fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
+    let old = tempfile::tempdir().unwrap();
+    unpack(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/refused"),
+        old.path(),
+    );
+    std::fs::write(old.path().join("dev.json"), r#"{"initialised":true}"#).unwrap();
+    let before = contents(old.path());
+    let dev = Dev::start(&SMALL);
+    let server = "--listen 127.0.0.1:0 --layout 127.0.0.1:9 --certs NEW/certs";
+
+    for command in [
+        &format!("logunit --name unit-1 --dir OLD/unit-1 {server}"),
+        &format!("layout --name layout-1 --dir OLD/layout-1 {server}"),
+        "inspect OLD/unit-1",
+        "inspect --repair OLD/unit-1",
+        "inspect OLD/layout-1",
+        "cluster backup OLD/backup",
+        "cluster backup NEW/saved --dirs OLD/unit-1",
+        "dev --dir NEW/restored --restore OLD/backup",
+        "dev --dir OLD",
+    ] {
+        let args: Vec<String> = command
+            .split(' ')
+            .map(|word| match word.split_at_checked(3) {
+                Some(("OLD", rest)) => format!("{}{rest}", old.path().display()),
+                Some(("NEW", rest)) => format!("{}{rest}", dev.dir().display()),
+                _ => word.to_owned(),
+            })
+            .collect();
+        let ran = dev.run(&args.iter().map(String::as_str).collect::<Vec<_>>());
+
+        ran.refused(1, &["has format 1", "nothing was changed"]);
+        assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
+        assert!(contents(old.path()) == before, "`{command}` changed files");
     }
 }
 
@@ -128,7 +184,7 @@ async fn a_unit_that_takes_seconds_to_restart_keeps_its_place() {
         json!(["unit-1", "unit-2"]),
         "{status}"
     );
-    assert_eq!(status["left"], json!([]));
+    assert_eq!(status["removed"], json!([]));
 }
 
 /// PAR-13.

@@ -47,7 +47,7 @@ fn the_dashboard_goes_on_by_itself() {
     };
     until(&["\"health\":\"ok\"", "\"change\":\"the first layout\""]);
     dev.run(&["log", "append", "x"]).done();
-    until(&["\"end\":1", "\"settled\":", "\"mean_us\":"]);
+    until(&["\"end\":1", "\"watermark\":", "\"mean_us\":"]);
     dev.tell("stop", "unit-2", &["--kill"]).done();
     // A caretaker removes the unit at once, which leaves the chain short.
     until(&["\"health\":\"degraded\"", "unit-2", "milonga cluster"]);
@@ -116,7 +116,7 @@ fn positions_terms_and_servers_are_explained() {
         term.contains("cluster init") && term.contains("unit-1 > unit-2"),
         "{term}"
     );
-    let unit = dev.run(&["explain", "unit", "unit-2"]).done().out;
+    let unit = dev.run(&["explain", "server", "unit-2"]).done().out;
     assert!(
         unit.contains("a log unit at") && unit.contains("serving"),
         "{unit}"
@@ -126,7 +126,7 @@ fn positions_terms_and_servers_are_explained() {
         .refused(5, &["999999", "ends at"]);
     dev.run(&["explain", "term", "9"])
         .refused(5, &["has not begun"]);
-    dev.run(&["explain", "unit", "unit-9"])
+    dev.run(&["explain", "server", "unit-9"])
         .refused(5, &["unit-9", "cluster status"]);
 }
 

@@ -13,7 +13,7 @@ use milonga_wire::{Position, StreamId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::part::{ObjectPart, PartVersion};
+use crate::transaction::part::{ObjectPart, PartVersion};
 
 /// First byte of every record written by this program.
 pub const FORMAT_VERSION: u8 = 1;

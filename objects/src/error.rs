@@ -45,7 +45,7 @@ pub enum PlayError {
         why: String,
     },
     /// A transaction reads an object that was opened after it began, or in another
-    /// [`super::Objects`].
+    /// [`crate::Objects`].
     #[error("the {0} is not open here; open it before the transaction")]
     Unopened(ObjectId),
     /// The value is not at this position of the log: it was trimmed by force, or copied elsewhere
@@ -171,7 +171,7 @@ pub enum DecideError {
     #[error(transparent)]
     Update(#[from] UpdateError),
     /// The update is in the log, where its outcome is final, but it could not be replayed here.
-    /// [`super::View::outcome_at`] returns the outcome once the log is readable.
+    /// [`crate::View::outcome_at`] returns the outcome once the log is readable.
     #[error("updated at position {position}; the outcome is not known yet: {why}")]
     Undecided {
         /// Position of the update.

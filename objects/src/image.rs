@@ -109,6 +109,14 @@ impl ImageReader {
         item.map(|item| Self::item(&item)).transpose()
     }
 
+    /// Reads an item that must be there, such as the versioned enum that a snapshot begins with.
+    ///
+    /// # Errors
+    /// [`ImageError`], also at the end of the snapshot.
+    pub fn read_required<T: DeserializeOwned>(&mut self) -> Result<T, ImageError> {
+        self.read()?.ok_or_else(cut_off)
+    }
+
     /// Reads all remaining items.
     ///
     /// # Errors

@@ -28,9 +28,9 @@
 //! ```text
 //! update ─▶ append to the stream ─▶ … log … ─▶ replay up to the confirmed end ─▶ read the state
 //! ```
-//! `codec.rs` defines the records, `replay_state.rs` applies them to the loaded objects,
-//! `playback.rs` and `player.rs` fetch them from the log, and [`Objects`] shares all that within a
-//! process. `builtin.rs` lists the types that come with this crate.
+//! `codec.rs` defines the records, `replay/` fetches and applies them, and [`Objects`] shares that
+//! work within a process. `transaction/` changes several objects at once, `types/` has the types
+//! that come with this crate, and `retention/` decides which records they still need.
 //!
 //! - O1 [`Object::apply`] is a pure function of the state, the position and the update.
 //! - O2 So all replicas that have replayed a stream up to a position have the same state there.
@@ -47,80 +47,49 @@
 //!
 //! Source: Balakrishnan et al., *Tango* (SOSP '13), "Tango Objects".
 
-mod any_object;
-mod builtin;
-#[cfg(test)]
-mod builtin_tests;
 mod codec;
-pub mod counter;
-pub mod cursors;
-pub mod directory;
 mod error;
-#[cfg(test)]
-mod faulty_type_tests;
 mod idempotency;
 mod image;
-mod keys;
-mod lease_renewal;
-pub mod lock;
-mod losses;
-pub mod map;
 mod metrics;
 mod objects;
-mod observed_leases;
-mod outcome;
-mod part;
-#[cfg(test)]
-mod paused_tests;
-mod pending_outcomes;
-mod playback;
-mod player;
-pub mod queue;
 mod reappend;
-pub mod register;
-mod replay_state;
-#[cfg(test)]
-mod replicas_tests;
+mod replay;
 pub mod retention;
 mod roll_back;
-#[cfg(test)]
-mod second_index_tests;
-pub mod set;
 mod snapshot;
 mod state_machine;
 #[cfg(test)]
 mod testing;
-mod transact;
 mod transaction;
-#[cfg(test)]
-mod undecided_tests;
+mod types;
 mod untyped_view;
 mod view;
-mod view_table;
 
-pub use any_object::{UpdateOutcome, UpdateVolume};
 pub use codec::{
     AbortReason, FORMAT_VERSION, IdempotencyKey, ObjectId, OperationError, TransactionOutcome,
     kind_of_record,
 };
-pub use counter::Counter;
-pub use cursors::Cursors;
 pub use error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 pub use idempotency::{KEY_LIFETIME, ONCE_BYTES_MAX};
 pub use image::{ImageError, ImageReader, ImageWriter};
-pub use keys::Keys;
-pub use lock::Lock;
-pub use map::Map;
 pub use objects::Objects;
-pub use part::{ObjectPart, PartVersion};
-pub use queue::Queue;
 pub use reappend::is_bound_to_position;
-pub use register::Register;
+pub use replay::any_object::{UpdateOutcome, UpdateVolume};
 pub use retention::RetentionPolicy;
 pub use roll_back::RollBackError;
-pub use set::Set;
 pub use snapshot::Snapshot;
 pub use state_machine::Object;
-pub use transact::{CommitResult, ConflictReport, TransactError, TransactionBuilder};
-pub use transaction::{Isolation, Transaction, Writes};
+pub use transaction::commit::{CommitResult, ConflictReport, TransactError, TransactionBuilder};
+pub use transaction::part::{ObjectPart, PartVersion};
+pub use transaction::read_write_set::{Isolation, Transaction, Writes};
+pub use types::counter::Counter;
+pub use types::cursors::Cursors;
+pub use types::keys::Keys;
+pub use types::lock::Lock;
+pub use types::map::Map;
+pub use types::queue::Queue;
+pub use types::register::Register;
+pub use types::set::Set;
+pub use types::{counter, cursors, directory, lock, map, queue, register, set};
 pub use view::View;

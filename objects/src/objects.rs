@@ -29,14 +29,14 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::Object;
-use crate::any_object::{AnyObject, ObjectKind, TypedObject};
 use crate::codec::{ObjectId, TransactionDecision};
 use crate::error::{AtError, PlayError};
 use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
-use crate::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
-use crate::replay_state::ReplayState;
-use crate::view_table::ViewTable;
+use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
+use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
+use crate::replay::state::ReplayState;
+use crate::replay::view_table::ViewTable;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
 /// trimmed so soon; this process could not replay trimmed records that it has missed.
@@ -53,10 +53,10 @@ pub struct Objects {
 }
 
 /// Weak reference to [`Objects`].
-pub(super) struct WeakObjects(Weak<LoadedObjects>);
+pub(crate) struct WeakObjects(Weak<LoadedObjects>);
 
 impl WeakObjects {
-    pub(super) fn upgrade(&self) -> Option<Objects> {
+    pub(crate) fn upgrade(&self) -> Option<Objects> {
         let shared = self.0.upgrade()?;
         Some(Objects { shared })
     }
@@ -147,7 +147,7 @@ impl ReplayRounds {
 impl Objects {
     /// Creates the runtime for objects of these kinds. `on_change` runs after each replay that
     /// changed an object. `created` looks up a stream in the loaded directory.
-    pub(super) fn with_kinds(
+    pub(crate) fn with_kinds(
         log: &Log,
         known: impl IntoIterator<Item = ObjectKind>,
         on_change: fn(&Self, &BTreeSet<StreamId>),
@@ -191,7 +191,7 @@ impl Objects {
     }
 
     /// Limits the memory for cached values that are stored in the log, for all maps together
-    /// ([`super::Map::keep_in_log`]). The default is 64 MiB. A transaction cannot read more of them
+    /// ([`crate::Map::keep_in_log`]). The default is 64 MiB. A transaction cannot read more of them
     /// than that.
     pub fn hold(&self, bytes: u64) {
         self.cache().limit(bytes);
@@ -210,7 +210,7 @@ impl Objects {
     }
 
     /// Keeps `object`, which must have a view, loaded for the lifetime of the runtime.
-    pub(super) fn keep_loaded(&self, object: &ObjectId) {
+    pub(crate) fn keep_loaded(&self, object: &ObjectId) {
         self.shared.views.lock().keep(object);
     }
 
@@ -568,7 +568,7 @@ impl Objects {
         }
     }
 
-    pub(super) async fn end_above(&self, position: Position) -> Result<End, AtError> {
+    pub(crate) async fn end_above(&self, position: Position) -> Result<End, AtError> {
         let end = self.shared.log.end().await.map_err(PlayError::from)?;
         if position < end.counter {
             return Ok(end);
@@ -588,12 +588,12 @@ impl Objects {
     }
 
     /// Counts a new view of `object`. Returns the signal of its changes.
-    pub(super) fn add_view(&self, object: &ObjectId, kind: ObjectKind) -> Arc<Notify> {
+    pub(crate) fn add_view(&self, object: &ObjectId, kind: ObjectKind) -> Arc<Notify> {
         self.shared.views.lock().add(object, kind)
     }
 
     /// Counts a dropped view of `object`, and unloads it after the last one.
-    pub(super) fn remove_view(&self, object: &ObjectId) {
+    pub(crate) fn remove_view(&self, object: &ObjectId) {
         let mut views = self.shared.views.lock();
         if views.remove(object) {
             self.replay_state().remove(object);
@@ -601,7 +601,7 @@ impl Objects {
     }
 
     /// Runs a task while `object` has views, unless it has a task already.
-    pub(super) fn spawn_for<F>(&self, object: &ObjectId, task: impl FnOnce() -> F)
+    pub(crate) fn spawn_for<F>(&self, object: &ObjectId, task: impl FnOnce() -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -616,7 +616,7 @@ impl Objects {
 
     /// Reads the input for the task of `object`. Without any, the task ends, and a later round may
     /// start another.
-    pub(super) fn read_for_task<T>(
+    pub(crate) fn read_for_task<T>(
         &self,
         object: &ObjectId,
         read: impl FnOnce(&ReplayState) -> Option<T>,
@@ -629,7 +629,7 @@ impl Objects {
         found
     }
 
-    pub(super) fn downgrade(&self) -> WeakObjects {
+    pub(crate) fn downgrade(&self) -> WeakObjects {
         WeakObjects(Arc::downgrade(&self.shared))
     }
 }

@@ -49,7 +49,7 @@ use milonga_wire::{Position, StreamId};
 
 pub use force::ForcedTrim;
 pub use leases::LeaseWatch;
-pub use needs::{RequiredRange, RetentionError, TrimResult};
+pub use needs::{RangeOwner, RequiredRange, RetentionError, TrimResult};
 pub(crate) use pin::ReadPin;
 pub use snapshots::SNAPSHOT_LOCK;
 pub use state::{Pin, Retention, RetentionState, RetentionUpdate, SnapshotInterval, TimedEnd};

@@ -13,16 +13,16 @@ use std::time::Duration;
 use milonga_host::Moment;
 use milonga_wire::Position;
 
-use crate::any_object::ObjectKind;
 use crate::codec::{AbortReason, ObjectId, TransactionOutcome};
 use crate::error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 use crate::image::ImageWriter;
 use crate::lock::LockState;
 use crate::map::MapState;
 use crate::map::in_log;
-use crate::player::Player;
+use crate::replay::any_object::ObjectKind;
+use crate::replay::player::Player;
 use crate::snapshot;
-use crate::transaction::Writes;
+use crate::transaction::read_write_set::Writes;
 use crate::untyped_view::UntypedView;
 use crate::{Object, Objects, RetentionPolicy};
 

@@ -15,11 +15,11 @@ use milonga_client::{Entry, EntryKind, Log, Unavailable};
 use milonga_host::join_all;
 use milonga_wire::{Position, Refusal, StreamId};
 
-use crate::any_object::{AnyObject, ObjectKind};
 use crate::codec::{self, ObjectId, ObjectRecord, SnapshotChunk, SnapshotManifest};
 use crate::error::{PlayError, UpdateError};
 use crate::image::{ImageReader, ImageWriter, PART_BYTES};
-use crate::playback::read_stream;
+use crate::replay::any_object::{AnyObject, ObjectKind};
+use crate::replay::record_feed::read_stream;
 use crate::retention::ReadPin;
 
 /// Largest overhead of a part's record, in bytes.

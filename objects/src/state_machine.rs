@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::image::{ImageError, ImageReader, ImageWriter};
-use crate::part::{ObjectPart, PartVersion};
+use crate::transaction::part::{ObjectPart, PartVersion};
 
 /// A deterministic state machine. Its default is the state before the first update.
 ///
@@ -68,7 +68,8 @@ pub trait Object: Default + Send + 'static {
     /// nothing but the arguments.
     fn apply(&mut self, position: Position, update: Self::Update) -> Self::Outcome;
 
-    /// Writes the state as items, in an order that depends only on the state.
+    /// Writes the state as items, in an order that depends only on the state. If the type may
+    /// change, begin with an enum that has one variant for each version of the items.
     fn snapshot(&self, to: &mut ImageWriter);
 
     /// Reads the state that [`Object::snapshot`] wrote. Replaying from there must give the same

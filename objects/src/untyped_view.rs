@@ -5,12 +5,12 @@ use std::sync::Arc;
 use milonga_wire::{Position, StreamId};
 use tokio::sync::Notify;
 
-use crate::any_object::{AnyObject, ObjectKind, UpdateVolume};
 use crate::codec::{ObjectId, SnapshotManifest};
 use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::image::ImageWriter;
 use crate::objects::Objects;
-use crate::player::append_decision;
+use crate::replay::any_object::{AnyObject, ObjectKind, UpdateVolume};
+use crate::replay::player::append_decision;
 use crate::snapshot::{self, Snapshot};
 
 /// Snapshots up to this size are restored once before they are written. Larger ones would double

@@ -10,16 +10,16 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
 use crate::Object;
-use crate::any_object::{ObjectKind, UpdateOutcome, UpdateVolume};
 use crate::codec::{
     self, EncodedChange, IdempotencyKey, ObjectId, ObjectRecord, ObjectWrite, OperationError,
 };
 use crate::error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 use crate::idempotency::ONCE_BYTES_MAX;
-use crate::lease_renewal::leases_stream;
 use crate::objects::Objects;
-use crate::player::OwnRecords;
+use crate::replay::any_object::{ObjectKind, UpdateOutcome, UpdateVolume};
+use crate::replay::player::OwnRecords;
 use crate::snapshot::Snapshot;
+use crate::types::lease_renewal::leases_stream;
 use crate::untyped_view::UntypedView;
 
 /// Handle to a loaded object. Clones share it. The object is unloaded when its last view is
@@ -48,7 +48,7 @@ impl Objects {
     /// is replayed along, so its kind must be known here.
     ///
     /// An object without a name ([`Objects::open`]) does not keep its history from being trimmed:
-    /// see [`super::RetentionPolicy`].
+    /// see [`crate::RetentionPolicy`].
     pub fn host<O: Object>(&self, stream: StreamId) -> View<O> {
         self.register::<O>();
         View::new(self, stream)
@@ -226,7 +226,7 @@ impl<O: Object> View<O> {
 
     /// Like [`View::update`], for an update that takes or renews a lease. It also goes to the
     /// stream that lease watches read.
-    pub(super) async fn update_leased(
+    pub(crate) async fn update_leased(
         &self,
         update: &O::Update,
     ) -> Result<(Position, O::Outcome), DecideError> {

@@ -66,17 +66,8 @@ impl LayoutClient {
         let peers = peers_of(layout);
         let servers = peers.iter().zip(&layout.layout_servers);
         let calls = servers.map(|(peer, server)| -> BoxFuture<'_, _> {
-            let (to, request) = (Some(RequestTarget::listed(server)), request.clone());
-            Box::pin(async move {
-                let answer = self.call(peer, to, term, request).await;
-                match answer.as_ref().map(|response| &response.reply) {
-                    // An older version, without leases.
-                    Ok(Err(Refusal::Malformed { .. })) if !lease.is_zero() => {
-                        self.call(peer, to, term, LayoutRequest::Confirm).await
-                    }
-                    _ => answer,
-                }
-            })
+            let to = Some(RequestTarget::listed(server));
+            Box::pin(self.call(peer, to, term, request.clone()))
         });
         let (mut confirmed, mut leased, mut pending) = (0, 0, peers.len());
         let mut outcome = ConfirmOutcome::Unconfirmed;

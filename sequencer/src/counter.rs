@@ -141,7 +141,7 @@ impl PositionCounter {
     }
 
     /// The time of positions issued while the clock shows `now_ms` (Q9).
-    pub fn time(&mut self, now_ms: u64) -> u64 {
+    fn time(&mut self, now_ms: u64) -> u64 {
         self.time_ms = self.time_ms.max(now_ms);
         self.time_ms
     }
@@ -154,7 +154,8 @@ impl PositionCounter {
         }
     }
 
-    /// Issues the next `count` positions, each part of all `streams`.
+    /// Issues the next `count` positions, each part of all `streams`, while the clock shows
+    /// `now_ms`.
     ///
     /// # Errors
     /// [`Refusal::StaleTerm`], [`Refusal::FutureTerm`] or [`Refusal::NotBootstrapped`] if `term` is
@@ -165,6 +166,7 @@ impl PositionCounter {
         term: Term,
         count: u32,
         streams: &[StreamId],
+        now_ms: u64,
     ) -> Result<Token, Refusal> {
         if count == 0 {
             return Err(Refusal::malformed("a token needs at least 1 position"));
@@ -198,6 +200,7 @@ impl PositionCounter {
             term,
             first,
             count,
+            time_ms: self.time(now_ms),
             streams,
         })
     }

@@ -51,7 +51,9 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         units: vec![server(10)],
         segments,
         spares: vec![],
+        placeholders: vec![],
         lost: vec![],
+        found_lost: vec![],
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),
@@ -78,6 +80,7 @@ pub(crate) fn page(decided: DecidedLayout, tails: Vec<StreamTail>) -> BootstrapP
     BootstrapPage {
         decided,
         complete: true,
+        latest_record_ms: 0,
         driver: [1; 16],
         page: 0,
         last: true,
@@ -129,11 +132,13 @@ fn tail(number: u8, last: Backpointers) -> StreamTail {
 }
 
 fn first(counter: &mut PositionCounter, term: u64) -> Result<Position, Refusal> {
-    counter.issue(Term(term), 1, &[]).map(|token| token.first)
+    counter
+        .issue(Term(term), 1, &[], 0)
+        .map(|token| token.first)
 }
 
 fn before(counter: &mut PositionCounter, term: u64, number: u8) -> Backpointers {
-    let token = counter.issue(Term(term), 1, &[stream(number)]).unwrap();
+    let token = counter.issue(Term(term), 1, &[stream(number)], 0).unwrap();
     token.streams[0].backpointers.clone()
 }
 
@@ -142,8 +147,10 @@ fn before(counter: &mut PositionCounter, term: u64, number: u8) -> Backpointers 
 fn positions_follow_one_another_from_the_start_of_the_open_segment() {
     let mut counter = serving(1, 40);
 
-    let batch = counter.issue(Term(1), 3, &[stream(1)]).unwrap();
-    let next = counter.issue(Term(1), 1, &[stream(2), stream(1)]).unwrap();
+    let batch = counter.issue(Term(1), 3, &[stream(1)], 0).unwrap();
+    let next = counter
+        .issue(Term(1), 1, &[stream(2), stream(1)], 0)
+        .unwrap();
 
     assert_eq!(
         (batch.first, batch.count, batch.term),
@@ -214,7 +221,7 @@ fn nothing_is_issued_while_a_chain_is_too_short() {
 #[test]
 fn a_seal_ends_lower_terms_and_remembers_the_counter() {
     let mut counter = serving(1, 0);
-    counter.issue(Term(1), 7, &[]).unwrap();
+    counter.issue(Term(1), 7, &[], 0).unwrap();
 
     assert_eq!(counter.seal(Term(2)), Ok(Some(Position(7))));
     assert_eq!(counter.seal(Term(2)), Ok(Some(Position(7))));
@@ -571,12 +578,12 @@ fn a_request_over_a_bound_is_refused_and_issues_nothing() {
     let mut counter = serving(0, 0);
     let many: Vec<StreamId> = (0..=STREAMS_PER_ENTRY_MAX as u8).map(stream).collect();
 
-    let none = counter.issue(Term(0), 0, &[]);
+    let none = counter.issue(Term(0), 0, &[], 0);
     assert!(matches!(none, Err(Refusal::Malformed { .. })));
-    let more = counter.issue(Term(0), BATCH_RECORDS_MAX + 1, &[]);
+    let more = counter.issue(Term(0), BATCH_RECORDS_MAX + 1, &[], 0);
     assert!(matches!(more, Err(Refusal::TooLarge { .. })));
     assert!(matches!(
-        counter.issue(Term(0), 1, &many),
+        counter.issue(Term(0), 1, &many, 0),
         Err(Refusal::TooLarge { .. })
     ));
     assert!(matches!(
@@ -584,7 +591,7 @@ fn a_request_over_a_bound_is_refused_and_issues_nothing() {
         Err(Refusal::TooLarge { .. })
     ));
     assert!(matches!(
-        counter.issue(Term(0), 1, &[stream(1), stream(2), stream(1)]),
+        counter.issue(Term(0), 1, &[stream(1), stream(2), stream(1)], 0),
         Err(Refusal::Malformed { .. })
     ));
     assert_eq!(first(&mut counter, 0), Ok(Position(0)));
@@ -611,12 +618,12 @@ fn the_counter_does_not_overflow() {
     let mut counter = serving(0, u64::MAX - 2);
 
     assert!(matches!(
-        counter.issue(Term(0), 3, &[]),
+        counter.issue(Term(0), 3, &[], 0),
         Err(Refusal::TooLarge { limit: 2, .. })
     ));
-    assert!(counter.issue(Term(0), 2, &[]).is_ok());
+    assert!(counter.issue(Term(0), 2, &[], 0).is_ok());
     assert!(matches!(
-        counter.issue(Term(0), 1, &[]),
+        counter.issue(Term(0), 1, &[], 0),
         Err(Refusal::TooLarge { limit: 0, .. })
     ));
 }
@@ -625,11 +632,13 @@ fn the_counter_does_not_overflow() {
 #[test]
 fn the_end_matches_the_next_token() {
     let mut counter = serving(0, 0);
-    counter.issue(Term(0), 6, &[stream(1)]).unwrap();
+    counter.issue(Term(0), 6, &[stream(1)], 0).unwrap();
 
     let end = counter.end(Term(0), &[stream(2), stream(1)]).unwrap();
 
-    let token = counter.issue(Term(0), 1, &[stream(2), stream(1)]).unwrap();
+    let token = counter
+        .issue(Term(0), 1, &[stream(2), stream(1)], 0)
+        .unwrap();
     assert_eq!(
         end,
         SequencerReply::End {
@@ -654,7 +663,7 @@ fn the_end_of_a_mirror_moves_on_without_a_gap_and_nothing_is_issued() {
     assert!(advance(&mut serving(0, 0), 0, 4, &[]).is_err(), "no mirror");
     counter.bootstrap(Term(0), &page(mirror, vec![])).unwrap();
 
-    assert_eq!(counter.issue(Term(0), 1, &[]), Err(Refusal::Mirror));
+    assert_eq!(counter.issue(Term(0), 1, &[], 0), Err(Refusal::Mirror));
     assert_eq!(advance(&mut counter, 0, 4, &[3, 1]), Ok(Position(4)));
     assert_eq!(advance(&mut counter, 5, 9, &[8]), Ok(Position(4)), "a gap");
     assert_eq!(advance(&mut counter, 0, 3, &[2]), Ok(Position(4)), "late");

@@ -25,6 +25,6 @@ pub mod quota;
 mod server;
 mod streams;
 
-pub use config::SequencerConfig;
+pub use config::{SequencerConfig, SequencerSettings};
 pub use counter::{CounterStatus, PositionCounter};
 pub use server::Sequencer;

@@ -13,7 +13,7 @@ type BatchName = (ServerName, Stamp);
 /// The positions and times issued to recent batches.
 #[derive(Default)]
 pub(crate) struct PlacedBatches {
-    known: BTreeMap<BatchName, (Token, u64)>,
+    known: BTreeMap<BatchName, Token>,
     order: VecDeque<BatchName>,
     /// The highest position that was forgotten, and its term.
     forgotten: Option<(Term, Position)>,
@@ -26,9 +26,9 @@ impl PlacedBatches {
         batch: &BatchName,
         term: Term,
         above: Position,
-    ) -> Result<Option<(Token, u64)>, Refusal> {
+    ) -> Result<Option<Token>, Refusal> {
         let known = self.known.get(batch);
-        if let Some(issued) = known.filter(|(token, _)| token.term == term) {
+        if let Some(issued) = known.filter(|token| token.term == term) {
             return Ok(Some(issued.clone()));
         }
         if self.forgotten > Some((term, above)) {
@@ -37,13 +37,13 @@ impl PlacedBatches {
         Ok(None)
     }
 
-    pub(crate) fn add(&mut self, batch: BatchName, issued: (Token, u64)) {
+    pub(crate) fn add(&mut self, batch: BatchName, issued: Token) {
         if self.known.insert(batch.clone(), issued).is_none() {
             self.order.push_back(batch);
         }
         if self.order.len() > REMEMBERED_MAX
             && let Some(oldest) = self.order.pop_front()
-            && let Some((token, _)) = self.known.remove(&oldest)
+            && let Some(token) = self.known.remove(&oldest)
         {
             self.forgotten = self.forgotten.max(Some((token.term, token.first)));
         }
@@ -67,9 +67,10 @@ mod tests {
                 term: Term(1),
                 first: Position(10 + number as u64),
                 count: 1,
+                time_ms: 0,
                 streams: vec![],
             };
-            batches.add(name(number), (token, 0));
+            batches.add(name(number), token);
         }
         assert!(batches.find(&name(0), Term(1), Position(9)).is_err());
         assert_eq!(batches.find(&name(0), Term(1), Position(10)), Ok(None));

@@ -52,11 +52,6 @@ impl UsageTable {
         }
     }
 
-    /// True if requests must name their size.
-    pub fn wants_bytes(&self) -> bool {
-        self.quotas.bytes_per_second.is_some()
-    }
-
     /// Charges `client` for an append of `bytes` to `streams`.
     ///
     /// # Errors

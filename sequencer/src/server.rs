@@ -13,10 +13,10 @@ use milonga_host::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use milonga_host::sync::{Mutex, Notify};
 use milonga_host::{Clock, Host, Moment, Peer, Responder, ServerMetrics, Service, Tasks, net};
 use milonga_wire::{
-    Address, BatchSlice, BootstrapPage, CLOCK_MS, Caller, ClusterId, Identity, Incarnation, Place,
-    Position, REQUESTS, REQUESTS_FROM, Refusal, Reply, Request, RequestTarget, SequencerReply,
-    SequencerRequest, ServerDescription, ServerKind, ServerName, Span, Stamp, StreamId, Term,
-    Token, UnitRequest, admit,
+    Address, BatchSlice, BootstrapPage, Caller, ClusterId, Identity, Incarnation, Place, Position,
+    Refusal, Reply, Request, RequestTarget, SequencerReply, SequencerRequest, ServerDescription,
+    ServerKind, ServerName, ServerState, Span, Stamp, StreamId, Term, Token, TokenRequests,
+    UnitRequest, admit,
 };
 
 use crate::confirm::{ConfirmOutcome, LayoutClient, SkipOutcome, peers_of};
@@ -175,7 +175,7 @@ impl Sequencer {
         above: Position,
         streams: &[StreamId],
         lengths: &[u32],
-    ) -> Result<(Token, u64), Refusal> {
+    ) -> Result<Token, Refusal> {
         let shared = &self.shared;
         let (by, stamp) = batch.clone();
         // Locked until the positions are issued: a repeated request must not get others.
@@ -185,14 +185,14 @@ impl Sequencer {
         }
         let bytes: u64 = lengths.iter().map(|length| u64::from(*length)).sum();
         let count = lengths.len() as u32;
-        let (token, time_ms) = shared.token(term, count, streams, Some(bytes), &by)?;
-        placed.add(batch, (token.clone(), time_ms));
+        let token = shared.token(term, count, streams, bytes, &by)?;
+        placed.add(batch, token.clone());
         drop(placed);
         let span = Span::new(token.first, token.first.plus(u64::from(count)));
         let layout = shared.counter.lock().layout();
         // Without bytes, a client only asks what was issued before.
         let Some(decided) = layout.filter(|it| it.layout.term == term && bytes > 0) else {
-            return Ok((token, time_ms));
+            return Ok(token);
         };
         let mut slices = decided.layout.slices(span);
         if let (Some((chain, _, _)), None) = (slices.next(), slices.next()) {
@@ -200,7 +200,7 @@ impl Sequencer {
                 first: token.first,
                 term,
                 stamp,
-                time_ms: Some(time_ms),
+                time_ms: token.time_ms,
                 run: token.first,
                 streams: token.streams.clone(),
                 lengths: lengths.to_vec(),
@@ -220,7 +220,7 @@ impl Sequencer {
                 });
             }
         }
-        Ok((token, time_ms))
+        Ok(token)
     }
 
     fn seal(&self, term: Term, respond: Responder) {
@@ -259,7 +259,6 @@ impl Service for Sequencer {
             }
             Request::Metrics => {
                 let mut metrics = shared.metrics.metrics();
-                metrics.insert(CLOCK_MS.to_owned(), shared.clock.wall_ms());
                 let streams = shared.counter.lock().streams() as u64;
                 metrics.insert("streams".to_owned(), streams);
                 return respond.send(Ok(Reply::Metrics(metrics)));
@@ -269,30 +268,14 @@ impl Service for Sequencer {
             Request::Traced(_) => return respond.send(Err(Refusal::wrapped())),
         };
         let by = &caller.name;
-        let with_time = |(token, time_ms)| SequencerReply::TimedToken { token, time_ms };
-        let without_time = |(token, _)| SequencerReply::Token(token);
         let reply = match request {
-            // Sent by older clients.
-            SequencerRequest::Tokens { count, streams } => {
-                let token = shared.token(term, count, &streams, None, by);
-                token.map(without_time)
-            }
-            SequencerRequest::TokensFor {
+            SequencerRequest::Tokens {
                 count,
                 streams,
                 bytes,
-            } => {
-                let token = shared.token(term, count, &streams, Some(bytes), by);
-                token.map(without_time)
-            }
-            SequencerRequest::TimedTokens {
-                count,
-                streams,
-                bytes,
-            } => {
-                let token = shared.token(term, count, &streams, Some(bytes), by);
-                token.map(with_time)
-            }
+            } => shared
+                .token(term, count, &streams, bytes, by)
+                .map(SequencerReply::Token),
             SequencerRequest::PlacedTokens {
                 above,
                 stamp,
@@ -300,12 +283,7 @@ impl Service for Sequencer {
                 lengths,
             } => {
                 let token = self.place(term, (by.clone(), stamp), above, &streams, &lengths);
-                token.map(with_time)
-            }
-            SequencerRequest::NotBefore { time_ms } => {
-                let now_ms = shared.clock.wall_ms();
-                shared.counter.lock().not_before(time_ms, now_ms);
-                Ok(SequencerReply::Noted)
+                token.map(SequencerReply::Token)
             }
             SequencerRequest::Advance { from, to, streams } => {
                 let mut core = shared.counter.lock();
@@ -363,28 +341,22 @@ impl SequencerState {
         term: Term,
         count: u32,
         streams: &[StreamId],
-        bytes: Option<u64>,
+        bytes: u64,
         to: &ServerName,
-    ) -> Result<(Token, u64), Refusal> {
+    ) -> Result<Token, Refusal> {
         if let Some(ledger) = &self.ledger {
             // Refused requests must not be charged.
             self.counter.lock().check_end(term, streams)?;
             let mut ledger = ledger.lock();
-            if bytes.is_none() && ledger.wants_bytes() {
-                return Err(Refusal::SizeRequired);
-            }
             let now = self.clock.now().since(self.began).as_micros() as u64;
-            ledger.charge(to, bytes.unwrap_or(0), streams, now)?;
+            ledger.charge(to, bytes, streams, now)?;
         }
         let now_ms = self.clock.wall_ms();
-        let (token, time_ms) = {
-            let mut counter = self.counter.lock();
-            (counter.issue(term, count, streams)?, counter.time(now_ms))
-        };
+        let token = self.counter.lock().issue(term, count, streams, now_ms)?;
         let end = token.first.plus(u64::from(token.count));
         self.journal.lock().issued(term, token.first, end, to);
         self.metrics.count_issued(token.first, token.count, to);
-        Ok((token, time_ms))
+        Ok(token)
     }
 
     fn seal(&self, term: Term) -> Result<Reply, Refusal> {
@@ -402,6 +374,7 @@ impl SequencerState {
         let mut core = self.counter.lock();
         let before = core.status();
         let serving = core.bootstrap(term, page)?;
+        core.not_before(page.latest_record_ms, self.clock.wall_ms());
         if serving && before != CounterStatus::Serving {
             let (next, streams) = (core.next(), core.streams());
             tracing::info!(name = %self.name, %term, ?next, streams, "bootstrapped");
@@ -537,25 +510,23 @@ impl SequencerState {
     fn describe(&self) -> ServerDescription {
         let core = self.counter.lock();
         let state = match core.status() {
-            CounterStatus::Blank => "blank",
-            CounterStatus::Sealed => "sealed",
-            CounterStatus::Serving => "serving",
+            CounterStatus::Blank => ServerState::Blank,
+            CounterStatus::Sealed => ServerState::Sealed,
+            CounterStatus::Serving => ServerState::Serving,
         };
         ServerDescription {
-            kind: ServerKind::Sequencer,
-            name: self.name.clone(),
-            identity: self.identity,
-            incarnation: self.incarnation,
             term: core.term(),
             blank: core.status() == CounterStatus::Blank,
             end: core.next().unwrap_or_default(),
-            trimmed: Position::FIRST,
-            bytes: 0,
-            reads: 0,
-            state: state.to_owned(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            damaged: 0,
-            busy_per_mille: 0,
+            state,
+            token_requests: self.metrics.token_requests(),
+            ..ServerDescription::new(
+                ServerKind::Sequencer,
+                self.name.clone(),
+                self.identity,
+                self.incarnation,
+                self.clock.wall_ms(),
+            )
         }
     }
 }
@@ -571,7 +542,7 @@ struct SequencerMetrics {
     totals: TokenTotals,
 }
 
-/// Totals for the `Metrics` reply, since metrics cannot be read back.
+/// Totals for replies, since metrics cannot be read back.
 #[derive(Default)]
 struct TokenTotals {
     requests: AtomicU64,
@@ -614,20 +585,23 @@ impl SequencerMetrics {
             requests,
             confirms,
             confirm_us,
-            regions,
+            ..
         } = &self.totals;
         let totals = [
-            (REQUESTS, requests),
+            ("runs", requests),
             ("confirms", confirms),
             ("confirm-us", confirm_us),
         ];
         let load =
             |(name, count): (&str, &AtomicU64)| (name.to_owned(), count.load(Ordering::Relaxed));
-        let mut metrics = BTreeMap::from(totals.map(load));
-        let regions = regions.lock();
-        let regions = regions.iter();
-        metrics.extend(regions.map(|(region, count)| (format!("{REQUESTS_FROM}{region}"), *count)));
-        metrics
+        BTreeMap::from(totals.map(load))
+    }
+
+    fn token_requests(&self) -> TokenRequests {
+        TokenRequests {
+            total: self.totals.requests.load(Ordering::Relaxed),
+            regions: self.totals.regions.lock().clone(),
+        }
     }
 
     #[allow(clippy::cast_precision_loss)]

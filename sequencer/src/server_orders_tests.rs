@@ -27,6 +27,7 @@ fn in_any_order_ends_are_returned_and_lie_above_issued_positions() {
                 let one = SequencerRequest::Tokens {
                     count: 1,
                     streams: vec![],
+                    bytes: 0,
                 };
                 let issued = match fixture.ask(0, one).await.unwrap() {
                     Ok(Reply::Sequencer(SequencerReply::Token(token))) => token.first,

@@ -174,6 +174,7 @@ impl Fixture {
             SequencerRequest::Tokens {
                 count: 1,
                 streams: vec![],
+                bytes: 0,
             },
         );
         match reply.try_recv().unwrap() {
@@ -196,16 +197,22 @@ impl Fixture {
 async fn no_record_gets_a_time_below_that_of_an_earlier_sequencer() {
     let fixture = Fixture::new();
     let earlier = fixture.sequencer.shared.clock.wall_ms() + 60_000;
-    let noted = fixture.ask(3, SequencerRequest::NotBefore { time_ms: earlier });
-    assert_eq!(noted.await, Ok(Ok(Reply::Sequencer(SequencerReply::Noted))));
-    fixture.bootstrap(0).await.unwrap().unwrap();
-    let tokens = SequencerRequest::TimedTokens {
+    let page = BootstrapPage {
+        latest_record_ms: earlier,
+        ..page(fixture.names_it(0), vec![])
+    };
+    fixture
+        .ask(0, SequencerRequest::Bootstrap(page.into()))
+        .await
+        .unwrap()
+        .unwrap();
+    let tokens = SequencerRequest::Tokens {
         count: 1,
         streams: vec![],
         bytes: 1,
     };
     match fixture.ask(0, tokens).await.unwrap() {
-        Ok(Reply::Sequencer(SequencerReply::TimedToken { time_ms, .. })) => {
+        Ok(Reply::Sequencer(SequencerReply::Token(Token { time_ms, .. }))) => {
             assert_eq!(time_ms, earlier);
         }
         other => panic!("{other:?}"),
@@ -219,11 +226,12 @@ fn requests_are_counted_by_the_region_of_their_caller() {
     for caller in ["a@eu", "b@eu.x", "c", "d@us"] {
         metrics.count_issued(Position(7), 3, &caller.parse().unwrap());
     }
-    let all = metrics.metrics();
-    let regions = all.range(REQUESTS_FROM.to_owned()..);
-    let regions =
-        regions.filter_map(|(name, count)| Some((name.strip_prefix(REQUESTS_FROM)?, *count)));
-    assert_eq!(regions.collect::<Vec<_>>(), [("eu", 2), ("us", 1)]);
+    let requests = metrics.token_requests();
+    assert_eq!(requests.total, 4);
+    assert_eq!(
+        requests.regions,
+        [("eu".to_owned(), 2), ("us".to_owned(), 1)].into()
+    );
 }
 
 fn bootstrapped() -> Reply {
@@ -342,6 +350,7 @@ async fn a_decided_later_layout_is_passed_on_and_ends_issuing() {
         SequencerRequest::Tokens {
             count: 1,
             streams: vec![],
+            bytes: 0,
         },
     );
     assert!(matches!(

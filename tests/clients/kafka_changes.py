@@ -1,4 +1,4 @@
-"""Change feeds: of keys that etcd's clients write, and of a stock, by `kafka/examples/outbox.rs`."""
+"""Change feeds: of keys that etcd's clients write, and of a stock, by `frontends/kafka/examples/outbox.rs`."""
 
 import base64
 import json

@@ -13,7 +13,7 @@ use std::path::Path;
 use bytes::Bytes;
 use milonga_certs::details;
 use milonga_client::{ClusterConfig, Position, SavedAppend, Span, Stamp};
-use milonga_host::{Random, ServerSettings, SettingsReader};
+use milonga_host::{Random, SettingPath, SettingsReader};
 use milonga_objects::lock::LockState;
 use milonga_objects::map::{MapState, MapUpdate};
 use milonga_objects::{ImageReader, ImageWriter, Object, kind_of_record};
@@ -189,18 +189,31 @@ fn configurations(bytes: &[u8]) -> bool {
         ClusterConfig::parse(text.to_owned(), Path::new("a.toml")).map(|config| config.options());
     let servers = [
         is_server(text, |keys| {
-            keys.required_path("dir");
-            milonga_logunit::UnitConfig::read(keys);
+            keys.section::<milonga_logunit::UnitSettings>();
         }),
         is_server(text, |keys| {
-            keys.required_path("dir");
-            milonga_layout::LayoutConfig::read(keys);
+            keys.section::<milonga_layout::LayoutSettings>();
         }),
         is_server(text, |keys| {
-            milonga_sequencer::SequencerConfig::read(keys);
+            keys.section::<milonga_sequencer::SequencerSettings>();
         }),
     ];
     client.is_ok() || servers.contains(&true)
+}
+
+/// Keys of the same types as those that the binary adds to the settings of a service.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+struct ProcessSettings {
+    name: Option<milonga_wire::ServerName>,
+    listen: Option<milonga_wire::Address>,
+    admin: Option<toml::Value>,
+    layout: Vec<milonga_wire::Address>,
+    dir: SettingPath,
+    ca: SettingPath,
+    cert: SettingPath,
+    key: SettingPath,
+    caretaker: bool,
 }
 
 /// True if `text` has valid keys for every server, and for `read`.
@@ -209,7 +222,7 @@ fn is_server(text: &str, read: fn(&mut SettingsReader)) -> bool {
     let read = reader.and_then(|reader| {
         reader.read(|keys| {
             read(keys);
-            ServerSettings::read(keys);
+            keys.section::<ProcessSettings>();
         })
     });
     read.is_ok()

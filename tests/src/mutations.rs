@@ -63,9 +63,17 @@ impl Mutations {
 }
 
 impl Mutation {
-    /// The folder of the package.
-    pub fn folder(&self) -> PathBuf {
-        root().join(self.package.trim_start_matches("milonga-"))
+    /// The folder of the package, as the workspace's manifest gives it. A package that no other one
+    /// depends on is not listed there, and is named like its folder.
+    ///
+    /// # Errors
+    /// If the manifest cannot be read or parsed.
+    pub fn folder(&self) -> anyhow::Result<PathBuf> {
+        let manifest: toml::Table = std::fs::read_to_string(root().join("Cargo.toml"))?.parse()?;
+        let listed = manifest["workspace"]["dependencies"]
+            .get(&self.package)
+            .and_then(|package| package.get("path")?.as_str());
+        Ok(root().join(listed.unwrap_or(&self.package)))
     }
 
     /// The name that cargo gives to the test binary.

@@ -39,6 +39,7 @@ fn sources(folder: &Path, found: &mut String) {
 fn alerts_and_boards_ask_for_metrics_that_there_are() {
     let mut code = String::new();
     for package in [
+        "admin",
         "host",
         "sequencer",
         "logunit",

@@ -9,17 +9,49 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Packages of the workspace that each package may name, in any section of dependencies.
-const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
+const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "deploy/bench/compare",
         &["milonga-client", "milonga-objects"],
+    ),
+    (
+        "deploy/bench/load",
+        &[
+            "milonga-certs",
+            "milonga-client",
+            "milonga-host",
+            "milonga-objects",
+            "milonga-wire",
+        ],
     ),
     // A program of others.
     ("tests/clients/rust_etcd_client", &[]),
     ("wire", &[]),
     // For certificates in tests.
     ("host", &["milonga-certs", "milonga-wire"]),
-    ("certs", &["milonga-host", "milonga-wire"]),
+    (
+        "admin/dashboard",
+        &[
+            "milonga-admin",
+            "milonga-client",
+            "milonga-frontend-server",
+            "milonga-host",
+            "milonga-objects",
+        ],
+    ),
+    ("admin/certs", &["milonga-host", "milonga-wire"]),
+    // Without the front ends, since the simulator builds it.
+    (
+        "admin",
+        &[
+            "milonga-client",
+            "milonga-host",
+            "milonga-layout",
+            "milonga-logunit",
+            "milonga-objects",
+            "milonga-wire",
+        ],
+    ),
     ("sequencer", &["milonga-host", "milonga-wire"]),
     ("logunit", &["milonga-host", "milonga-wire"]),
     ("layout", &["milonga-host", "milonga-wire"]),
@@ -34,21 +66,45 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
             "milonga-wire",
         ],
     ),
+    // The sequencer's crate has the table of quotas.
     (
-        "etcd",
+        "frontends/server",
+        &[
+            "milonga-client",
+            "milonga-host",
+            "milonga-objects",
+            "milonga-sequencer",
+            "milonga-wire",
+        ],
+    ),
+    (
+        "frontends/http",
         &[
             "miniature",
             "milonga-client",
+            "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
             "milonga-wire",
         ],
     ),
     (
-        "kafka",
+        "frontends/etcd",
         &[
             "miniature",
             "milonga-client",
+            "milonga-frontend-server",
+            "milonga-host",
+            "milonga-objects",
+            "milonga-wire",
+        ],
+    ),
+    (
+        "frontends/kafka",
+        &[
+            "miniature",
+            "milonga-client",
+            "milonga-frontend-server",
             "milonga-host",
             "milonga-objects",
             "milonga-wire",
@@ -57,10 +113,15 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
     (
         "milonga",
         &[
+            "milonga-bench",
+            "milonga-admin",
             "milonga-certs",
             "milonga-client",
+            "milonga-dashboard",
             "milonga-etcd",
+            "milonga-frontend-server",
             "milonga-host",
+            "milonga-http",
             "milonga-kafka",
             "milonga-layout",
             "milonga-logunit",
@@ -73,6 +134,7 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
     (
         "tests",
         &[
+            "milonga-admin",
             "milonga-certs",
             "milonga-client",
             "milonga-host",
@@ -95,9 +157,29 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
             "milonga-wire",
         ],
     ),
-    ("tests/miniature", &["milonga-host", "milonga-wire"]),
+    (
+        "tests/miniature",
+        &[
+            "milonga-host",
+            "milonga-layout",
+            "milonga-logunit",
+            "milonga-sequencer",
+            "milonga-wire",
+        ],
+    ),
     ("tests/model", &[]),
-    ("tests/fuzz", &["tests"]),
+    ("frontends/etcd/proto/generator", &[]),
+    (
+        "tests/fuzz",
+        &[
+            "milonga-client",
+            "milonga-etcd",
+            "milonga-host",
+            "milonga-kafka",
+            "milonga-wire",
+            "tests",
+        ],
+    ),
 ];
 
 /// Pure places whose files do not all say "Pure" in their headers. A path that ends in `/` is a
@@ -105,17 +187,22 @@ const MAY_DEPEND_ON: [(&str, &[&str]); 18] = [
 const PURE: [&str; 3] = [
     "wire/src/",
     "logunit/src/unit/",
-    "client/src/control/plan.rs",
+    "client/src/control/change/plan.rs",
 ];
 
 /// Code that runs on simulated machines as well as on real ones.
-const SIMULATED: [&str; 6] = [
+const SIMULATED: [&str; 11] = [
     "wire/src/",
     "sequencer/src/",
     "logunit/src/",
     "layout/src/",
     "client/src/",
     "objects/src/",
+    "admin/src/caretaker.rs",
+    "admin/src/caretaker/",
+    "admin/src/probe.rs",
+    "admin/src/status.rs",
+    "admin/src/status/",
 ];
 
 /// The only code that names quinn.
@@ -141,16 +228,12 @@ const BANNED: &str = "whoever, nobody, somebody, everybody, mend, mends, mended,
     settling, piece, pieces, figure, figures, keeper, keepers, lamed, anew, by hand, in good order, \
     in good earnest, process start, for ever, for good";
 
-/// Texts with a banned word that stay: former names, stored ones, and those of others.
-const NOT_BANNED: [&str; 8] = [
-    "opinion-ms",
-    "milonga_layout_opinions_total",
-    "\"settled",
+/// Texts with a banned word that stay: stored names, and those of others.
+const NOT_BANNED: &[&str] = &[
     "milonga/keeper",
     "ZooKeeper",
     "BookKeeper",
     "process_start_time",
-    ".ci/figures",
 ];
 
 /// A file of the repository.
@@ -478,7 +561,7 @@ fn things_have_one_name(file: &File) -> Vec<String> {
     }
     let code = file.code();
     // Kafka's protocol has its own words.
-    let is_foreign = file.path.starts_with("kafka/src/");
+    let is_foreign = file.path.starts_with("frontends/kafka/src/");
     let mut findings = vec![];
     for (index, line) in code.lines().enumerate().filter(|_| !is_foreign) {
         // The Unix epoch is called nothing else.
@@ -622,7 +705,10 @@ fn listed_places_exist(files: &[File]) -> Vec<String> {
         &TIME_AND_CHANCE,
     ]
     .concat();
-    let packages = MAY_DEPEND_ON.map(|(folder, _)| format!("{folder}/Cargo.toml"));
+    let packages: Vec<_> = MAY_DEPEND_ON
+        .iter()
+        .map(|(folder, _)| format!("{folder}/Cargo.toml"))
+        .collect();
     let places = places
         .into_iter()
         .chain(packages.iter().map(String::as_str));
@@ -757,9 +843,9 @@ fn home_of<'a>(modules: &'a BTreeMap<String, Module>, path: &str) -> Option<&'a 
 fn imports_form_no_circles(files: &[File]) -> Vec<String> {
     let mut crates: BTreeMap<&str, BTreeMap<String, Module>> = BTreeMap::new();
     for file in files.iter().filter(|file| file.is_rust()) {
-        // `deploy/` is no part of the workspace.
+        // The comparison with other systems is no part of the workspace.
         if let Some((package, path)) = file.path.split_once("/src/")
-            && !package.starts_with("deploy/")
+            && package != "deploy/bench/compare"
         {
             let name = format!("/{}", path.trim_end_matches(".rs"));
             let name = ["/mod", "/lib", "/main"]
@@ -861,8 +947,8 @@ fn can_fail(rule: fn(&File) -> Vec<String>, path: &str, breaks: &str, keeps: &st
     assert_eq!(rule(&File::new(path, keeps)), Vec::<String>::new());
 }
 
-/// Features of each library, as `cargo tree` lists them for a selection of packages.
-fn features(selected: &[&str]) -> BTreeMap<String, String> {
+/// A line for each package that is built for a selection, with its features.
+fn cargo_tree(selected: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or("cargo".into());
     let output = Command::new(cargo)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
@@ -872,7 +958,12 @@ fn features(selected: &[&str]) -> BTreeMap<String, String> {
         .output()
         .expect("cargo runs this test, so it is there");
     assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8(output.stdout).expect("names are text");
+    String::from_utf8(output.stdout).expect("names are text")
+}
+
+/// Features of each library, as `cargo tree` lists them for a selection of packages.
+fn features(selected: &[&str]) -> BTreeMap<String, String> {
+    let text = cargo_tree(selected);
     let lines = text.lines().filter(|line| !line.contains("(/"));
     let listed = lines.filter_map(|line| {
         let mut words = line.split(' ').filter(|word| !word.starts_with('('));
@@ -891,10 +982,13 @@ fn libraries_have_the_same_features_whatever_is_selected() {
     // Without `wire`, whose few libraries are built in seconds.
     for package in [
         "milonga",
+        "milonga-admin",
         "milonga-certs",
         "milonga-client",
         "milonga-etcd",
+        "milonga-frontend-server",
         "milonga-host",
+        "milonga-http",
         "milonga-kafka",
         "milonga-layout",
         "milonga-logunit",
@@ -914,6 +1008,25 @@ fn libraries_have_the_same_features_whatever_is_selected() {
         }
     }
     assert!(findings.is_empty(), "{}", findings.join("\n"));
+}
+
+/// A user's tests start a `DevCluster` without compiling the front ends.
+#[test]
+fn the_front_ends_are_built_only_with_their_features() {
+    let selected = ["--package", "milonga", "--edges", "normal,build"];
+    let with = cargo_tree(&selected);
+    let without = cargo_tree(&[&selected[..], &["--no-default-features"]].concat());
+    for name in [
+        "milonga-etcd",
+        "milonga-http",
+        "milonga-kafka",
+        "prost",
+        "ruzstd",
+        "tonic",
+    ] {
+        let is_in = |tree: &str| tree.lines().any(|it| it.split(' ').next() == Some(name));
+        assert!(is_in(&with) && !is_in(&without), "{name}");
+    }
 }
 
 macro_rules! rule {

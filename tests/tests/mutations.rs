@@ -30,7 +30,7 @@ fn every_edit_fits_its_file_and_its_test_is_there() {
         if mutation.old == mutation.new {
             wrong.push(format!("`{guard}`: changes nothing"));
         }
-        if !is_in(&mutation.folder(), &format!("fn {test}(")) {
+        if !is_in(&mutation.folder().unwrap(), &format!("fn {test}(")) {
             wrong.push(format!(
                 "`{guard}`: {} has no test {test}",
                 mutation.package

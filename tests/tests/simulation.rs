@@ -144,6 +144,12 @@ fn a_cluster_that_starts_again_loses_nothing_to_one_disk() {
     }
 }
 
+/// The caretaker acts on reports, ends leases and trims.
+#[test]
+fn a_caretaker_clears_what_a_dead_writer_has_left() {
+    hold("leftovers", "calm", 1, 3);
+}
+
 /// H55: wall clocks are off by up to a hundred years, and no fresh data is deleted.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

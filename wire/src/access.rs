@@ -56,8 +56,6 @@ impl Caller {
             _ if self.streams.is_empty() => true,
             Request::Sequencer(
                 SequencerRequest::Tokens { streams, .. }
-                | SequencerRequest::TokensFor { streams, .. }
-                | SequencerRequest::TimedTokens { streams, .. }
                 | SequencerRequest::PlacedTokens { streams, .. },
             ) => !streams.is_empty() && streams.iter().all(may),
             Request::Unit(UnitRequest::Write { slices, .. }) => slices.iter().all(|slice| {
@@ -110,7 +108,6 @@ impl RequiredRole {
                 UnitRequest::Fence { .. } | UnitRequest::Post { .. } => Self::AtLeast(Role::Writer),
                 UnitRequest::Seal
                 | UnitRequest::Announce { .. }
-                | UnitRequest::AnnounceParallel { .. }
                 | UnitRequest::Trim { .. }
                 | UnitRequest::Lacking { .. }
                 | UnitRequest::Reset { .. }
@@ -123,13 +120,11 @@ impl RequiredRole {
                 SequencerRequest::End { .. }
                 | SequencerRequest::Tail { .. }
                 | SequencerRequest::Issued { .. } => Self::AtLeastOrServer(Role::Reader),
-                SequencerRequest::Tokens { .. }
-                | SequencerRequest::TokensFor { .. }
-                | SequencerRequest::TimedTokens { .. }
-                | SequencerRequest::PlacedTokens { .. } => Self::AtLeast(Role::Writer),
+                SequencerRequest::Tokens { .. } | SequencerRequest::PlacedTokens { .. } => {
+                    Self::AtLeast(Role::Writer)
+                }
                 SequencerRequest::Seal
                 | SequencerRequest::Bootstrap(_)
-                | SequencerRequest::NotBefore { .. }
                 | SequencerRequest::Advance { .. } => Self::AtLeast(Role::Control),
                 SequencerRequest::Probe => Self::AtLeastOrServer(Role::Control),
             },
@@ -149,7 +144,6 @@ impl RequiredRole {
                 | LayoutRequest::Learn { .. }
                 | LayoutRequest::ProbeSuspect { .. } => Self::AtLeast(Role::Control),
                 LayoutRequest::Lease { .. } => Self::AtLeastOrServer(Role::Control),
-                LayoutRequest::Withdrawn(never) => match *never {},
                 LayoutRequest::Genesis { .. } => Self::AtLeast(Role::Admin),
             },
         }
@@ -215,11 +209,17 @@ pub fn admit(
     }
     let access = RequiredRole::of(&head.request);
     if !access.allows(caller.role) {
-        let verb = head.request.verb().to_owned();
+        let verb = match &head.request {
+            // The message is for users, who know this request as the first step of an append.
+            Request::Sequencer(
+                SequencerRequest::Tokens { .. } | SequencerRequest::PlacedTokens { .. },
+            ) => "append",
+            request => request.verb(),
+        };
         return Err(Refusal::WrongRole {
             has: caller.role,
             needs: access.needs(),
-            verb,
+            verb: verb.to_owned(),
         });
     }
     if !caller.may_write(&head.request) {
@@ -265,6 +265,7 @@ mod tests {
     use crate::message::tests::every_request;
     use crate::{
         Backpointers, BatchSlice, EntryHead, Position, RequestTarget, ServerKind, StreamLink, Term,
+        WriteMode,
     };
 
     fn head(request: Request) -> RequestHead {
@@ -296,13 +297,14 @@ mod tests {
         let token = head(Request::Sequencer(SequencerRequest::Tokens {
             count: 1,
             streams: vec![],
+            bytes: 0,
         }));
         let seal = head(Request::Unit(UnitRequest::Seal));
 
-        assert!(matches!(
-            asked_by(Role::Reader, &token),
-            Err(Refusal::WrongRole { .. })
-        ));
+        assert_eq!(
+            asked_by(Role::Reader, &token).unwrap_err().to_string(),
+            "a reader certificate may not append; use one of role writer"
+        );
         assert_eq!(asked_by(Role::Writer, &token), Ok(()));
         assert!(matches!(
             asked_by(Role::Writer, &seal),
@@ -320,15 +322,8 @@ mod tests {
         let sealing = |request: &Request| {
             matches!(
                 request,
-                Request::Unit(
-                    UnitRequest::Seal
-                        | UnitRequest::Announce { .. }
-                        | UnitRequest::AnnounceParallel { .. }
-                ) | Request::Sequencer(
-                    SequencerRequest::Seal
-                        | SequencerRequest::Bootstrap(_)
-                        | SequencerRequest::NotBefore { .. }
-                )
+                Request::Unit(UnitRequest::Seal | UnitRequest::Announce { .. })
+                    | Request::Sequencer(SequencerRequest::Seal | SequencerRequest::Bootstrap(_))
             )
         };
         for request in every_request().iter().filter(|one| sealing(one)) {
@@ -385,7 +380,7 @@ mod tests {
                 position: Position(7),
                 term: Term(1),
                 stamp: "00000000000000000000000000000000-1-0".parse().unwrap(),
-                time_ms: None,
+                time_ms: 0,
                 streams: links.collect(),
                 len: 1,
             });
@@ -396,15 +391,6 @@ mod tests {
             let (count, bytes) = (1, 1);
             for request in [
                 Request::Sequencer(SequencerRequest::Tokens {
-                    count,
-                    streams: streams.clone(),
-                }),
-                Request::Sequencer(SequencerRequest::TokensFor {
-                    count,
-                    streams: streams.clone(),
-                    bytes,
-                }),
-                Request::Sequencer(SequencerRequest::TimedTokens {
                     count,
                     streams,
                     bytes,
@@ -493,6 +479,7 @@ mod tests {
             Request::Sequencer(SequencerRequest::Probe),
             Request::Unit(UnitRequest::Announce {
                 start: crate::Position::FIRST,
+                writes: WriteMode::Chain,
             }),
         ] {
             assert!(matches!(

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::identity::{InvalidName, hex_id};
 use crate::limits::{BACKPOINTERS, BATCH_RECORDS_MAX, SLICE_BYTES_MAX, STREAMS_PER_ENTRY_MAX};
@@ -10,22 +10,10 @@ use crate::{Backpointers, Position, Refusal, Span, StreamLink, Term};
 use std::str::FromStr;
 
 hex_id!(
-    /// Client session, one per process: 80 random bits, and room for the time of a record
-    /// ([`Stamp::with_time`]).
+    /// Client session, one per process: 128 random bits.
     Session,
     "client session"
 );
-
-/// Bytes of a session that can hold the time.
-const TIME_BYTES: std::ops::Range<usize> = 10..16;
-
-impl Session {
-    /// Makes a session of random bits.
-    pub fn new(mut random: [u8; 16]) -> Self {
-        random[TIME_BYTES].fill(0);
-        Self(random)
-    }
-}
 
 /// Identifies one record of one append, so that an append is stored exactly once however often it
 /// is retried.
@@ -47,43 +35,7 @@ impl Stamp {
             ..self
         }
     }
-
-    /// Adds the record's time, in milliseconds since 1970, for sending and storing. It uses bytes
-    /// that were always zero, so older programs preserve it unread. Sessions made before times
-    /// existed have no room for it.
-    #[must_use]
-    pub fn with_time(self, time_ms: Option<u64>) -> Self {
-        let Some(time) = time_ms.map(u64::to_be_bytes) else {
-            return self;
-        };
-        if self.session.0[TIME_BYTES] != [0; 6] || time[..2] != [0; 2] || self.record & TIMED != 0 {
-            return self;
-        }
-        let mut timed = self;
-        timed.session.0[TIME_BYTES].copy_from_slice(&time[2..]);
-        timed.record |= TIMED;
-        timed
-    }
-
-    /// Separates the stamp from the time that was sent or stored with it.
-    #[must_use]
-    pub fn split_time(self) -> (Self, Option<u64>) {
-        if self.record & TIMED == 0 {
-            return (self, None);
-        }
-        let mut time = [0; 8];
-        time[2..].copy_from_slice(&self.session.0[TIME_BYTES]);
-        let stamp = Self {
-            session: Session::new(self.session.0),
-            record: self.record & !TIMED,
-            ..self
-        };
-        (stamp, Some(u64::from_be_bytes(time)))
-    }
 }
-
-/// Flag in the record number of a stamp with a time: an append has far fewer records.
-const TIMED: u32 = 1 << 31;
 
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -120,7 +72,7 @@ pub enum PositionHolder {
 }
 
 /// All of a record except its bytes.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct EntryHead {
     /// Position of the record.
     pub position: Position,
@@ -128,35 +80,12 @@ pub struct EntryHead {
     pub term: Term,
     /// Stamp of the record.
     pub stamp: Stamp,
-    /// Time when the position was issued, in milliseconds since 1970; none for records written
-    /// before times existed.
-    pub time_ms: Option<u64>,
+    /// Time when the position was issued, in milliseconds since 1970.
+    pub time_ms: u64,
     /// Streams it belongs to, with their previous positions.
     pub streams: Vec<StreamLink>,
     /// Bytes of its payload.
     pub len: u32,
-}
-
-impl Serialize for EntryHead {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let stamp = self.stamp.with_time(self.time_ms);
-        (self.position, self.term, stamp, &self.streams, self.len).serialize(to)
-    }
-}
-
-impl<'de> Deserialize<'de> for EntryHead {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (position, term, stamp, streams, len) = Deserialize::deserialize(from)?;
-        let (stamp, time_ms) = Stamp::split_time(stamp);
-        Ok(Self {
-            position,
-            term,
-            stamp,
-            time_ms,
-            streams,
-            len,
-        })
-    }
 }
 
 /// Slice of a batch: consecutive records of one append in one stripe. Atomic: if one position is
@@ -164,7 +93,7 @@ impl<'de> Deserialize<'de> for EntryHead {
 ///
 /// All records of a batch have the same streams and time; [`BatchSlice::head`] derives the
 /// backpointers of each.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct BatchSlice {
     /// Position of the first record.
     pub first: Position,
@@ -174,39 +103,13 @@ pub struct BatchSlice {
     /// Stamp of the first record; the others count up from it.
     pub stamp: Stamp,
     /// Time when the positions were issued, in milliseconds since 1970.
-    pub time_ms: Option<u64>,
+    pub time_ms: u64,
     /// First position of the whole batch; `streams` refers to it.
     pub run: Position,
     /// Streams of every record in the batch, with their positions before `run`.
     pub streams: Vec<StreamLink>,
     /// Bytes of each record, in order; the payload has them one after the other.
     pub lengths: Vec<u32>,
-}
-
-impl Serialize for BatchSlice {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let stamp = self.stamp.with_time(self.time_ms);
-        let Self {
-            first, term, run, ..
-        } = self;
-        (first, term, stamp, run, &self.streams, &self.lengths).serialize(to)
-    }
-}
-
-impl<'de> Deserialize<'de> for BatchSlice {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let (first, term, stamp, run, streams, lengths) = Deserialize::deserialize(from)?;
-        let (stamp, time_ms) = Stamp::split_time(stamp);
-        Ok(Self {
-            first,
-            term,
-            stamp,
-            time_ms,
-            run,
-            streams,
-            lengths,
-        })
-    }
 }
 
 impl BatchSlice {
@@ -284,8 +187,7 @@ impl BatchSlice {
         if self.first.0.checked_add(records as u64).is_none() {
             return Err(Refusal::malformed("a slice exceeds the largest position"));
         }
-        let last = self.stamp.record.checked_add(records as u32);
-        if last.is_none_or(|last| last >= TIMED) {
+        if self.stamp.record.checked_add(records as u32).is_none() {
             return Err(Refusal::malformed(
                 "a slice exceeds the largest record number",
             ));
@@ -344,11 +246,11 @@ mod tests {
             first: Position(12),
             term: Term(3),
             stamp: Stamp {
-                session: Session::new([1; 16]),
+                session: Session([1; 16]),
                 request: 7,
                 record: 2,
             },
-            time_ms: None,
+            time_ms: 0,
             run: Position(10),
             streams: vec![StreamLink {
                 stream: StreamId([9; 16]),
@@ -412,13 +314,12 @@ mod tests {
                 p.streams = vec![p.streams[0].clone(); STREAMS_PER_ENTRY_MAX + 1];
             }),
         ];
-        let malformed: [Broken; 7] = [
+        let malformed: [Broken; 6] = [
             ("outside its batch", |p| p.run = Position(13)),
             ("largest position", |p| {
                 (p.first, p.run) = (Position(u64::MAX - 1), Position(u64::MAX - 1));
             }),
             ("largest record number", |p| p.stamp.record = u32::MAX - 1),
-            ("largest record number", |p| p.stamp.record = TIMED - 1),
             ("names a stream twice", |p| {
                 p.streams.push(p.streams[0].clone());
             }),
@@ -435,28 +336,6 @@ mod tests {
             breaks(&mut broken);
             let refused = broken.check(LIMIT).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}, not {why}");
-        }
-    }
-
-    /// Older programs pass stamps on unread, and count them up.
-    #[test]
-    fn a_time_travels_where_stamps_had_only_zeros() {
-        let Stamp { request, .. } = slice(Backpointers::Unknown).stamp;
-        for time_ms in [0_u64, 1_766_227_000_123, (1 << 48) - 1] {
-            let stamp = slice(Backpointers::Unknown).stamp;
-            let sent = stamp.with_time(Some(time_ms));
-            assert_eq!(sent.request, request);
-            assert_eq!(sent.split_time(), (stamp, Some(time_ms)));
-            assert_eq!(sent.plus(5).split_time(), (stamp.plus(5), Some(time_ms)));
-        }
-        let old = Stamp {
-            session: Session([1; 16]),
-            request,
-            record: 0,
-        };
-        let new = slice(Backpointers::Unknown).stamp;
-        for (stamp, time_ms) in [(old, Some(5)), (new, None), (new, Some(1_u64 << 48))] {
-            assert_eq!(stamp.with_time(time_ms).split_time(), (stamp, None));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Layouts: the units that hold each position in a term, and the proof that a layout was decided.
 //!
-//! Pure data and look-ups. Clients compute the next layout (`milonga-client`, `control/plan.rs`);
-//! layout servers decide it (`acceptor.rs`).
+//! Pure data and look-ups. Clients compute the next layout (`milonga-client`,
+//! `control/change/plan.rs`); layout servers decide it (`acceptor.rs`).
 //!
 //! - L1 Segments are in order, none is empty, they cover every position from 0 and only the last is
 //!   open.
@@ -11,16 +11,17 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::str::FromStr;
 
-use serde::ser::SerializeStruct;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{
     REMOVED_MAX, SEGMENTS_MAX, SERVERS_MAX, STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN, TEXT_BYTES_MAX,
     WINDOW_POSITIONS,
 };
 use crate::{
-    Address, ClusterId, Identity, Incarnation, Position, ServerName, Span, Spread, Stripes, Term,
+    Address, ClusterId, Identity, Incarnation, InvalidName, Position, ServerName, Span, Spread,
+    Stripes, Term,
 };
 
 /// Server, as listed in a layout.
@@ -37,6 +38,37 @@ pub struct ServerEntry {
     pub incarnation: Incarnation,
 }
 
+/// The way in which clients write a record to the units of its chain.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WriteMode {
+    /// Clients write to one unit after another, from head to tail, and read what the tail holds.
+    Chain,
+    /// Clients write to all units at once, and read what all of them hold.
+    Parallel,
+}
+
+impl fmt::Display for WriteMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Chain => "chain",
+            Self::Parallel => "parallel",
+        })
+    }
+}
+
+impl FromStr for WriteMode {
+    type Err = InvalidName;
+
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
+        match text {
+            "chain" => Ok(Self::Chain),
+            "parallel" => Ok(Self::Parallel),
+            _ => Err(InvalidName::new(text, "write mode", "chain or parallel")),
+        }
+    }
+}
+
 /// Units in write order: the first is the head, the last the tail.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Chain {
@@ -45,26 +77,28 @@ pub struct Chain {
     /// True for a chain of a closed segment if none of its units answered when this layout was
     /// made. Reads name the units that must come back.
     pub unreachable: bool,
-    /// True if clients write to all units at once, and read what all of them hold; false if they
-    /// write in order. The same for all chains of a segment, and for as long as it exists.
-    #[serde(skip)]
-    pub parallel: bool,
+    /// The write mode: the same for all chains of a segment, and for as long as it exists.
+    pub writes: WriteMode,
 }
 
 impl Chain {
-    /// A chain of these units.
+    /// A chain of these units, written from head to tail.
     pub fn new(units: Vec<Identity>) -> Self {
         Self {
             units,
             unreachable: false,
-            parallel: false,
+            writes: WriteMode::Chain,
         }
+    }
+
+    /// True if clients write to all units at once.
+    pub fn is_parallel(&self) -> bool {
+        self.writes == WriteMode::Parallel
     }
 }
 
 /// A range of positions with one set of chains and one stripe width.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(from = "PackedSegment", into = "PackedSegment")]
 pub struct Segment {
     /// First position.
     pub start: Position,
@@ -77,9 +111,16 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// True if clients write to all units of a chain at once ([`Chain::parallel`]).
+    /// The write mode of its chains.
+    pub fn writes(&self) -> WriteMode {
+        self.chains
+            .first()
+            .map_or(WriteMode::Chain, |chain| chain.writes)
+    }
+
+    /// True if clients write to all units of a chain at once.
     pub fn is_parallel(&self) -> bool {
-        self.chains.iter().any(|chain| chain.parallel)
+        self.writes() == WriteMode::Parallel
     }
 
     /// The positions it covers.
@@ -119,46 +160,8 @@ impl Segment {
     }
 }
 
-/// Set in the stripe width of a segment with parallel writes. Older versions reject the layout as
-/// invalid, and neither vote for it nor write in its term.
-const PARALLEL: u32 = 1 << 31;
-
-/// Wire format of a segment.
-#[derive(Serialize, Deserialize)]
-struct PackedSegment {
-    start: Position,
-    end: Option<Position>,
-    stripe_width: u32,
-    chains: Vec<Chain>,
-}
-
-impl From<PackedSegment> for Segment {
-    fn from(packed: PackedSegment) -> Self {
-        let parallel = packed.stripe_width & PARALLEL > 0;
-        let chains = packed.chains.into_iter();
-        Self {
-            start: packed.start,
-            end: packed.end,
-            stripe_width: packed.stripe_width & !PARALLEL,
-            chains: chains.map(|chain| Chain { parallel, ..chain }).collect(),
-        }
-    }
-}
-
-impl From<Segment> for PackedSegment {
-    fn from(segment: Segment) -> Self {
-        let flag = if segment.is_parallel() { PARALLEL } else { 0 };
-        Self {
-            start: segment.start,
-            end: segment.end,
-            stripe_width: segment.stripe_width | flag,
-            chains: segment.chains,
-        }
-    }
-}
-
-/// Settings of the whole cluster, made by operators.
-#[derive(Clone, Debug, Eq, PartialEq, Deserialize)]
+/// Settings of the whole cluster, made by operators. `docs/formats.md` shows how to add one.
+#[derive(Clone, Debug, Eq, PartialEq)] // Encoded by `versioned.rs`.
 pub struct ClusterSettings {
     /// Wanted units per chain, at most 255. Shorter chains are healed with spares.
     pub replicas: u16,
@@ -218,27 +221,18 @@ impl ClusterSettings {
     }
 }
 
-impl Serialize for ClusterSettings {
-    /// Human-readable formats show the values in effect, as an operator would write them.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if !serializer.is_human_readable() {
-            let Self {
-                replicas,
-                min_replicas,
-                trust_restarted,
-                spread,
-                mode,
-            } = self;
-            return (replicas, min_replicas, trust_restarted, spread, mode).serialize(serializer);
-        }
-        let mut settings = serializer.serialize_struct("ClusterSettings", 5)?;
-        settings.serialize_field("replicas", &self.replicas)?;
-        settings.serialize_field("min_replicas", &self.needed())?;
-        settings.serialize_field("trust_restarted", &self.trust_restarted)?;
-        settings.serialize_field("spread", &self.spread.to_string())?;
-        settings.serialize_field("mode", &self.mode)?;
-        settings.end()
-    }
+/// The cause of a term, as far as later decisions depend on it.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TermCause {
+    /// A cause on which no decision depends, such as a failure or an operator's request.
+    #[default]
+    Other,
+    /// This unit answered again, and was emptied and listed. If it is soon removed again, it has to
+    /// wait longer for its next return.
+    UnitReturned(ServerName),
+    /// Trimmed segments were dropped, so their positions may have moved to other units.
+    SegmentsTrimmed,
 }
 
 /// Author, reason and changes of a layout: the history that `cluster layouts` prints.
@@ -246,16 +240,18 @@ impl Serialize for ClusterSettings {
 pub struct LayoutOrigin {
     /// Certificate name of the proposer.
     pub by: String,
-    /// Reason for the change.
+    /// Cause of the change.
+    pub cause: TermCause,
+    /// Reason for the change, for display only.
     pub why: String,
-    /// Summary of the change.
+    /// Summary of the change, for display only.
     pub change: String,
     /// Wall clock of the proposer, in milliseconds since 1970. Only pauses may depend on it.
     pub at_ms: u64,
 }
 
 /// Layout of a term: all servers, and the chain of each position.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq)] // Encoded by `versioned.rs`.
 #[doc(alias = "projection")]
 pub struct Layout {
     /// The cluster.
@@ -274,11 +270,14 @@ pub struct Layout {
     pub segments: Vec<Segment>,
     /// Empty units, ready to join chains.
     pub spares: Vec<ServerEntry>,
-    /// Spans that an admin declared lost.
+    /// Those of `units` that do not exist, and stand for data that a restore has yet to copy.
+    pub placeholders: Vec<Identity>,
+    /// Spans that were declared lost, by an admin or by a term that found them lost.
     pub lost: Vec<Span>,
+    /// The parts of `lost` that no admin gave up: every unit that had held them lost them.
+    pub found_lost: Vec<Span>,
     /// Units removed because they did not answer. They may come back, empty, and get no other
     /// requests.
-    #[serde(rename = "left")]
     pub removed: Vec<ServerEntry>,
     /// The cluster's settings.
     pub settings: ClusterSettings,
@@ -311,6 +310,16 @@ impl Layout {
         self.segments
             .last()
             .expect("a valid layout has an open segment (L1)")
+    }
+
+    /// True if `unit` is a placeholder for data that is still to be restored.
+    pub fn is_placeholder(&self, unit: &ServerEntry) -> bool {
+        self.placeholders.contains(&unit.identity)
+    }
+
+    /// The write mode of this term.
+    pub fn writes(&self) -> WriteMode {
+        self.open_segment().writes()
     }
 
     /// True if clients write to all units at once in this term.
@@ -480,6 +489,9 @@ impl Layout {
                 if chain.units.is_empty() {
                     return Err(format!("chain {number} of segment {index} has no unit"));
                 }
+                if chain.writes != segment.writes() {
+                    return Err(format!("segment {index} has two write modes"));
+                }
                 for unit in &chain.units {
                     if self.unit(*unit).is_none() {
                         return Err(format!(
@@ -638,7 +650,9 @@ pub(crate) mod tests {
                 chains: vec![chain(&[10, 11]), chain(&[12, 13])],
             }],
             spares: vec![],
+            placeholders: vec![],
             lost: vec![],
+            found_lost: vec![],
             removed: vec![],
             settings: ClusterSettings::new(2),
             origin: LayoutOrigin::default(),
@@ -700,7 +714,10 @@ pub(crate) mod tests {
     #[test]
     fn a_layout_with_gaps_or_repeats_is_not_valid() {
         type Broken = (&'static str, fn(&mut Layout));
-        let breaks: [Broken; 16] = [
+        let breaks: [Broken; 17] = [
+            ("two write modes", |l| {
+                l.segments[0].chains[1].writes = WriteMode::Parallel;
+            }),
             ("2 layout servers", |l| l.layout_servers.truncate(2)),
             ("than the limits allow", |l| {
                 l.units = vec![server(10); SERVERS_MAX];

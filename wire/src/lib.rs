@@ -6,7 +6,8 @@
 //!
 //! - W1 Decoding is total: any bytes give a value or a [`DecodeError`], in bounded memory.
 //! - W2 A layout maps every position to exactly one chain ([`Layout::chain_of`]).
-//! - W3 Enums on the wire only grow at their end; every frame starts with [`FORMAT_VERSION`].
+//! - W3 Formats grow only by variants at the end of enums (`versioned.rs`, `docs/formats.md`);
+//!   every frame starts with [`FORMAT_VERSION`].
 
 mod access;
 mod codec;
@@ -22,15 +23,16 @@ mod refusal;
 mod role;
 mod stream;
 mod testing;
+mod versioned;
 
 pub use access::{Caller, RequiredRole, admit};
 pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame};
-pub use description::{ServerDescription, ServerKind};
+pub use description::{CaretakerStatus, ServerDescription, ServerKind, ServerState, TokenRequests};
 pub use entry::{BatchSlice, EntryHead, PositionHolder, Session, Stamp};
 pub use identity::{Address, ClusterId, Identity, Incarnation, InvalidName, ServerName, TraceId};
 pub use layout::{
     Acceptance, Chain, ChainSpans, ClusterMode, ClusterSettings, DecidedLayout, InvalidLayout,
-    Layout, LayoutOrigin, Rank, Segment, ServerEntry,
+    Layout, LayoutOrigin, Rank, Segment, ServerEntry, TermCause, WriteMode,
 };
 pub use message::layout::{
     HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,
@@ -43,8 +45,7 @@ pub use message::unit::{
     WriteKind, WriteOutcome,
 };
 pub use message::{
-    CLOCK_MS, LATEST_MS, REQUESTS, REQUESTS_FROM, Reply, ReplyHead, Request, RequestHead,
-    RequestTarget, TraceableRequest, TracedRequest, UNISSUED_WRITES,
+    Reply, ReplyHead, Request, RequestHead, RequestTarget, TraceableRequest, TracedRequest,
 };
 pub use place::{Place, Spread};
 pub use position::{Position, Span, Stripes, Term};
@@ -52,3 +53,4 @@ pub use refusal::{Refusal, truncate};
 pub use role::Role;
 pub use stream::{Backpointers, StreamId, StreamLink};
 pub use testing::Frame;
+pub use versioned::UnreadableFormat;

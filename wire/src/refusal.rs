@@ -240,11 +240,6 @@ pub enum Refusal {
         /// Its quota.
         limit: u32,
     },
-    /// The sequencer enforces quotas in bytes, and the request does not state its bytes.
-    #[error(
-        "this sequencer enforces quotas, and the request does not state its bytes; use a newer client"
-    )]
-    SizeRequired,
     /// The certificate permits other streams only. Nothing changed.
     #[error(
         "{client} may write to {} only; name one of those streams, or issue it another certificate",

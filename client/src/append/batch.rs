@@ -28,9 +28,12 @@ use milonga_wire::{
     SequencerReply, SequencerRequest, Span, Stamp, StreamId, Term, Token,
 };
 
-use crate::append::early::PostedBatch;
+use crate::append::early::{PostedBatch, is_stored, post};
 use crate::append::outcome::{BatchOutcome, RecordOrder, StreamsBefore};
+use crate::append::resume::resolve;
+use crate::append::room::{full_everywhere, full_unit_of};
 use crate::append::saved::{RecordOutcome, RecordRange};
+use crate::append::search::find_batch;
 use crate::chain::WriteResult;
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::metrics::observe;
@@ -67,7 +70,6 @@ enum IssuedPositions {
     New {
         decided: Arc<DecidedLayout>,
         token: Token,
-        time_ms: Option<u64>,
     },
     /// Positions of an earlier term, where units have the records.
     Earlier(BatchSlice),
@@ -101,34 +103,32 @@ struct Unfinished {
     stop: Option<Unavailable>,
 }
 
-impl Log {
-    /// Appends one batch that is within the limits. Its slices are written in parallel, or one
-    /// after the other.
-    pub(crate) fn write_batch<'a>(
-        &'a self,
-        records: &'a [Bytes],
-        streams: &'a [StreamId],
-        deadline: Duration,
-        order: RecordOrder,
-    ) -> BoxFuture<'a, BatchOutcome> {
-        // Boxed: most appends wait for a batch that another task writes, and must not reserve space
-        // for their own.
-        Box::pin(BatchAppend::new(self, records, streams, deadline).write_all(order))
-    }
+/// Appends one batch that is within the limits. Its slices are written in parallel, or one
+/// after the other.
+pub(crate) fn write_batch<'a>(
+    log: &'a Log,
+    records: &'a [Bytes],
+    streams: &'a [StreamId],
+    deadline: Duration,
+    order: RecordOrder,
+) -> BoxFuture<'a, BatchOutcome> {
+    // Boxed: most appends wait for a batch that another task writes, and must not reserve space
+    // for their own.
+    Box::pin(BatchAppend::new(log, records, streams, deadline).write_all(order))
+}
 
-    /// Appends one ordered batch under a given stamp.
-    pub(crate) async fn write_batch_as(
-        &self,
-        stamp: Stamp,
-        records: &[Bytes],
-        streams: &[StreamId],
-    ) -> BatchOutcome {
-        let append = BatchAppend {
-            stamp,
-            ..BatchAppend::new(self, records, streams, self.options.deadline)
-        };
-        Box::pin(append.write_all(RecordOrder::Kept)).await
-    }
+/// Appends one ordered batch under a given stamp.
+pub(crate) async fn write_batch_as(
+    log: &Log,
+    stamp: Stamp,
+    records: &[Bytes],
+    streams: &[StreamId],
+) -> BatchOutcome {
+    let append = BatchAppend {
+        stamp,
+        ..BatchAppend::new(log, records, streams, log.options.deadline)
+    };
+    Box::pin(append.write_all(RecordOrder::Kept)).await
 }
 
 impl<'a> BatchAppend<'a> {
@@ -160,7 +160,7 @@ impl<'a> BatchAppend<'a> {
     /// Takes tokens and writes slices until every record is in the log.
     async fn write_all(mut self, order: RecordOrder) -> BatchOutcome {
         let began = self.log.shared.host.clock.now();
-        self.posted = self.log.post(self.stamp, || join_records(self.records));
+        self.posted = post(self.log, self.stamp, || join_records(self.records));
         // Ranges of record numbers that are proved not to be in the log yet.
         let mut missing = vec![(0, self.records.len() as u32)];
         let (mut taken_tokens, mut skipped) = (0, 0);
@@ -178,12 +178,8 @@ impl<'a> BatchAppend<'a> {
             let issued = self.log.host().clock.now();
             observe(&self.log.shared.metrics.token, issued.since(asked));
             let unfinished = match positions {
-                IssuedPositions::New {
-                    decided,
-                    token,
-                    time_ms,
-                } => {
-                    let slices = self.cut_slices(&decided, &token, time_ms, from);
+                IssuedPositions::New { decided, token } => {
+                    let slices = self.cut_slices(&decided, &token, from);
                     let is_whole = token.count as usize == self.records.len() && skipped == 0;
                     self.before = is_whole.then_some(StreamsBefore {
                         term: token.term,
@@ -230,7 +226,7 @@ impl<'a> BatchAppend<'a> {
             }
         }
         let time = self.log.host().clock.now().since(began);
-        self.log.record_latency(time);
+        self.log.shared.latency.record(time);
         let metrics = &self.log.shared.metrics;
         observe(&metrics.append, time);
         metrics.records.increment(self.records.len() as u64);
@@ -249,7 +245,7 @@ impl<'a> BatchAppend<'a> {
         let posted = self.posted.take();
         self.is_posted = posted.is_some();
         if let (Some(posted), [(slice, _)]) = (posted, slices)
-            && self.log.is_stored(posted).await
+            && is_stored(self.log, posted).await
         {
             let mut unfinished = Unfinished::default();
             self.note_outcomes(slice, appended(slice), &mut unfinished);
@@ -385,13 +381,13 @@ impl<'a> BatchAppend<'a> {
             return Ok(None);
         };
         let count = self.records.len() as u32;
-        let found = Box::pin(self.log.find_batch((term, above), self.stamp, count)).await?;
+        let found = Box::pin(find_batch(self.log, (term, above), self.stamp, count)).await?;
         self.unlocated = None;
         Ok(found.map(|first| BatchSlice {
             first,
             term,
             stamp: self.stamp,
-            time_ms: None,
+            time_ms: 0,
             run: first,
             streams: vec![],
             lengths: vec![0; self.records.len()],
@@ -420,13 +416,11 @@ impl<'a> BatchAppend<'a> {
             self.posted = self.posted.take().filter(|it| it.term == layout.term);
             if self.log.shared.full.any()
                 && !self.log.calls.uses_reserve
-                && let Some(why) = Box::pin(self.log.full_everywhere(layout)).await
+                && let Some(why) = Box::pin(full_everywhere(self.log, layout)).await
             {
                 return Err(why);
             }
             let streams = self.streams.to_vec();
-            let untimed = &self.log.shared.untimed_term;
-            let is_timed = untimed.load(Ordering::Relaxed) != layout.term.0;
             let unlocated = self.unlocated;
             let request = if let Some(posted) = &self.posted {
                 self.unlocated = Some((posted.term, posted.above));
@@ -436,14 +430,8 @@ impl<'a> BatchAppend<'a> {
                     streams,
                     lengths: records.iter().map(|record| record.len() as u32).collect(),
                 }
-            } else if is_timed {
-                SequencerRequest::TimedTokens {
-                    count,
-                    streams,
-                    bytes,
-                }
             } else {
-                SequencerRequest::TokensFor {
+                SequencerRequest::Tokens {
                     count,
                     streams,
                     bytes,
@@ -460,13 +448,8 @@ impl<'a> BatchAppend<'a> {
             {
                 self.unlocated = unlocated.filter(|_| answer.is_err());
             }
-            let answer = answer.map(|reply| match reply {
-                SequencerReply::TimedToken { token, time_ms } => Some((token, Some(time_ms))),
-                SequencerReply::Token(token) => Some((token, None)),
-                _ => None,
-            });
             let trouble = match answer {
-                Ok(Some((token, time_ms))) if is_valid(&token, layout.term, count) => {
+                Ok(SequencerReply::Token(token)) if is_valid(&token, layout.term, count) => {
                     self.log.shared.early.note(token.term, token.first);
                     let first = token.first.plus(skipped.into());
                     let count = count - skipped;
@@ -475,29 +458,16 @@ impl<'a> BatchAppend<'a> {
                         count,
                         ..token
                     };
-                    return Ok(IssuedPositions::New {
-                        decided,
-                        token,
-                        time_ms,
-                    });
+                    return Ok(IssuedPositions::New { decided, token });
                 }
                 Ok(_) => unexpected(&"the sequencer").into(),
                 Err(failure)
                     if self.posted.is_some()
                         && self.unlocated.is_none()
-                        && matches!(
-                            failure.refusal(),
-                            Some(Refusal::Malformed { .. } | Refusal::Busy { .. })
-                        ) =>
+                        && matches!(failure.refusal(), Some(Refusal::Busy { .. })) =>
                 {
                     self.posted = None;
                     self.log.shared.early.pause(self.log.host().clock.now());
-                    continue;
-                }
-                Err(failure)
-                    if is_timed && matches!(failure.refusal(), Some(Refusal::Malformed { .. })) =>
-                {
-                    untimed.store(layout.term.0, Ordering::Relaxed);
                     continue;
                 }
                 Err(failure) => failure.into(),
@@ -514,7 +484,6 @@ impl<'a> BatchAppend<'a> {
         &self,
         decided: &DecidedLayout,
         token: &Token,
-        time_ms: Option<u64>,
         from: u32,
     ) -> Vec<(BatchSlice, Payload)> {
         let batch = Span::new(token.first, token.first.plus(u64::from(token.count)));
@@ -525,7 +494,7 @@ impl<'a> BatchAppend<'a> {
                 first: span.start,
                 term: token.term,
                 stamp: self.stamp.plus(record),
-                time_ms,
+                time_ms: token.time_ms,
                 run: batch.start,
                 streams: token.streams.clone(),
                 lengths: records.iter().map(|record| record.len() as u32).collect(),
@@ -622,7 +591,7 @@ async fn write_slice(
     if !is_sent
         && log.shared.full.any()
         && !log.calls.uses_reserve
-        && let Some(why) = Box::pin(log.full_unit_of(&chain)).await
+        && let Some(why) = Box::pin(full_unit_of(log, &chain)).await
     {
         return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));
     }
@@ -716,7 +685,7 @@ async fn resolve_slice(
 ) -> SliceOutcome {
     let left = backoff.remaining().max(log.grace());
     let brief = log.with_deadline(left);
-    let resolved = brief.resolve(place_of(slice), slice.stamp);
+    let resolved = resolve(&brief, place_of(slice), slice.stamp);
     match log.within(backoff, "the chain", resolved).await {
         Ok(Ok(outcomes)) => SliceOutcome {
             outcomes,

@@ -18,6 +18,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::StreamId;
 use tokio::sync::oneshot;
 
+use crate::append::batch::write_batch;
 use crate::append::outcome::{AppendError, BatchOutcome, RecordOrder, SharedBatch, SharedOutcome};
 use crate::append::queue::{BYTES_MAX, BatchKey, PendingAppend, RECORDS_MAX};
 use crate::append::saved::SavedAppend;
@@ -104,14 +105,14 @@ async fn run_batches(log: Log, key: BatchKey) {
             .iter()
             .flat_map(|append| append.records.iter().cloned())
             .collect();
-        let outcome = log
-            .write_batch(
-                &records,
-                streams,
-                left.max(*deadline / 2),
-                RecordOrder::None,
-            )
-            .await;
+        let outcome = write_batch(
+            &log,
+            &records,
+            streams,
+            left.max(*deadline / 2),
+            RecordOrder::None,
+        )
+        .await;
         send_outcomes(&outcome, appends, records);
     }
 }

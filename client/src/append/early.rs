@@ -61,73 +61,71 @@ pub(crate) struct PostedBatch {
     timeout: Duration,
 }
 
-impl Log {
-    /// Sends a batch to all units if the sequencer is far away. `None` if the client should write
-    /// it once it has positions.
-    pub(crate) fn post(
-        &self,
-        stamp: Stamp,
-        payload: impl FnOnce() -> Payload,
-    ) -> Option<PostedBatch> {
-        let (calls, host) = (&self.calls, &self.shared.host);
-        // Records that are appended again under a given stamp are never posted: a late request for
-        // their positions could store them after the next attempt has looked for them.
-        let is_new = stamp.session == self.session() && stamp.record == 0;
-        let decided = self.shared.layouts.known().filter(|_| is_new)?;
-        let layout = &decided.layout;
-        let [chain] = &layout.open_segment().chains[..] else {
-            return None;
-        };
-        let above = {
-            let state = self.shared.early.0.lock();
-            let (term, above) = state.issued?;
-            let is_paused = |(at, pause)| host.clock.now().since(at) < pause;
-            (term == layout.term && !state.paused.is_some_and(is_paused)).then_some(above)?
-        };
-        let is_far = calls.is_far(&layout.sequencer);
-        let is_special = self.shared.full.any() || calls.uses_reserve || calls.trace.is_some();
-        if !is_far || !chain.parallel || is_special {
-            return None;
-        }
-        let units: Vec<ServerEntry> = layout.units_of(chain).cloned().collect();
-        let round_trip = |unit| calls.round_trip(unit, ServerKind::LogUnit);
-        let farthest = units.iter().filter_map(round_trip).max();
-        let payload = payload();
-        if payload.is_empty() {
-            return None;
-        }
-        let (done, stored) = oneshot::channel();
-        let (calls, term) = (self.calls.clone(), layout.term);
-        host.tasks.spawn(async move {
-            let posts = units.iter().map(|unit| {
-                let post = UnitRequest::Post { stamp };
-                calls.unit_with_payload(unit, term, post, payload.clone())
-            });
-            let is_stored = |answer| match answer {
-                Ok((UnitReply::Written(outcomes), _)) => outcomes == [WriteOutcome::Stored],
-                Ok(_) | Err(_) => false,
-            };
-            let _ = done.send(join_all(posts).await.into_iter().all(is_stored));
+/// Sends a batch to all units if the sequencer is far away. `None` if the client should write
+/// it once it has positions.
+pub(crate) fn post(
+    log: &Log,
+    stamp: Stamp,
+    payload: impl FnOnce() -> Payload,
+) -> Option<PostedBatch> {
+    let (calls, host) = (&log.calls, &log.shared.host);
+    // Records that are appended again under a given stamp are never posted: a late request for
+    // their positions could store them after the next attempt has looked for them.
+    let is_new = stamp.session == log.session() && stamp.record == 0;
+    let decided = log.shared.layouts.known().filter(|_| is_new)?;
+    let layout = &decided.layout;
+    let [chain] = &layout.open_segment().chains[..] else {
+        return None;
+    };
+    let above = {
+        let state = log.shared.early.0.lock();
+        let (term, above) = state.issued?;
+        let is_paused = |(at, pause)| host.clock.now().since(at) < pause;
+        (term == layout.term && !state.paused.is_some_and(is_paused)).then_some(above)?
+    };
+    let is_far = calls.is_far(&layout.sequencer);
+    let is_special = log.shared.full.any() || calls.uses_reserve || calls.trace.is_some();
+    if !is_far || !chain.is_parallel() || is_special {
+        return None;
+    }
+    let units: Vec<ServerEntry> = layout.units_of(chain).cloned().collect();
+    let round_trip = |unit| calls.round_trip(unit, ServerKind::LogUnit);
+    let farthest = units.iter().filter_map(round_trip).max();
+    let payload = payload();
+    if payload.is_empty() {
+        return None;
+    }
+    let (done, stored) = oneshot::channel();
+    let (calls, term) = (log.calls.clone(), layout.term);
+    host.tasks.spawn(async move {
+        let posts = units.iter().map(|unit| {
+            let post = UnitRequest::Post { stamp };
+            calls.unit_with_payload(unit, term, post, payload.clone())
         });
-        Some(PostedBatch {
-            term,
-            above,
-            stored,
-            timeout: farthest.unwrap_or_default() * 2 + FAR,
-        })
-    }
+        let is_stored = |answer| match answer {
+            Ok((UnitReply::Written(outcomes), _)) => outcomes == [WriteOutcome::Stored],
+            Ok(_) | Err(_) => false,
+        };
+        let _ = done.send(join_all(posts).await.into_iter().all(is_stored));
+    });
+    Some(PostedBatch {
+        term,
+        above,
+        stored,
+        timeout: farthest.unwrap_or_default() * 2 + FAR,
+    })
+}
 
-    /// Waits until all units have stored `posted`, whose positions are known. False if one may lack
-    /// it.
-    pub(crate) async fn is_stored(&self, posted: PostedBatch) -> bool {
-        let clock = &self.shared.host.clock;
-        let stored = clock.within(posted.timeout, posted.stored).await;
-        let is_stored = matches!(stored, Ok(Ok(true)));
-        if is_stored {
-            self.shared.early.0.lock().paused = None;
-        } else {
-            self.shared.early.pause(clock.now());
-        }
-        is_stored
+/// Waits until all units have stored `posted`, whose positions are known. False if one may lack
+/// it.
+pub(crate) async fn is_stored(log: &Log, posted: PostedBatch) -> bool {
+    let clock = &log.shared.host.clock;
+    let stored = clock.within(posted.timeout, posted.stored).await;
+    let is_stored = matches!(stored, Ok(Ok(true)));
+    if is_stored {
+        log.shared.early.0.lock().paused = None;
+    } else {
+        log.shared.early.pause(clock.now());
     }
+    is_stored
 }

@@ -18,7 +18,6 @@ pub struct Appended {
 }
 
 /// A batch that several appends shared, with all of their records.
-#[doc(hidden)] // For the crates beside this one.
 #[derive(Debug)]
 pub struct SharedBatch {
     /// The result of the batch, as that of one append.

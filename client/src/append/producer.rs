@@ -4,6 +4,7 @@ use bytes::Bytes;
 use milonga_wire::limits::{BATCH_RECORDS_MAX, SLICE_BYTES_MAX};
 use milonga_wire::{Position, Stamp, StreamId};
 
+use crate::append::append_as;
 use crate::append::outcome::AppendError;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -78,7 +79,7 @@ impl Producer {
                 Some(first) => {
                     let request = first.request + positions.len() as u64;
                     let stamp = Stamp { request, ..first };
-                    self.log.append_as(stamp, batch, &self.streams).await
+                    append_as(&self.log, stamp, batch, &self.streams).await
                 }
             };
             match appended {

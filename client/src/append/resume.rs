@@ -6,9 +6,11 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span, Stamp};
 
 use crate::append::saved::{RecordOutcome, RecordRange, SavedAppend};
+use crate::append::search::{locate, term_end};
 use crate::cluster::retry::{Backoff, Unavailable};
 use crate::log::Log;
 use crate::read::entry::EntryKind;
+use crate::read::read_round;
 
 impl Log {
     /// Finds the outcome of each record of a saved append, in the order in which they were saved.
@@ -30,29 +32,12 @@ impl Log {
                     request: saved.request,
                     record: saved.first + placed.record,
                 };
-                let resolved = self.resolve(*placed, stamp).await?;
+                let resolved = resolve(self, *placed, stamp).await?;
                 let first = saved.before + u64::from(placed.record);
                 outcomes.extend((first..).zip(resolved));
             }
             Ok(outcomes)
         })
-    }
-
-    /// The outcome of `placed`, whose first record carries `stamp`. Resolves its positions under
-    /// the newest layout.
-    pub(crate) async fn resolve(
-        &self,
-        placed: RecordRange,
-        stamp: Stamp,
-    ) -> Result<Vec<RecordOutcome>, Unavailable> {
-        let mut retries = self.backoff();
-        let outcomes = self.resolve_within(placed, stamp, &mut retries).await?;
-        for outcome in &outcomes {
-            if let RecordOutcome::Appended(position) = outcome {
-                self.await_replicas(*position).await?;
-            }
-        }
-        Ok(outcomes)
     }
 
     /// Waits until the layout lists at least `min-replicas` units for `position`, which this client
@@ -82,75 +67,91 @@ impl Log {
             }
         })
     }
+}
 
-    async fn resolve_within(
-        &self,
-        mut placed: RecordRange,
-        stamp: Stamp,
-        retries: &mut Backoff,
-    ) -> Result<Vec<RecordOutcome>, Unavailable> {
-        if placed.is_unlocated {
-            let Some(first) = Box::pin(self.locate(placed, stamp)).await? else {
-                return Ok(vec![RecordOutcome::NotAppended; placed.count as usize]);
-            };
-            (placed.first, placed.is_unlocated) = (first, false);
+/// The outcome of `placed`, whose first record carries `stamp`. Resolves its positions under
+/// the newest layout.
+pub(crate) async fn resolve(
+    log: &Log,
+    placed: RecordRange,
+    stamp: Stamp,
+) -> Result<Vec<RecordOutcome>, Unavailable> {
+    let mut retries = log.backoff();
+    let outcomes = resolve_within(log, placed, stamp, &mut retries).await?;
+    for outcome in &outcomes {
+        if let RecordOutcome::Appended(position) = outcome {
+            log.await_replicas(*position).await?;
         }
-        let newest = self.newest_layout().await?;
-        let mut held_below = placed.span().end;
-        if newest.layout.term > placed.term {
-            let Some(end) = self.term_end(placed.term).await? else {
-                return Ok(vec![RecordOutcome::Unknown; placed.count as usize]);
-            };
-            held_below = end;
-        }
-        let mut outcomes = vec![];
-        let mut position = placed.first;
-        while position < placed.span().end {
-            if position >= held_below {
-                outcomes.push(RecordOutcome::NotAppended);
-                position = position.next();
-                continue;
-            }
-            let span = Span::new(position, placed.span().end.min(held_below));
-            let mut backoff = self.backoff();
-            match self.read_round(span, &mut backoff).await? {
-                crate::read::ReadRound::Entries(entries) => {
-                    if entries
-                        .first()
-                        .is_none_or(|entry| entry.position != position)
-                    {
-                        let why =
-                            format!("a read of position {position} returned another position");
-                        return Err(Unavailable::Protocol(why));
-                    }
-                    for entry in entries {
-                        let mine = stamp.plus(entry.position.since(placed.first) as u32);
-                        outcomes.push(match entry.kind {
-                            EntryKind::Data { stamp, .. } if stamp == mine => RecordOutcome::Appended(entry.position),
-                            EntryKind::Data { .. } | EntryKind::Junk { .. } => RecordOutcome::NotAppended,
-                            EntryKind::Trimmed | EntryKind::Unknown => RecordOutcome::Unknown,
-                            EntryKind::Unwritten => {
-                                return Err(Unavailable::Protocol("this client does not resolve holes, so it cannot resolve an append either".to_owned()));
-                            }
-                        });
-                        position = entry.position.next();
-                    }
-                }
-                // In its own term, an issued position lies below the end, so no sequencer issued
-                // this one.
-                crate::read::ReadRound::Ended(end) if end.term == placed.term => {
-                    outcomes.push(RecordOutcome::Unknown);
-                    position = position.next();
-                }
-                // The term changed between the two requests, and with it the positions that count.
-                crate::read::ReadRound::Ended(_) => {
-                    retries
-                        .pause(|| "the layout is changing".to_owned())
-                        .await?;
-                    return Box::pin(self.resolve_within(placed, stamp, retries)).await;
-                }
-            }
-        }
-        Ok(outcomes)
     }
+    Ok(outcomes)
+}
+
+async fn resolve_within(
+    log: &Log,
+    mut placed: RecordRange,
+    stamp: Stamp,
+    retries: &mut Backoff,
+) -> Result<Vec<RecordOutcome>, Unavailable> {
+    if placed.is_unlocated {
+        let Some(first) = Box::pin(locate(log, placed, stamp)).await? else {
+            return Ok(vec![RecordOutcome::NotAppended; placed.count as usize]);
+        };
+        (placed.first, placed.is_unlocated) = (first, false);
+    }
+    let newest = log.newest_layout().await?;
+    let mut held_below = placed.span().end;
+    if newest.layout.term > placed.term {
+        let Some(end) = term_end(log, placed.term).await? else {
+            return Ok(vec![RecordOutcome::Unknown; placed.count as usize]);
+        };
+        held_below = end;
+    }
+    let mut outcomes = vec![];
+    let mut position = placed.first;
+    while position < placed.span().end {
+        if position >= held_below {
+            outcomes.push(RecordOutcome::NotAppended);
+            position = position.next();
+            continue;
+        }
+        let span = Span::new(position, placed.span().end.min(held_below));
+        let mut backoff = log.backoff();
+        match read_round(log, span, &mut backoff).await? {
+            crate::read::ReadRound::Entries(entries) => {
+                if entries
+                    .first()
+                    .is_none_or(|entry| entry.position != position)
+                {
+                    let why = format!("a read of position {position} returned another position");
+                    return Err(Unavailable::Protocol(why));
+                }
+                for entry in entries {
+                    let mine = stamp.plus(entry.position.since(placed.first) as u32);
+                    outcomes.push(match entry.kind {
+                        EntryKind::Data { stamp, .. } if stamp == mine => RecordOutcome::Appended(entry.position),
+                        EntryKind::Data { .. } | EntryKind::Junk { .. } => RecordOutcome::NotAppended,
+                        EntryKind::Trimmed | EntryKind::Unknown => RecordOutcome::Unknown,
+                        EntryKind::Unwritten => {
+                            return Err(Unavailable::Protocol("this client does not resolve holes, so it cannot resolve an append either".to_owned()));
+                        }
+                    });
+                    position = entry.position.next();
+                }
+            }
+            // In its own term, an issued position lies below the end, so no sequencer issued
+            // this one.
+            crate::read::ReadRound::Ended(end) if end.term == placed.term => {
+                outcomes.push(RecordOutcome::Unknown);
+                position = position.next();
+            }
+            // The term changed between the two requests, and with it the positions that count.
+            crate::read::ReadRound::Ended(_) => {
+                retries
+                    .pause(|| "the layout is changing".to_owned())
+                    .await?;
+                return Box::pin(resolve_within(log, placed, stamp, retries)).await;
+            }
+        }
+    }
+    Ok(outcomes)
 }

@@ -78,61 +78,61 @@ impl Log {
                     RecordOutcome::Unknown => return Err(ResumeError::RecordUnknown(record)),
                 }
             }
-            self.find_resumed(saved, &mut found).await?;
+            find_resumed(self, saved, &mut found).await?;
             Ok(ResumedInput {
                 doubtful,
                 producer: self.producer(&[streams, &[saved.resume_stream()]].concat()),
-                session: Session::new(self.host().random.id()),
+                session: Session(self.host().random.id()),
                 found,
             })
         })
     }
+}
 
-    /// Adds the records that earlier resumes of `saved` appended. Reading their stream resolves
-    /// what those left half written, so the result is final.
-    async fn find_resumed(
-        &self,
-        saved: &SavedAppend,
-        found: &mut RecordPositions,
-    ) -> Result<(), ResumeError> {
-        let stream = saved.resume_stream();
-        let end = self.end_of(&[stream]).await?;
-        // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
-        let lowest = self.lowest_issued_after(saved, end.term).await;
-        let span = Span::new(self.trimmed().await?.min(lowest), end.counter);
-        let last = end.streams.first().map(|link| &link.backpointers);
-        let mut reader = self.stream_reader(stream, span, last);
-        while let Some(entries) = reader.next().await? {
-            for entry in entries {
-                match entry.kind {
-                    EntryKind::Data { stamp, .. } => {
-                        self.await_replicas(entry.position).await?;
-                        let record = stamp.request.saturating_add(stamp.record.into());
-                        found.insert(record, entry.position);
-                    }
-                    EntryKind::Junk { .. } => {}
-                    EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {
-                        return Err(ResumeError::ResumeUnknown(entry.position));
-                    }
+/// Adds the records that earlier resumes of `saved` appended. Reading their stream resolves
+/// what those left half written, so the result is final.
+async fn find_resumed(
+    log: &Log,
+    saved: &SavedAppend,
+    found: &mut RecordPositions,
+) -> Result<(), ResumeError> {
+    let stream = saved.resume_stream();
+    let end = log.end_of(&[stream]).await?;
+    // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
+    let lowest = lowest_issued_after(log, saved, end.term).await;
+    let span = Span::new(log.trimmed().await?.min(lowest), end.counter);
+    let last = end.streams.first().map(|link| &link.backpointers);
+    let mut reader = log.stream_reader(stream, span, last);
+    while let Some(entries) = reader.next().await? {
+        for entry in entries {
+            match entry.kind {
+                EntryKind::Data { stamp, .. } => {
+                    log.await_replicas(entry.position).await?;
+                    let record = stamp.request.saturating_add(stamp.record.into());
+                    found.insert(record, entry.position);
+                }
+                EntryKind::Junk { .. } => {}
+                EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {
+                    return Err(ResumeError::ResumeUnknown(entry.position));
                 }
             }
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// A lower bound of the positions that were issued after those of `saved`, up to the term
-    /// `newest`. A later term may have started below the saved positions.
-    async fn lowest_issued_after(&self, saved: &SavedAppend, newest: Term) -> Position {
-        let tokens = saved.placed.iter().map(|it| (it.term, it.first));
-        let (term, first) = tokens.max().unwrap_or_default();
-        if term == newest {
-            return first;
-        }
-        let next = self.layout_of(term.next()).await;
-        next.map_or(Position::FIRST, |it| {
-            it.layout.open_segment().start.min(first)
-        })
+/// A lower bound of the positions that were issued after those of `saved`, up to the term
+/// `newest`. A later term may have started below the saved positions.
+async fn lowest_issued_after(log: &Log, saved: &SavedAppend, newest: Term) -> Position {
+    let tokens = saved.placed.iter().map(|it| (it.term, it.first));
+    let (term, first) = tokens.max().unwrap_or_default();
+    if term == newest {
+        return first;
     }
+    let next = log.layout_of(term.next()).await;
+    next.map_or(Position::FIRST, |it| {
+        it.layout.open_segment().start.min(first)
+    })
 }
 
 impl ResumedInput {

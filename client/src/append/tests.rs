@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use milonga_wire::limits::WINDOW_POSITIONS;
-use milonga_wire::{Request, Role, SequencerRequest, Span, Term, WriteKind};
+use milonga_wire::{
+    ConfirmedEnd, FillRequest, Payload, Role, SequencerRequest, Span, Term, UnitRequest, WriteKind,
+};
 
 use super::*;
 use crate::append::saved::{RecordOutcome, RecordRange, SavedAppend};
 use crate::cluster::options::Options;
 use crate::read::entry::Entry;
-use crate::testing::{Cluster, Fault, Gate, Slot, is_write, once};
+use crate::testing::{Cluster, Fault, Gate, is_write, once};
 
 fn records(count: u8) -> Vec<Bytes> {
     (0..count)
@@ -50,29 +52,6 @@ async fn an_append_is_one_entry_though_every_server_loses_its_first_reply() {
     let held: Vec<(u64, Bytes)> = held(&cluster).await;
     let expected = appended.positions.iter().map(|position| position.0);
     assert_eq!(held, expected.zip(records(4)).collect::<Vec<_>>());
-}
-
-/// W3
-#[tokio::test(start_paused = true)]
-async fn a_sequencer_without_times_is_asked_for_them_once_in_its_term() {
-    let cluster = Cluster::new(1, 2, 1);
-    cluster.rule(|_, request| {
-        let is_new = matches!(
-            request,
-            Request::Sequencer(SequencerRequest::TimedTokens { .. })
-        );
-        is_new.then(|| Fault::Refuse(Refusal::malformed("what is that?")))
-    });
-    let log = cluster.client(Role::Writer);
-    for record in ["a", "b"] {
-        let position = log.append(record).await.unwrap();
-        assert_eq!(log.read(position).await.unwrap().time_ms(), None);
-    }
-    assert_eq!(cluster.seen("q", "take tokens"), 3);
-    cluster.heal();
-    cluster.next_term().await;
-    let position = log.append("c").await.unwrap();
-    assert!(log.read(position).await.unwrap().time_ms().is_some());
 }
 
 /// C3: a lost token leaves a hole, and nothing else.
@@ -461,7 +440,7 @@ async fn a_chain_that_diverged_is_reported_and_never_acknowledged() {
     let cluster = Cluster::new(1, 2, 1);
     let (log, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
     other.append("of another").await.unwrap();
-    cluster.put("u-01", 1, cluster.slot("u-01", 0));
+    cluster.write("u-01", 1, cluster.slot("u-01", 0)).await;
 
     let diverged = log.append("mine").await;
     assert!(
@@ -507,6 +486,7 @@ async fn an_append_far_above_what_the_units_hold_moves_their_windows_on() {
         let request = SequencerRequest::Tokens {
             count: BATCH_RECORDS_MAX,
             streams: vec![],
+            bytes: 0,
         };
         let calls = &log.calls;
         let token = calls.sequencer(&layout.sequencer, layout.term, request);
@@ -603,11 +583,23 @@ async fn an_append_ends_soon_after_its_deadline_whichever_server_is_silent() {
 #[tokio::test(start_paused = true)]
 async fn an_append_passes_over_positions_that_were_taken_without_a_token() {
     let cluster = Cluster::new(1, 2, 1);
-    for position in 0..60_000 {
-        for unit in ["u-00", "u-01"] {
-            cluster.put(unit, position, Some(Slot::Junk(Term(0))));
-        }
+    let fill = FillRequest {
+        kind: WriteKind::Decide,
+        decided: Term::GENESIS,
+        spans: vec![Span::new(Position::FIRST, Position(60_000))],
+        end: ConfirmedEnd {
+            end: Position(60_000),
+            term: Term::GENESIS,
+        },
+    };
+    for unit in ["u-00", "u-01"] {
+        // A unit that reaches the sequencer would refuse (U7).
+        cluster.cut(unit, "q-0");
+        cluster
+            .command(unit, UnitRequest::Fill(fill.clone()), Payload::new())
+            .await;
     }
+    cluster.heal();
     let log = cluster.client(Role::Writer);
     let position = log.append("on").await.unwrap();
     assert!(position >= Position(60_000));

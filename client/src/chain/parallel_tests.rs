@@ -109,7 +109,7 @@ async fn the_watermark_is_the_lowest_of_all_units() {
             log.append(record).await.unwrap();
         }
         assert_eq!(log.watermark().await.unwrap(), Position(3));
-        cluster.put(lacking, 1, None);
+        cluster.damage(lacking, 1);
         assert_eq!(log.watermark().await.unwrap(), Position(1), "{lacking}");
     }
 }
@@ -134,7 +134,7 @@ async fn units_that_differ_are_named() {
         let cluster = Cluster::parallel(3);
         let log = cluster.client(Role::Writer);
         log.append("of another").await.unwrap();
-        cluster.put(other, 1, cluster.slot(other, 0));
+        cluster.write(other, 1, cluster.slot(other, 0)).await;
         let error = log.append("mine").await.unwrap_err().to_string();
         let named = format!("position 1 differs between u-00 and {named}; keep a copy");
         assert!(error.contains(&named), "{error}");

@@ -120,6 +120,11 @@ impl Layouts {
         ended.1.clone().map_or(Ok(()), Err)
     }
 
+    /// The error of the last [`Layouts::refresh`], if it failed.
+    pub(crate) async fn last_error(&self) -> Option<LayoutsError> {
+        self.ended.lock().await.1.clone()
+    }
+
     /// Reads the layout from a majority of its servers, and keeps the newest.
     pub(crate) fn read(&self) -> BoxFuture<'_, Result<MajorityAnswer, LayoutsError>> {
         Box::pin(async move {

@@ -104,7 +104,6 @@ impl RetryAction {
                 | Refusal::AlreadyInitialised
                 | Refusal::InUse { .. }
                 | Refusal::TooManyStreams { .. }
-                | Refusal::SizeRequired
                 | Refusal::OtherStream { .. }
                 | Refusal::Mirror => Self::GiveUp,
             },

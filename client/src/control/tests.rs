@@ -9,20 +9,21 @@ use milonga_wire::{
     ServerEntry, Span, UnitRequest,
 };
 
-use super::maintenance::maintain;
-use super::*;
 use crate::cluster::options::Options;
+use crate::control::health::maintenance::maintain;
+use crate::control::request::tests::maintain_for_a_while;
+use crate::control::*;
 use crate::log::Log;
 use crate::testing::{Cluster, Fault, Gate, once, rebuild};
 
-pub(super) async fn fill_up(log: &Log, from: u8, to: u8) {
+pub(crate) async fn fill_up(log: &Log, from: u8, to: u8) {
     for number in from..to {
         log.append(vec![number]).await.unwrap();
     }
 }
 
 /// The records of the whole log, in order.
-pub(super) async fn records(log: &Log) -> Vec<Bytes> {
+pub(crate) async fn records(log: &Log) -> Vec<Bytes> {
     let all = Span::new(Position::FIRST, Position(u64::MAX));
     let entries = log.read_range(all).await.unwrap();
     entries
@@ -31,16 +32,16 @@ pub(super) async fn records(log: &Log) -> Vec<Bytes> {
         .collect()
 }
 
-pub(super) fn numbers(to: u8) -> Vec<Bytes> {
+pub(crate) fn numbers(to: u8) -> Vec<Bytes> {
     (0..to).map(|number| Bytes::from(vec![number])).collect()
 }
 
-pub(super) fn dead(cluster: &Cluster, name: &str) {
+pub(crate) fn dead(cluster: &Cluster, name: &str) {
     let name = name.to_owned();
     cluster.rule(move |server, _| (server == name).then_some(Fault::Down));
 }
 
-pub(super) fn open(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn open(cluster: &Cluster) -> Vec<String> {
     let layout = cluster.layout();
     let chain = &layout.open_segment().chains[0];
     layout
@@ -49,7 +50,7 @@ pub(super) fn open(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-pub(super) async fn with_spare(cluster: &Cluster) -> (Log, ServerEntry) {
+pub(crate) async fn with_spare(cluster: &Cluster) -> (Log, ServerEntry) {
     let log = cluster.client(Role::Control);
     let spare = cluster.add_unit("s-0");
     let ready = LayoutEdit {
@@ -157,18 +158,14 @@ async fn a_unit_that_is_back_before_a_change_begins_makes_no_term() {
     let log = cluster.client(Role::Control);
     fill_up(&log, 0, 3).await;
     let term = cluster.layout().term;
-    let mut looks = 0;
-    cluster.rule(move |server, request| {
-        let look = server == "u-01" && matches!(request, Request::Describe);
-        looks += u32::from(look);
-        (look && looks <= 2).then_some(Fault::LoseRequest)
-    });
+    cluster.cut(log.caller().name.as_str(), "u-01");
     let unheard = reconfigure(&log, "a test", None).await;
     assert!(
         matches!(unheard, Err(ChangeError::Unconfirmed(_))),
         "{unheard:?}"
     );
     reconfigure(&log, "a test", None).await.unwrap_err();
+    cluster.heal();
     reconfigure(&log, "a test", None).await.unwrap();
 
     assert_eq!(cluster.layout().term, term);
@@ -498,7 +495,7 @@ async fn a_removed_unit_is_not_emptied_beside_a_failed_or_wiped_one_nor_is_anoth
             _ => cluster.change_identity("u-01"),
         }
 
-        maintain(&log).await;
+        maintain_for_a_while(&log).await;
 
         assert_eq!(cluster.layout().removed.len(), 1, "{trouble}");
         assert!(cluster.slot("u-01", 3).is_some(), "{trouble}");
@@ -564,6 +561,10 @@ async fn the_accepted_layout_of_the_highest_rank_is_adopted() {
             let sealed = calls.unit(unit, term, UnitRequest::Seal);
             sealed.await.unwrap();
         }
+        calls
+            .sequencer(&genesis.sequencer, term, SequencerRequest::Seal)
+            .await
+            .unwrap();
         for (voter, number) in [(low, 1), (high, 2)] {
             let rank = Rank {
                 number,
@@ -631,9 +632,10 @@ async fn a_new_term_sends_its_sequencer_the_latest_time_of_a_record() {
         log.append("a").await.unwrap();
     }
     cluster.next_term().await;
+    let latest = cluster.time_ms("u-10", 4);
     let sent = cluster.count(|seen| {
-        let latest = SequencerRequest::NotBefore { time_ms: 5 };
-        seen.request == Request::Sequencer(latest)
+        matches!(&seen.request, Request::Sequencer(SequencerRequest::Bootstrap(page))
+            if page.latest_record_ms == latest)
     });
     assert_eq!(sent, 1);
 }
@@ -656,9 +658,10 @@ async fn a_restarted_unit_of_a_closed_range_reports_the_latest_time() {
         asks.then_some(Fault::Refuse(Refusal::DiskFailed { why }))
     });
     rebuild(&log, "a test").await.unwrap();
+    let latest = cluster.time_ms("u-10", 9);
     let sent = cluster.count(|seen| {
-        let latest = SequencerRequest::NotBefore { time_ms: 10 };
-        seen.request == Request::Sequencer(latest)
+        matches!(&seen.request, Request::Sequencer(SequencerRequest::Bootstrap(page))
+            if page.latest_record_ms == latest)
     });
     assert_eq!(sent, 1);
 }

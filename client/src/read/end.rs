@@ -9,8 +9,6 @@
 //! trip if it asks the layout servers itself, at the same time: both answers are from after its
 //! call.
 
-use std::sync::atomic::Ordering;
-
 use futures_util::future::try_join;
 use milonga_host::{BoxFuture, net};
 use milonga_wire::{
@@ -21,6 +19,7 @@ use milonga_wire::{
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
+use crate::read::hand_over::check_current_in;
 
 /// The end of the log, and the last positions of some streams.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -65,7 +64,7 @@ impl Log {
             if is_far {
                 let streams = streams.clone();
                 let tail = self.ask_sequencer(layout, SequencerRequest::Tail { streams });
-                let (tail, is_confirmed) = try_join(tail, self.confirm(layout)).await?;
+                let (tail, is_confirmed) = try_join(tail, confirm(self, layout)).await?;
                 early = is_confirmed.then_some(tail);
             }
             let answer = if let Some(tail) = early {
@@ -76,10 +75,10 @@ impl Log {
                 self.ask_sequencer(layout, end).await?
             };
             // Only the answer shows that this layout is still the newest.
-            self.check_current_in(layout)?;
+            check_current_in(self, layout)?;
             match answer {
                 SequencerReply::End { end, term, streams } => {
-                    Ok(self.record_end(end, term, streams))
+                    Ok(record_end(self, end, term, streams))
                 }
                 _ => Err(unexpected(&"the sequencer").into()),
             }
@@ -100,12 +99,7 @@ impl Log {
     ) -> BoxFuture<'a, Result<End, Unavailable>> {
         Box::pin(self.retry(move |newest| async move {
             let streams = streams.to_vec();
-            let request = if newest.layout.is_parallel() {
-                SequencerRequest::Tail { streams }
-            } else {
-                // Servers of an earlier version may still serve this cluster.
-                SequencerRequest::End { streams }
-            };
+            let request = SequencerRequest::Tail { streams };
             match self.ask_sequencer(&newest.layout, request).await? {
                 SequencerReply::End { end, term, streams } => Ok(End {
                     position: end,
@@ -117,57 +111,42 @@ impl Log {
             }
         }))
     }
+}
 
-    fn record_end(&self, counter: Position, term: Term, streams: Vec<StreamLink>) -> End {
-        let highest = self
-            .shared
-            .highest_end
-            .fetch_max(counter.0, Ordering::Relaxed)
-            .max(counter.0);
-        let mut confirmed = self.shared.confirmed.lock();
-        let newer = ConfirmedEnd { end: counter, term };
-        if confirmed.is_none_or(|known| (known.term, known.end) < (newer.term, newer.end)) {
-            *confirmed = Some(newer);
+fn record_end(log: &Log, counter: Position, term: Term, streams: Vec<StreamLink>) -> End {
+    let confirmed = ConfirmedEnd { end: counter, term };
+    End {
+        position: log.shared.ends.record(confirmed),
+        counter,
+        term,
+        streams,
+    }
+}
+
+/// Has a majority of the layout servers confirm that no later term has begun. False if too few
+/// answer.
+///
+/// # Errors
+/// The refusal that shows a layout of a later term.
+async fn confirm(log: &Log, layout: &Layout) -> Result<bool, ServerFailure> {
+    let term = layout.term;
+    let servers = layout.layout_servers.iter();
+    let calls = servers.map(|server| -> BoxFuture<'_, _> {
+        Box::pin(log.calls.layout(server, term, LayoutRequest::Confirm))
+    });
+    let mut confirmed = 0;
+    let mut newer = None;
+    net::run_until(calls.collect(), |answer| {
+        match answer {
+            Ok(LayoutReply::Confirmed { term: theirs }) if theirs == term => confirmed += 1,
+            Err(failure) if shows_later(&failure, term) => newer = Some(failure),
+            // A layout that is accepted and undecided counts as no answer, too.
+            Ok(_) | Err(_) => {}
         }
-        End {
-            position: Position(highest),
-            counter,
-            term,
-            streams,
-        }
-    }
-
-    /// The newest confirmed end of `term`, the basis of fills in that term (C5).
-    pub(crate) fn confirmed(&self, term: Term) -> Option<ConfirmedEnd> {
-        let confirmed = self.shared.confirmed.lock();
-        confirmed.filter(|known| known.term == term)
-    }
-
-    /// Has a majority of the layout servers confirm that no later term has begun. False if too few
-    /// answer.
-    ///
-    /// # Errors
-    /// The refusal that shows a layout of a later term.
-    async fn confirm(&self, layout: &Layout) -> Result<bool, ServerFailure> {
-        let term = layout.term;
-        let servers = layout.layout_servers.iter();
-        let calls = servers.map(|server| -> BoxFuture<'_, _> {
-            Box::pin(self.calls.layout(server, term, LayoutRequest::Confirm))
-        });
-        let mut confirmed = 0;
-        let mut newer = None;
-        net::run_until(calls.collect(), |answer| {
-            match answer {
-                Ok(LayoutReply::Confirmed { term: theirs }) if theirs == term => confirmed += 1,
-                Err(failure) if shows_later(&failure, term) => newer = Some(failure),
-                // A layout that is accepted and undecided counts as no answer, too.
-                Ok(_) | Err(_) => {}
-            }
-            newer.is_some() || confirmed >= layout.majority()
-        })
-        .await;
-        newer.map_or(Ok(confirmed >= layout.majority()), Err)
-    }
+        newer.is_some() || confirmed >= layout.majority()
+    })
+    .await;
+    newer.map_or(Ok(confirmed >= layout.majority()), Err)
 }
 
 /// True if `failure` comes with a decided layout of a later term.

@@ -22,8 +22,8 @@ pub enum EntryKind {
         /// The session, append and record number.
         stamp: Stamp,
         /// Time at which the position was issued, in milliseconds since 1970, by the sequencer's
-        /// clock. It never falls along the log. `None` for records of versions without times.
-        time_ms: Option<u64>,
+        /// clock. It never falls along the log.
+        time_ms: u64,
         /// The streams of the record, with its backpointers.
         streams: Vec<StreamLink>,
         /// The bytes of the record.
@@ -52,10 +52,10 @@ impl Entry {
         }
     }
 
-    /// The time of the record in milliseconds since 1970, if it has one.
+    /// The time of the record in milliseconds since 1970; `None` if the entry is not a record.
     pub fn time_ms(&self) -> Option<u64> {
         match &self.kind {
-            EntryKind::Data { time_ms, .. } => *time_ms,
+            EntryKind::Data { time_ms, .. } => Some(*time_ms),
             _ => None,
         }
     }

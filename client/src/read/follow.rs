@@ -14,8 +14,8 @@ use milonga_wire::{Position, Span};
 
 use crate::cluster::retry::{Backoff, Unavailable};
 use crate::log::Log;
-use crate::read::ReadRound;
 use crate::read::entry::{Entry, EntryKind};
+use crate::read::{ReadRound, read_round};
 
 /// The first and the longest pause of a follower at the end of the log; pauses double in between.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -56,7 +56,7 @@ async fn read_from(log: Log, next: Position) -> Result<ReadRound, Unavailable> {
     let host = log.host();
     let mut backoff = Backoff::new(&host.clock, &host.random, log.options.deadline);
     let span = Span::new(next, Position(u64::MAX));
-    log.read_round(span, &mut backoff).await
+    read_round(&log, span, &mut backoff).await
 }
 
 /// The entries of a round. A client that does not resolve holes stops at them, since an append may
@@ -148,11 +148,11 @@ impl Follower {
         Ok(round.transpose()?.and_then(entries))
     }
 
-    /// The next entries, at least one: those that a single read found.
+    /// Waits for the next entry like [`Follower::next`], and returns it with all later ones that
+    /// have arrived already. This suits callers that work in batches.
     ///
     /// # Errors
     /// As [`Follower::next`].
-    #[doc(hidden)] // For the crates beside this one.
     pub async fn next_some(&mut self) -> Result<Vec<Entry>, Unavailable> {
         let mut some = vec![self.next().await?];
         some.extend(self.ready.drain(..));

@@ -25,7 +25,7 @@ impl Log {
     /// [`Unavailable::HandedOver`].
     pub fn check_current(&self) -> Result<(), Unavailable> {
         let known = self.shared.layouts.known();
-        known.map_or(Ok(()), |known| self.check_current_in(&known.layout))
+        known.map_or(Ok(()), |known| check_current_in(self, &known.layout))
     }
 
     /// Waits until [`Log::check_current`] fails, and returns its error. Sends no request, so the
@@ -39,14 +39,14 @@ impl Log {
             adopted.await;
         }
     }
+}
 
-    /// Checks that an end of the term of `layout` may be taken for the end of the log.
-    pub(super) fn check_current_in(&self, layout: &Layout) -> Result<(), Unavailable> {
-        match layout.settings.mode {
-            ClusterMode::HandedOver { to, .. } if !self.reads_outdated => {
-                Err(Unavailable::HandedOver(to))
-            }
-            ClusterMode::HandedOver { .. } | ClusterMode::Primary | ClusterMode::Mirror => Ok(()),
+/// Checks that an end of the term of `layout` may be taken for the end of the log.
+pub(super) fn check_current_in(log: &Log, layout: &Layout) -> Result<(), Unavailable> {
+    match layout.settings.mode {
+        ClusterMode::HandedOver { to, .. } if !log.reads_outdated => {
+            Err(Unavailable::HandedOver(to))
         }
+        ClusterMode::HandedOver { .. } | ClusterMode::Primary | ClusterMode::Mirror => Ok(()),
     }
 }

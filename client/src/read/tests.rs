@@ -98,7 +98,7 @@ async fn a_batch_of_holes_is_filled_at_once() {
     cluster.burn(20, &[]);
     log.append("b").await.unwrap();
     let clock = log.host().clock.clone();
-    let (began, wait) = (clock.now(), log.hole_wait());
+    let (began, wait) = (clock.now(), log.shared.latency.hole_wait(&log.options));
 
     let entries = log.read_range(all()).await.unwrap();
 
@@ -119,7 +119,7 @@ async fn an_entry_in_flight_is_waited_for_before_anything_is_filled() {
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
     gate.arrived().await;
-    let soon = reader.hole_wait() / 2;
+    let soon = reader.shared.latency.hole_wait(&reader.options) / 2;
     let clock = reader.host().clock.clone();
     let reading = tokio::spawn(async move { reader.read(Position(0)).await });
     clock.sleep(soon).await;
@@ -139,7 +139,7 @@ async fn an_entry_in_flight_is_read_soon_after_it_is_written() {
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
     gate.arrived().await;
-    let wait = reader.hole_wait();
+    let wait = reader.shared.latency.hole_wait(&reader.options);
     let clock = reader.host().clock.clone();
     let began = clock.now();
     let reading = tokio::spawn(async move { reader.read(Position(0)).await });

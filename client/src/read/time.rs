@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{CLOCK_MS, Position, ServerKind, Span};
+use milonga_wire::{Position, ServerKind, Span};
 
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::EntryKind;
 
-/// After this many records without a time, a probe assumes that the searched time lies above them.
-const TIMELESS_MAX: u32 = 64;
 /// Positions that a probe reads first. Each further read doubles the number.
 const PROBE_MIN: u64 = 4;
 
@@ -45,20 +43,10 @@ pub fn agreed_by_machines(all: impl IntoIterator<Item = (String, Option<u64>)>) 
     (2 * clocks.len() > asked).then(|| majority_time(clocks))?
 }
 
-/// The result of a probe.
-enum TimeProbe {
-    /// The first record with a time.
-    At(Position, u64),
-    /// Records without a time up to this position. They are older than any record with one.
-    Old(Position),
-    /// No record.
-    Nothing,
-}
-
 impl Log {
     /// The position of the first record with this time or a later one, in milliseconds since 1970,
-    /// or the end of the log. Trimmed records do not count, and records without a time are older
-    /// than all others. A record that no unit can read counts if it may have such a time.
+    /// or the end of the log. Trimmed records do not count. A record that no unit can read counts
+    /// if it may have such a time.
     ///
     /// This is a binary search that reads a few records in each step.
     ///
@@ -71,54 +59,42 @@ impl Log {
             while from < to {
                 let middle = from.plus(to.since(from) / 2);
                 let mut unreadable = None;
-                match self
-                    .find_first_time(Span::new(middle, to), &mut unreadable)
-                    .await?
-                {
-                    TimeProbe::At(position, time) if time < time_ms => from = position.next(),
-                    TimeProbe::At(position, _) => {
+                match find_first_time(self, Span::new(middle, to), &mut unreadable).await? {
+                    Some((position, time)) if time < time_ms => from = position.next(),
+                    Some((position, _)) => {
                         (to, found) = (middle, unreadable.unwrap_or(position));
                     }
-                    TimeProbe::Old(position) => from = position,
-                    TimeProbe::Nothing => (to, found) = (middle, unreadable.unwrap_or(found)),
+                    None => (to, found) = (middle, unreadable.unwrap_or(found)),
                 }
             }
             Ok(found)
         })
     }
+}
 
-    /// Finds the first time in `span`, and the first `unreadable` record before it.
-    async fn find_first_time(
-        &self,
-        mut span: Span,
-        unreadable: &mut Option<Position>,
-    ) -> Result<TimeProbe, Unavailable> {
-        let (mut count, mut old) = (PROBE_MIN, 0);
-        while !span.is_empty() {
-            let some = Span::new(span.start, span.start.plus(count).min(span.end));
-            let entries = self.read_some(some).await?;
-            let Some(last) = entries.last() else { break };
-            span.start = last.position.next();
-            for entry in &entries {
-                if let Some(time) = entry.time_ms() {
-                    return Ok(TimeProbe::At(entry.position, time));
-                }
-                if entry.kind == EntryKind::Unknown {
-                    unreadable.get_or_insert(entry.position);
-                }
-                old += u32::from(matches!(entry.kind, EntryKind::Data { .. }));
-                if old == TIMELESS_MAX {
-                    return Ok(TimeProbe::Old(entry.position.next()));
-                }
+/// Finds the first time in `span`, and the first `unreadable` record before it.
+async fn find_first_time(
+    log: &Log,
+    mut span: Span,
+    unreadable: &mut Option<Position>,
+) -> Result<Option<(Position, u64)>, Unavailable> {
+    let mut count = PROBE_MIN;
+    while !span.is_empty() {
+        let some = Span::new(span.start, span.start.plus(count).min(span.end));
+        let entries = log.read_some(some).await?;
+        let Some(last) = entries.last() else { break };
+        span.start = last.position.next();
+        for entry in &entries {
+            if let Some(time) = entry.time_ms() {
+                return Ok(Some((entry.position, time)));
             }
-            count *= 2;
+            if entry.kind == EntryKind::Unknown {
+                unreadable.get_or_insert(entry.position);
+            }
         }
-        Ok(if old > 0 {
-            TimeProbe::Old(span.end)
-        } else {
-            TimeProbe::Nothing
-        })
+        count *= 2;
     }
+    Ok(None)
 }
 
 /// The time that most of the cluster's servers agree on, in milliseconds since 1970. `None` if
@@ -135,8 +111,8 @@ pub fn agreed_time(log: &Log) -> BoxFuture<'_, Option<u64>> {
         let servers = deciding.chain(units);
         let servers = servers.chain([(&layout.sequencer, ServerKind::Sequencer)]);
         let clocks = join_all(servers.map(|(server, kind)| async move {
-            let metrics = log.calls.metrics(server, kind).await.ok();
-            let clock = metrics.and_then(|metrics| metrics.get(CLOCK_MS).copied());
+            let description = log.calls.describe(server, kind).await.ok();
+            let clock = description.map(|description| description.clock_ms);
             (server.address.host().to_owned(), clock)
         }));
         agreed_by_machines(clocks.await)
@@ -145,30 +121,20 @@ pub fn agreed_time(log: &Log) -> BoxFuture<'_, Option<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use milonga_wire::{Request, Role, SequencerRequest};
+    use milonga_wire::Role;
 
     use super::*;
-    use crate::testing::{Cluster, Fault};
+    use crate::testing::{Cluster, Fault, Slot};
 
-    /// In this cluster the time of a record is its position. The first records have no time, and
-    /// some positions hold no record.
+    /// Each record has a time of its own. Some positions hold no record.
     #[tokio::test(start_paused = true)]
-    async fn a_time_is_found_among_old_records_and_holes() {
+    async fn a_time_is_found_among_holes() {
         let cluster = Cluster::new(2, 1, 3);
         let log = cluster.client(Role::Control);
-        cluster.rule(|_, request| {
-            let is_new = matches!(
-                request,
-                Request::Sequencer(SequencerRequest::TimedTokens { .. })
-            );
-            is_new.then(|| Fault::Refuse(milonga_wire::Refusal::malformed("?")))
-        });
         assert_eq!(log.position_at(0).await.unwrap(), Position(0));
         for _ in 0..200 {
             log.append("old").await.unwrap();
         }
-        assert_eq!(log.position_at(0).await.unwrap(), Position(200));
-        cluster.heal();
         cluster.next_term().await;
         for _ in 0..20 {
             log.append("new").await.unwrap();
@@ -176,14 +142,18 @@ mod tests {
         }
         let end = log.end().await.unwrap().position.0;
         assert_eq!(end, 820);
+        let time_of = |position: u64| {
+            let holds = |unit: &&str| matches!(cluster.slot(unit, position), Some(Slot::Data(..)));
+            cluster.time_ms(["u-00", "u-10"].into_iter().find(holds).unwrap(), position)
+        };
         for (time, position) in [
-            (0, 200),
-            (200, 200),
-            (201, 231),
-            (231, 231),
-            (700, 727),
-            (789, 789),
-            (790, end),
+            (0, 0),
+            (time_of(200), 200),
+            (time_of(200) + 1, 231),
+            (time_of(231), 231),
+            (time_of(727) - 1, 727),
+            (time_of(789), 789),
+            (time_of(789) + 1, end),
         ] {
             let found = log.position_at(time).await.unwrap();
             assert_eq!(found, Position(position), "{time}");
@@ -200,11 +170,13 @@ mod tests {
         for _ in 0..20 {
             log.append("x").await.unwrap();
         }
+        let times: Vec<u64> = (0..20).map(|at| cluster.time_ms("u-00", at)).collect();
         for position in [9, 10, 19] {
             cluster.damage("u-00", position);
         }
-        for (time, position) in [(8, 8), (9, 9), (11, 9), (12, 12), (19, 19)] {
-            assert_eq!(log.position_at(time).await.unwrap().0, position, "{time}");
+        for (record, position) in [(8, 8), (9, 9), (11, 9), (12, 12), (19, 19)] {
+            let found = log.position_at(times[record]).await.unwrap();
+            assert_eq!(found.0, position, "{record}");
         }
 
         cluster.rule(|server, _| (server == "u-00").then_some(Fault::Down));

@@ -18,7 +18,7 @@ pub struct ComparedRecord {
     /// The term of the write that decided it.
     pub term: Term,
     /// Its time, in milliseconds since 1970.
-    pub time_ms: Option<u64>,
+    pub time_ms: u64,
     /// The length of the payload, and its checksum.
     pub bytes: (u32, u32),
     /// The checksum of its streams and backpointers.
@@ -123,7 +123,7 @@ pub fn judge(answers: &[UnitAnswer], chain: Option<&Chain>) -> ChainAnswer {
     }
     let last = held.next_back().or(first).map(|(at, _)| at);
     let unwritten = answers.iter().position(|it| *it == UnitAnswer::Unwritten);
-    let is_ordered = chain.is_some_and(|chain| !chain.parallel);
+    let is_ordered = chain.is_some_and(|chain| !chain.is_parallel());
     match (last, unwritten) {
         (Some(_), None) => ChainAnswer::Whole,
         (Some(_), Some(_)) if chain.is_none() => ChainAnswer::Whole,
@@ -328,7 +328,7 @@ fn add(spans: &mut Vec<Span>, span: Span) {
 
 #[cfg(test)]
 mod tests {
-    use milonga_wire::Session;
+    use milonga_wire::{Session, WriteMode};
 
     use super::*;
 
@@ -340,7 +340,7 @@ mod tests {
                 record: 0,
             },
             term: Term(1),
-            time_ms: None,
+            time_ms: 0,
             bytes: (3, 7),
             links: 0,
         })
@@ -381,7 +381,7 @@ mod tests {
             );
         }
         let parallel = Chain {
-            parallel: true,
+            writes: WriteMode::Parallel,
             ..Chain::new(vec![])
         };
         let in_flight = judge(&[Unwritten, a], Some(&parallel));

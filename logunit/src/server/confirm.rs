@@ -129,8 +129,8 @@ impl UnitService {
         newest
     }
 
-    /// Asks all `servers` at once, until `is_enough` returns true or all have answered. A refusal,
-    /// for example by an older version, counts as an answer without a reply.
+    /// Asks all `servers` at once, until `is_enough` returns true or all have answered. A refusal
+    /// counts as an answer without a reply.
     pub(super) async fn ask_until(
         &self,
         servers: &[Address],

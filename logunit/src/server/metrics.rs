@@ -6,7 +6,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Histogram};
 use milonga_host::ServerMetrics;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
-use milonga_wire::{LATEST_MS, Refusal, ServerName, UnitReply, WriteOutcome};
+use milonga_wire::{Refusal, ServerName, UnitReply, WriteOutcome};
 
 use crate::storage::ScrubResult;
 use crate::unit::{CommandBatch, Unit};
@@ -42,7 +42,6 @@ struct UnitTotals {
     commits: AtomicU64,
     commit_us: AtomicU64,
     entries: AtomicU64,
-    latest_ms: AtomicU64,
     recent: RecentCommits,
 }
 
@@ -151,14 +150,12 @@ impl UnitMetrics {
             commits,
             commit_us,
             entries,
-            latest_ms,
             recent,
         } = &self.totals;
         let counts = [
             ("commits", commits),
             ("commit-us", commit_us),
             ("entries", entries),
-            (LATEST_MS, latest_ms),
         ];
         let load =
             |(name, count): (&str, &AtomicU64)| (name.to_owned(), count.load(Ordering::Relaxed));
@@ -201,11 +198,6 @@ impl UnitMetrics {
         self.write_bytes.increment(batch.bytes());
         let entries = entries as u64;
         self.totals.entries.fetch_add(entries, Ordering::Relaxed);
-        self.note_time(batch.latest_ms());
-    }
-
-    pub(super) fn note_time(&self, time_ms: u64) {
-        self.totals.latest_ms.fetch_max(time_ms, Ordering::Relaxed);
     }
 
     pub(super) fn count_commit(&self, took: Duration) {

@@ -194,7 +194,7 @@ mod tests {
             first: Position(7),
             term: Term(1),
             stamp: STAMP,
-            time_ms: None,
+            time_ms: 0,
             run: Position(7),
             streams: vec![],
             lengths: vec![3],

@@ -8,8 +8,8 @@ use milonga_host::{BoxFuture, CallError, Random, Tasks};
 use milonga_wire::{
     Address, BatchSlice, Chain, ClusterId, ClusterSettings, DecidedLayout, Layout, LayoutOrigin,
     LayoutReply, LayoutRequest, Payload, Position, ReadAnswer, ReplyHead, RequestTarget, Segment,
-    ServerKind, Session, Span, Stamp, Stripes, TermProgress, UnitReply, UnitRequest, WriteKind,
-    WriteOutcome,
+    ServerKind, ServerState, Session, Span, Stamp, Stripes, TermProgress, UnitReply, UnitRequest,
+    WriteKind, WriteMode, WriteOutcome,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -59,20 +59,17 @@ impl Network for Layouts {
                     });
                 }
                 let described = ServerDescription {
-                    kind: ServerKind::Sequencer,
-                    name: sequencer.name,
-                    identity: sequencer.identity,
-                    incarnation: sequencer.incarnation,
                     term: request.head.term,
                     blank: false,
                     end: Position(20),
-                    trimmed: Position(0),
-                    bytes: 0,
-                    reads: 0,
-                    state: "serving".to_owned(),
-                    version: String::new(),
-                    damaged: 0,
-                    busy_per_mille: 0,
+                    state: ServerState::Serving,
+                    ..ServerDescription::new(
+                        ServerKind::Sequencer,
+                        sequencer.name,
+                        sequencer.identity,
+                        sequencer.incarnation,
+                        0,
+                    )
                 };
                 return Ok(NetworkResponse {
                     reply: Ok(Reply::Described(described.into())),
@@ -141,7 +138,9 @@ fn decided(term: Term) -> DecidedLayout {
             chains: vec![Chain::new(vec![Identity([unit; 16])])],
         }],
         spares: vec![],
+        placeholders: vec![],
         lost: vec![],
+        found_lost: vec![],
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),
@@ -274,7 +273,7 @@ impl Node {
                 request: position,
                 record: 0,
             },
-            time_ms: None,
+            time_ms: 0,
             run: Position(position),
             streams: vec![],
             lengths: vec![3],
@@ -290,7 +289,15 @@ impl Node {
     /// Makes it a member of term 0, from position 0.
     async fn announced(self) -> Self {
         let start = Position::FIRST;
-        let reply = self.ask(0, UnitRequest::Announce { start }).await;
+        let reply = self
+            .ask(
+                0,
+                UnitRequest::Announce {
+                    start,
+                    writes: WriteMode::Chain,
+                },
+            )
+            .await;
         assert_eq!(reply, Ok(UnitReply::Announced));
         self
     }
@@ -412,7 +419,7 @@ async fn a_stalled_disk_does_not_block_the_network_thread() {
     let stands_still = node.write(0, 0);
     has_begun.recv().unwrap();
 
-    assert_eq!(node.server.describe().state, "serving");
+    assert_eq!(node.server.describe().state, ServerState::Serving);
     assert!(node.server.is_ready());
     let next = node.write(0, 1);
     let spans = vec![Span::new(Position(0), Position(2))];
@@ -553,7 +560,7 @@ async fn a_failed_commit_refuses_all_waiting_commands_and_reads_go_on() {
     ));
     assert!(matches!(node.read(0, 1).await[0], ReadAnswer::Data(_)));
     assert!(!node.server.is_ready());
-    assert_eq!(node.server.describe().state, "failed");
+    assert_eq!(node.server.describe().state, ServerState::Failed);
 }
 
 /// U2: one layout server that knows the previous layout suffices; the others may be down.
@@ -771,17 +778,25 @@ async fn a_unit_describes_itself_to_any_certificate_of_its_cluster() {
     };
     let blank = describe();
     assert!(blank.blank && blank.kind == ServerKind::LogUnit);
-    assert_eq!((blank.state.as_str(), blank.reads), ("blank", 0));
+    assert_eq!((blank.state, blank.reads), (ServerState::Blank, 0));
     assert_eq!(blank.incarnation, node.server.describe().incarnation);
 
     let start = Position::FIRST;
-    node.ask(0, UnitRequest::Announce { start }).await.unwrap();
+    node.ask(
+        0,
+        UnitRequest::Announce {
+            start,
+            writes: WriteMode::Chain,
+        },
+    )
+    .await
+    .unwrap();
     node.write(0, 4).await.unwrap().0.unwrap();
     node.read(0, 1).await;
     let serving = describe();
     assert_eq!(
-        (serving.state.as_str(), serving.reads, serving.end),
-        ("serving", 1, Position(5))
+        (serving.state, serving.reads, serving.end),
+        (ServerState::Serving, 1, Position(5))
     );
     assert!(!serving.blank);
 }

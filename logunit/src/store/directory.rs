@@ -4,7 +4,7 @@ use std::io;
 
 use milonga_host::disk::replace_file;
 use milonga_host::{Disk, Random};
-use milonga_wire::{ClusterId, Identity, ServerName};
+use milonga_wire::{ClusterId, Identity, ServerName, UnreadableFormat};
 
 use super::format::{FORMAT_VERSION, Owner, PAGE, array, u32_at};
 use super::scan::read;
@@ -19,8 +19,6 @@ pub(super) const STREAMS_NEW: &str = "streams.new";
 pub(super) const PROGRESS: &str = "progress";
 /// The same, incomplete.
 pub(super) const PROGRESS_NEW: &str = "progress.new";
-/// Left by crashes of version 0.1, which read files through memory maps.
-pub(super) const MAPPING: &str = "mapping";
 /// Exists while a reset empties the directory. Found at the start, the reset is finished first.
 pub(super) const RESET: &str = "reset";
 /// Made by some file systems.
@@ -74,16 +72,9 @@ pub enum OpenError {
         /// The server that was asked for.
         expected: ServerName,
     },
-    /// Written by a newer version.
-    #[error(
-        "the directory has format version {found}, this program knows up to {known}; use the newer program"
-    )]
-    NewerVersion {
-        /// The version found.
-        found: u32,
-        /// The newest version known.
-        known: u32,
-    },
+    /// It was written in another format.
+    #[error(transparent)]
+    Format(UnreadableFormat),
     /// The identity file cannot be read.
     #[error(
         "the identity file is damaged; restore it from a copy, or format an empty directory and replace this unit"
@@ -110,6 +101,13 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    pub(super) fn other_format(found: u32) -> Self {
+        Self::Format(UnreadableFormat {
+            found,
+            known: FORMAT_VERSION,
+        })
+    }
+
     pub(super) fn io(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |error| Self::Io { what, error }
     }
@@ -122,7 +120,6 @@ pub(super) fn is_known(name: &str) -> bool {
         IDENTITY_NEW,
         STREAMS,
         STREAMS_NEW,
-        MAPPING,
         PROGRESS,
         PROGRESS_NEW,
         RESET,
@@ -187,17 +184,14 @@ impl DirectoryOwner {
         if page.len() != PAGE as usize || page[0..16] != MAGIC {
             return Err(OpenError::DamagedIdentity);
         }
-        // The checksum has the same place in every version, so damage is not taken for a newer
+        // The checksum has the same place in every version, so damage is not taken for another
         // version.
         if u32_at(page, SUM_AT) != crc32fast::hash(&page[..SUM_AT]) {
             return Err(OpenError::DamagedIdentity);
         }
         let version = u32_at(page, 16);
-        if version > FORMAT_VERSION {
-            return Err(OpenError::NewerVersion {
-                found: version,
-                known: FORMAT_VERSION,
-            });
+        if version != FORMAT_VERSION {
+            return Err(OpenError::other_format(version));
         }
         let name = page[65..65 + usize::from(page[64])].to_vec();
         Ok(Self {
@@ -298,7 +292,7 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
         disk.sync_names()?;
     }
     let ours = |name: &&String| {
-        let kept = [STREAMS, STREAMS_NEW, MAPPING, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
+        let kept = [STREAMS, STREAMS_NEW, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
         kept || FileName::parse(name).is_some()
     };
     for name in names.iter().filter(ours) {

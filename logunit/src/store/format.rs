@@ -24,14 +24,14 @@ use milonga_wire::{
 };
 
 /// Version of all files in a directory.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
 
 /// Size of a file's header. Writes are rounded up to multiples of it.
 pub(super) const PAGE: u64 = 4_096;
 /// Alignment of batches and records.
 pub(super) const ALIGN: u64 = 8;
 pub(super) const BATCH_HEAD: usize = 80;
-pub(super) const RECORD_HEAD: usize = 64;
+pub(super) const RECORD_HEAD: usize = 72;
 
 const FILE_MAGIC: [u8; 8] = *b"mlngdata";
 const BATCH_TAG: u32 = 0x4241_5443;
@@ -167,7 +167,7 @@ impl FileHead {
         sum_at: usize,
         owner: Owner,
     ) -> Result<Self, BadFile> {
-        // The checksum has the same place in every version, so damage is not taken for a newer
+        // The checksum has the same place in every version, so damage is not taken for another
         // version.
         if bytes.len() < sum_at + 4
             || bytes[0..8] != magic
@@ -176,7 +176,7 @@ impl FileHead {
             return Err(BadFile::Damaged);
         }
         let version = u32_at(bytes, 8);
-        if version > FORMAT_VERSION {
+        if version != FORMAT_VERSION {
             return Err(BadFile::Version(version));
         }
         let found = Owner {
@@ -328,7 +328,7 @@ impl BatchHead {
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) enum RecordKind {
     /// A user's record, with its time.
-    Data(Stamp, Option<u64>),
+    Data(Stamp, u64),
     /// Junk from the record's position up to this one, exclusive.
     Junk(Position),
     /// The data files that exist, with their ends: part of the first batch of a file.
@@ -339,7 +339,13 @@ const KIND_DATA: u8 = 1;
 const KIND_JUNK: u8 = 2;
 const KIND_FILES: u8 = 3;
 
-/// Head of a record, without its streams.
+/// Head of a record, without its streams. The offsets of its fields:
+///
+/// ```text
+///  0 tag        16 term                       48 record number     60 bytes of streams
+///  4 checksum   24 session, or end of junk    52 bytes of payload  62 kind
+///  8 position   40 request                    56 payload checksum  64 time
+/// ```
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) struct RecordHead {
     pub(super) kind: RecordKind,
@@ -391,13 +397,12 @@ impl RecordHead {
         }
         let kind = match bytes[62] {
             KIND_DATA => {
-                let stored = Stamp {
+                let stamp = Stamp {
                     session: Session(array(bytes, 24)),
                     request: u64_at(bytes, 40),
                     record: u32_at(bytes, 48),
                 };
-                let (stamp, time_ms) = stored.split_time();
-                RecordKind::Data(stamp, time_ms)
+                RecordKind::Data(stamp, u64_at(bytes, 64))
             }
             KIND_JUNK => RecordKind::Junk(Position(u64_at(bytes, 24))),
             KIND_FILES => RecordKind::Files,
@@ -579,10 +584,11 @@ impl BatchBuffer {
             "admission bounds streams"
         );
         let at = self.start();
-        let stamp = head.stamp.with_time(head.time_ms);
+        let stamp = head.stamp;
         self.buffer[at + 24..at + 40].copy_from_slice(&stamp.session.0);
         self.buffer[at + 40..at + 48].copy_from_slice(&stamp.request.to_le_bytes());
         self.buffer[at + 48..at + 52].copy_from_slice(&stamp.record.to_le_bytes());
+        self.buffer[at + 64..at + 72].copy_from_slice(&head.time_ms.to_le_bytes());
         encode_links(&head.streams, &mut self.buffer);
         let crc = payload_crc(payload);
         self.seal(

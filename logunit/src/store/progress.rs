@@ -12,7 +12,7 @@ use milonga_host::disk::replace_file;
 use milonga_wire::Position;
 
 use super::directory::{OpenError, PROGRESS, PROGRESS_NEW};
-use super::format::{BadFile, FORMAT_VERSION, FileHead, Owner, PAGE, head_page};
+use super::format::{BadFile, FileHead, Owner, PAGE, head_page};
 use super::recovery::RecoveredDirectory;
 use super::scan::read;
 
@@ -64,8 +64,7 @@ pub(super) fn load(
     let FileHead { word, numbers, .. } = match head {
         Ok(head) => head,
         Err(BadFile::Version(found)) => {
-            let known = FORMAT_VERSION;
-            return Err(OpenError::NewerVersion { found, known });
+            return Err(OpenError::other_format(found));
         }
         Err(_) => {
             tracing::warn!("the store's progress is unknown: the file `{PROGRESS}` is damaged");

@@ -30,8 +30,7 @@ use super::directory::{FileName, OpenError};
 use super::file::{DataFile, FooterState};
 use super::footer::FileSummary;
 use super::format::{
-    ALIGN, BadFile, FORMAT_VERSION, FileKey, Owner, PAGE, RecordKind, StoreState, created_size,
-    read_file_header,
+    ALIGN, BadFile, FileKey, Owner, PAGE, RecordKind, StoreState, created_size, read_file_header,
 };
 use super::index::{FileIndex, Index};
 use super::progress::file_bit;
@@ -176,10 +175,7 @@ fn open_file(disk: &dyn Disk, owner: Owner, number: u64) -> Result<Option<ValidF
     let key = match header {
         Ok(key) => key,
         Err(BadFile::Version(found)) => {
-            return Err(OpenError::NewerVersion {
-                found,
-                known: FORMAT_VERSION,
-            });
+            return Err(OpenError::other_format(found));
         }
         Err(why) => {
             tracing::warn!(file = number, %why, "an invalid data file is ignored");

@@ -23,7 +23,7 @@ use milonga_host::{Disk, File};
 use milonga_wire::Position;
 
 use super::directory::{OpenError, STREAMS, STREAMS_NEW};
-use super::format::{BadFile, FORMAT_VERSION, FileHead, Owner, PAGE, u32_at};
+use super::format::{BadFile, FileHead, Owner, PAGE, u32_at};
 use super::index::Index;
 use super::scan::read;
 use super::streams::Tails;
@@ -103,10 +103,7 @@ pub(super) fn load(
         return Ok(Err(BadFile::Content));
     };
     match decode(&bytes, owner, tails) {
-        Err(BadFile::Version(found)) => Err(OpenError::NewerVersion {
-            found,
-            known: FORMAT_VERSION,
-        }),
+        Err(BadFile::Version(found)) => Err(OpenError::other_format(found)),
         decoded => Ok(decoded),
     }
 }

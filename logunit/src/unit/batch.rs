@@ -128,10 +128,10 @@ impl<'a> CommandBatch<'a> {
         self.changes.iter().filter(entry).count()
     }
 
-    /// The latest time of the stored records, in milliseconds since 1970; 0 if none has one.
+    /// The latest time of the stored records, in milliseconds since 1970; 0 without records.
     pub fn latest_ms(&self) -> u64 {
         let time = |change: &StorageChange| match change {
-            StorageChange::Entry { head, .. } => head.time_ms,
+            StorageChange::Entry { head, .. } => Some(head.time_ms),
             _ => None,
         };
         self.changes.iter().filter_map(time).max().unwrap_or(0)

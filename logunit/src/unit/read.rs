@@ -67,7 +67,6 @@ impl Unit {
             | UnitRequest::Fill(_)
             | UnitRequest::Seal
             | UnitRequest::Announce { .. }
-            | UnitRequest::AnnounceParallel { .. }
             | UnitRequest::Fence { .. }
             | UnitRequest::Trim { .. }
             | UnitRequest::Probe

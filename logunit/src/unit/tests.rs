@@ -6,9 +6,9 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{
     Backpointers, BatchSlice, ConfirmedEnd, EntryHead, FillOutcome, FillRequest, Identity,
-    Incarnation, Payload, Position, PositionHolder, ReadAnswer, Refusal, Session, Span, Stamp,
-    StreamId, StreamLink, Stripes, Term, UnitProgress, UnitReply, UnitRequest, WriteKind,
-    WriteOutcome,
+    Incarnation, Payload, Position, PositionHolder, ReadAnswer, Refusal, ServerState, Session,
+    Span, Stamp, StreamId, StreamLink, Stripes, Term, UnitProgress, UnitReply, UnitRequest,
+    WriteKind, WriteMode, WriteOutcome,
 };
 use proptest::prelude::*;
 
@@ -139,6 +139,7 @@ fn plain(term: u64, command: UnitRequest) -> PreparedCommand {
 fn announce(start: u64) -> UnitRequest {
     UnitRequest::Announce {
         start: Position(start),
+        writes: WriteMode::Chain,
     }
 }
 
@@ -168,7 +169,7 @@ fn slice_by(writer: u8, term: u64, first: u64, count: u32) -> BatchSlice {
         first: Position(first),
         term: Term(term),
         stamp: stamp(writer, first),
-        time_ms: None,
+        time_ms: 0,
         run: Position(first),
         streams: vec![],
         lengths: (1..=count).collect(),
@@ -239,7 +240,7 @@ fn data(term: u64, position: u64, len: u32) -> ReadAnswer {
         position: Position(position),
         term: Term(term),
         stamp: stamp(1, position),
-        time_ms: None,
+        time_ms: 0,
         streams: vec![],
         len,
     })
@@ -385,10 +386,10 @@ fn a_sealed_unit_takes_nothing_until_the_new_term_is_announced() {
 
     assert_eq!(rig.put(1, 0), refused);
     assert_eq!(rig.one(1, fill(1, Decide, 1, vec![span(0, 1)], 9)), refused);
-    assert_eq!(rig.unit.condition(FreeSpace::Plenty), "sealed");
+    assert_eq!(rig.unit.condition(FreeSpace::Plenty), ServerState::Sealed);
     rig.one(1, announce(0)).unwrap();
     assert_eq!(rig.put(1, 0), written(&[STORED]));
-    assert_eq!(rig.unit.condition(FreeSpace::Plenty), "serving");
+    assert_eq!(rig.unit.condition(FreeSpace::Plenty), ServerState::Serving);
 }
 
 /// U6.
@@ -396,7 +397,7 @@ fn a_sealed_unit_takes_nothing_until_the_new_term_is_announced() {
 fn an_announcement_can_be_repeated_but_not_changed_within_its_term() {
     let mut rig = Rig::blank();
     assert!(rig.store.durable().blank);
-    assert_eq!(rig.unit.condition(FreeSpace::Plenty), "blank");
+    assert_eq!(rig.unit.condition(FreeSpace::Plenty), ServerState::Blank);
     assert_eq!(rig.one(0, announce(0)), Ok(UnitReply::Announced));
     assert!(!rig.store.durable().blank);
 
@@ -524,7 +525,7 @@ fn a_failed_commit_refuses_the_whole_batch_and_every_command_after_it() {
         Err(Refusal::DiskFailed { why }),
         "who cannot write cannot forget either"
     );
-    assert_eq!(rig.unit.condition(FreeSpace::Plenty), "failed");
+    assert_eq!(rig.unit.condition(FreeSpace::Plenty), ServerState::Failed);
     assert_eq!(
         rig.read(0, 0, 2),
         Ok(vec![data(0, 0, 1), ReadAnswer::Unknown(span(1, 2))]),
@@ -542,6 +543,7 @@ fn a_restarted_unit_is_announced_to_only_after_a_seal() {
     rig.put(0, 0).unwrap();
     let announce = |start| UnitRequest::Announce {
         start: Position(start),
+        writes: WriteMode::Chain,
     };
     assert_eq!(rig.one(0, announce(0)), Ok(UnitReply::Announced), "again");
     rig.restart();
@@ -562,7 +564,10 @@ fn a_restarted_unit_says_unknown_of_what_it_lacks_below_its_membership() {
     rig.put(0, 3).unwrap();
     rig.store.lose(span(3, 4));
     rig.restart();
-    assert_eq!(rig.unit.condition(FreeSpace::Plenty), "restarted");
+    assert_eq!(
+        rig.unit.condition(FreeSpace::Plenty),
+        ServerState::Restarted
+    );
     assert_eq!(
         rig.read(0, 0, 9),
         Ok(vec![data(0, 0, 1), ReadAnswer::Unknown(span(1, 9))]),
@@ -912,7 +917,7 @@ fn a_full_disk_refuses_what_decides_first_and_never_reads_trims_and_seals() {
         rig.one(0, fill(0, Decide, 0, vec![span(3, 4)], 9)),
         filled(&[])
     );
-    assert_eq!(rig.unit.condition(FreeSpace::Reserve), "full");
+    assert_eq!(rig.unit.condition(FreeSpace::Reserve), ServerState::Full);
 
     rig.store.set_room(FreeSpace::Little);
     assert_eq!(rig.write(0, Follow, slice(0, 4, 1)), Err(Refusal::DiskFull));
@@ -1414,7 +1419,13 @@ fn command(step: &Step, current: Term) -> Option<PreparedCommand> {
         Step::Announce(by, start, false) => ask(*by, announce(*start)),
         Step::Announce(by, start, true) => {
             let start = Position(*start);
-            ask(*by, UnitRequest::AnnounceParallel { start })
+            ask(
+                *by,
+                UnitRequest::Announce {
+                    start,
+                    writes: WriteMode::Parallel,
+                },
+            )
         }
         Step::Trim(by, to, watermark) => ask(*by, trim(*to, *watermark)),
         Step::Probe => ask(0, UnitRequest::Probe),

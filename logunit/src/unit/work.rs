@@ -10,7 +10,6 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::Fill(_)
         | UnitRequest::Seal
         | UnitRequest::Announce { .. }
-        | UnitRequest::AnnounceParallel { .. }
         | UnitRequest::Fence { .. }
         | UnitRequest::Trim { .. }
         | UnitRequest::Probe => true,
@@ -29,10 +28,7 @@ pub fn is_command(request: &UnitRequest) -> bool {
 
 /// True if `command` announces a term.
 pub fn is_announcement(command: &UnitRequest) -> bool {
-    matches!(
-        command,
-        UnitRequest::Announce { .. } | UnitRequest::AnnounceParallel { .. }
-    )
+    matches!(command, UnitRequest::Announce { .. })
 }
 
 /// True if `command` stores entries or junk, and so needs space.

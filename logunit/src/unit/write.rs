@@ -5,7 +5,7 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{
     BatchSlice, ConfirmedEnd, FillOutcome, FillRequest, Payload, Position, PositionHolder, Refusal,
-    Span, Stamp, Term, UnitReply, WriteKind, WriteOutcome,
+    Span, Stamp, Term, UnitReply, WriteKind, WriteMode, WriteOutcome,
 };
 use smallvec::SmallVec;
 
@@ -188,7 +188,7 @@ impl Unit {
     ) -> Result<UnitReply, Refusal> {
         let start = batch.state.announced_in(term)?;
         check_fill(fill, term)?;
-        if batch.state.parallel && fill.kind.is_deciding() {
+        if batch.state.writes == WriteMode::Parallel && fill.kind.is_deciding() {
             let why = "no unit decides junk alone in a term of parallel writes";
             return Err(Refusal::malformed(why));
         }
@@ -298,7 +298,7 @@ impl Unit {
     ) -> Result<Span, Refusal> {
         let state = &batch.state;
         let start = state.announced.map_or(Position::FIRST, |(_, start)| start);
-        if !state.parallel || kind == WriteKind::Copy {
+        if state.writes == WriteMode::Chain || kind == WriteKind::Copy {
             return Ok(run);
         }
         if run.start < start {

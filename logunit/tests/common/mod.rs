@@ -46,11 +46,11 @@ pub(crate) fn head(position: u64, mark: u8, len: usize) -> EntryHead {
         position: Position(position),
         term: Term(u64::from(mark)),
         stamp: Stamp {
-            session: Session::new([mark; 16]),
+            session: Session([mark; 16]),
             request: position,
             record: 3,
         },
-        time_ms: None,
+        time_ms: 0,
         streams: vec![],
         len: len as u32 + 8,
     }

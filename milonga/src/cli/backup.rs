@@ -2,26 +2,36 @@
 
 use std::path::PathBuf;
 
+use milonga_admin::Observer;
+use milonga_admin::backup::{self, BackupOptions};
+use milonga_admin::restore::PendingRestore;
+use milonga_admin::stopped_cluster::StoppedCluster;
+
 use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
-use crate::backup::{self, BackupOptions};
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
-use crate::output::{progress, show_on};
-use crate::restore::PendingRestore;
-use crate::stopped_cluster::StoppedCluster;
+use crate::output::{notice, progress, show_on};
+use crate::serve::front_ends::restore::restore_with_topics;
+use crate::serve::local_path::local_path;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArguments {
     /// Backup directory: empty, or with an earlier backup to continue.
     #[arg(value_parser = local_path())]
     dir: PathBuf,
-    #[command(flatten)]
-    options: BackupOptions,
-    /// Reads the directories of stopped servers, for a cluster that has lost its layout quorum.
-    /// Name at least one log unit of each chain, and all surviving layout servers. Older
-    /// directories cannot be detected: check the times that are printed.
-    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with = "BackupOptions", value_parser = local_path())]
+    /// Deletes the records that the log has trimmed from the backup, too. Without this, a regular
+    /// backup keeps growing, and is refused once the log is trimmed beyond its end. After
+    /// a deletion, `restore --to` cannot go back before this backup.
+    #[arg(long)]
+    drop_trimmed: bool,
+    /// Reads all records of the earlier backup, and copies damaged ones again. Without this, only
+    /// its newest file is read.
+    #[arg(long)]
+    verify: bool,
+    /// Reads the directories of stopped servers, for a cluster that has lost most of its layout
+    /// servers. Name at least one log unit of each chain, and all surviving layout servers. An
+    /// outdated copy of a directory is not detected, so check the times that are printed.
+    #[arg(long, num_args = 1.., value_name = "DIR", conflicts_with_all = ["drop_trimmed", "verify"], value_parser = local_path())]
     dirs: Vec<PathBuf>,
     /// Treats positions that are missing from all `--dirs` as lost. Appends
     /// in flight during a failover can leave a few.
@@ -37,8 +47,8 @@ pub(super) struct RestoreArguments {
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION")]
     to: Option<u64>,
-    /// Removes the limits of the restored retention, and `retention.ms` of Kafka's topics, which
-    /// would delete old records at once.
+    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
+    /// Otherwise records that have become too old since the backup are deleted at once.
     #[arg(long)]
     keep_all: bool,
     #[command(flatten)]
@@ -50,10 +60,22 @@ impl BackupArguments {
         let bar = progress(Some(0), "positions");
         let summary = if self.dirs.is_empty() {
             let log = context.cluster.connect()?;
-            backup::take(&log, &self.dir, self.options, &show_on(&bar)).await?
+            let options = BackupOptions {
+                drop_trimmed: self.drop_trimmed,
+                verify: self.verify,
+            };
+            let observer = Observer {
+                progress: &show_on(&bar),
+                notice: &notice,
+            };
+            backup::take(&log, &self.dir, options, &observer).await?
         } else {
             let stopped = StoppedCluster::open(&self.dirs)?;
-            backup::offline::take(stopped, &self.dir, self.force_lose_data, &show_on(&bar))?
+            let observer = Observer {
+                progress: &show_on(&bar),
+                notice: &notice,
+            };
+            backup::offline::take(stopped, &self.dir, self.force_lose_data, &observer)?
         };
         bar.finish_and_clear();
         context.output.one(&summary, || {
@@ -73,7 +95,7 @@ impl RestoreArguments {
         let log = context.cluster.connect()?;
         let bar = progress(Some(0), "positions");
         let genesis = self.servers.into();
-        let restored = restore.run(&log, &genesis, &show_on(&bar)).await?;
+        let restored = restore_with_topics(&mut restore, &log, &genesis, &show_on(&bar)).await?;
         bar.finish_and_clear();
         // A success would suggest that the log is back at the state of the backup.
         let restored = restored.ok_or_else(|| Failure::conflict(

@@ -12,6 +12,9 @@ use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
 use crate::output::printed;
 
+/// Default validity of an authority.
+const AUTHORITY_DAYS: u32 = 3_650;
+
 #[derive(Debug, Subcommand)]
 pub(super) enum CertsCommand {
     /// Creates the certificate authority of a new cluster.
@@ -22,7 +25,7 @@ pub(super) enum CertsCommand {
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
         /// Validity in days.
-        #[arg(long, default_value_t = 3_650)]
+        #[arg(long, default_value_t = AUTHORITY_DAYS)]
         days: u32,
         /// Replaces an existing authority, which makes a new cluster. The old files are kept as
         /// `ca.pem.old-N` and `ca.key.old-N`.
@@ -44,7 +47,7 @@ pub(super) enum CertsCommand {
         /// Name of the server or client.
         #[arg(long)]
         name: ServerName,
-        /// Host name or address, for programs that verify them.
+        /// Host name or IP address that clients of etcd, Kafka or HTTP connect to; may be repeated.
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
         /// Limits a writer to this stream; may be repeated. Each map has a stream: `milonga object
@@ -59,22 +62,20 @@ pub(super) enum CertsCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Replaces the certificate authority without downtime, in three steps. After each step, copy
-    /// the files to all servers and clients. They are reloaded within a minute. Servers, and the
-    /// TLS listeners of front ends, also reload them on SIGHUP.
+    /// Replaces the certificate authority without downtime, in three steps.
+    ///
+    /// After each step, copy the files to all servers and clients, which reload them within a
+    /// minute. Servers, and the TLS listeners of front ends, also reload them on SIGHUP.
     #[command(after_help = "Example:
   milonga certs rotate begin      # then copy ca.pem to all servers and clients
   milonga certs rotate reissue    # then copy ca.pem, and to each its certificate and key
   milonga certs rotate finish     # then copy ca.pem once more")]
     Rotate {
-        /// Step of the rotation.
+        #[command(subcommand)]
         step: RotationStep,
         /// Directory of the authority and its certificates.
-        #[arg(long, default_value = "certs")]
+        #[arg(long, global = true, default_value = "certs")]
         dir: PathBuf,
-        /// Validity of the new authority in days.
-        #[arg(long, default_value_t = 3_650)]
-        days: u32,
     },
     /// Shows the content of a certificate.
     #[command(after_help = "Example:
@@ -86,13 +87,23 @@ pub(super) enum CertsCommand {
 }
 
 /// The steps of a rotation.
-#[derive(Copy, Clone, Debug, clap::ValueEnum)]
+#[derive(Copy, Clone, Debug, Subcommand)]
 pub(super) enum RotationStep {
-    /// Creates the new authority; both are trusted.
-    Begin,
-    /// Reissues all certificates.
+    /// Step 1: creates the new authority. The old one stays trusted.
+    #[command(after_help = "Example:
+  milonga certs rotate begin      # then copy ca.pem to all servers and clients")]
+    Begin {
+        /// Validity of the new authority in days.
+        #[arg(long, default_value_t = AUTHORITY_DAYS)]
+        days: u32,
+    },
+    /// Step 2: reissues all certificates in the directory from the new authority.
+    #[command(after_help = "Example:
+  milonga certs rotate reissue    # then copy ca.pem, and to each its certificate and key")]
     Reissue,
-    /// Stops trusting the old authority.
+    /// Step 3: stops trusting the old authority.
+    #[command(after_help = "Example:
+  milonga certs rotate finish     # then copy ca.pem once more")]
     Finish,
 }
 
@@ -143,7 +154,7 @@ impl CertsCommand {
                     )
                 })
             }
-            Self::Rotate { step, dir, days } => rotate(context, step, &dir, days),
+            Self::Rotate { step, dir } => rotate(context, step, &dir),
             Self::Show { file } => {
                 let details = milonga_certs::show(&file).map_err(|error| match error {
                     error @ (CertificateError::NotPem { .. }
@@ -160,9 +171,13 @@ impl CertsCommand {
     }
 }
 
-fn rotate(context: &CommandContext, step: RotationStep, dir: &Path, days: u32) -> Outcome {
+fn rotate(context: &CommandContext, step: RotationStep, dir: &Path) -> Outcome {
+    let days = match step {
+        RotationStep::Begin { days } => days,
+        RotationStep::Reissue | RotationStep::Finish => AUTHORITY_DAYS,
+    };
     let (step, next) = match step {
-        RotationStep::Begin => (
+        RotationStep::Begin { .. } => (
             RotationPhase::Begin,
             "Copy it to every server and client. When all of them have read it (a minute later), run `milonga certs rotate reissue`.",
         ),

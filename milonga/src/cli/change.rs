@@ -3,16 +3,17 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
+use clap::Subcommand;
 use indicatif::BinaryBytes;
+use milonga_admin::status::{crowded_chains, segments};
 use milonga_client::Log;
 use milonga_client::control::{self, ChangePreview, ChangeRequest};
-use milonga_wire::{Layout, Position, ServerEntry, Span};
+use milonga_wire::{Layout, Position, ServerEntry, Span, WriteMode};
 
 use super::context::CommandContext;
+use super::printed_layout::printed_layout;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed, progress, table};
-use crate::status::{crowded_chains, segments};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DEFAULT_REASON: &str = "requested on the command line";
@@ -27,55 +28,18 @@ pub(super) enum ChangeCommand {
 
 The target number of replicas stays the same: see `milonga cluster set replicas=N`.")]
     Add {
-        part: ClusterPart,
-        /// Address, or the name of a spare. For a chain all its units, head first: `A,B,C`.
-        /// Several spares can be added in the same way.
-        #[arg(value_name = "ADDRESS", required = true, value_delimiter = ',')]
-        servers: Vec<String>,
-        /// Number of the chain that a unit joins, from 0, in the order of `cluster status`.
-        #[arg(long, value_name = "N")]
-        chain: Option<usize>,
+        #[command(subcommand)]
+        part: AddedPart,
         #[command(flatten)]
         options: ChangeOptions,
     },
     /// Removes a log unit, a chain, a spare or a standby sequencer.
-    ///
-    /// A unit is removed once a spare has copied its data, so no position is under-replicated. This
-    /// takes several terms. After an interruption, repeat the command to continue.
     #[command(after_help = "Example:
   milonga cluster remove unit unit-2 --plan
-  milonga cluster remove unit unit-2
-  milonga cluster remove unit unit-2 --now --wait    # unit-2 is down
-  milonga cluster remove chain 1
-
-A unit is not removed if it may hold the only copy of some entries. Records of a removed chain stay
-on its units, which become spares once those are trimmed; new ones go to the other chains.")]
+  milonga cluster remove chain 1")]
     Remove {
-        part: ClusterPart,
-        /// Name or address; for a chain its number, from 0, in the order of `cluster status`.
-        #[arg(value_name = "NAME", required = true, value_delimiter = ',')]
-        names: Vec<String>,
-        /// Removes a unit at once: a spare replaces it and copies its data afterwards.
-        #[arg(long)]
-        now: bool,
-        /// Does not replace the unit with a spare.
-        #[arg(
-            long,
-            hide = true,
-            requires = "now",
-            conflicts_with_all = ["force_lose_data", "instead", "end"]
-        )]
-        no_spare: bool,
-        #[command(flatten)]
-        loss: LossOptions,
-        /// Addresses of new units, which form a chain in place of lost ones.
-        #[arg(
-            long,
-            value_name = "ADDRS",
-            value_delimiter = ',',
-            requires = "force_lose_data"
-        )]
-        instead: Vec<String>,
+        #[command(subcommand)]
+        part: RemovedPart,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -94,7 +58,18 @@ on its units, which become spares once those are trimmed; new ones go to the oth
         options: ChangeOptions,
     },
     /// Changes a setting, the sequencer or the layout servers.
-    #[command(after_help = "Example:
+    #[command(after_help = "Settings:
+  writes=chain|parallel         Clients write head to tail, or to all units of a chain at once
+  replicas=N                    Log units that each chain should have
+  min-replicas=N                Copies that a record needs before it is acknowledged
+  stripe-width=N                Consecutive positions that go to one chain
+  spread=region=N,zone=M        Regions, and zones in each, that every chain must cover
+  trust-restarted=always|never  `always` does what `heal --trust-restarted` does, after every outage
+  sequencer=STANDBY             Standby that becomes the sequencer
+  layout-servers=A,B,C          All layout servers, those that stay and new ones, by name or address
+
+Example:
+  milonga cluster set writes=chain
   milonga cluster set replicas=3 --wait
   milonga cluster set sequencer=sequencer-2          # a standby
   milonga cluster set layout-servers=layout-1,layout-2,10.0.0.9:7001    # replaces layout-3
@@ -103,14 +78,9 @@ The new layout servers take over once a majority of them has the history. Then u
 the cluster files of clients and the configuration of servers. Removed layout servers refer clients \
 to their successors while they run.")]
     Set {
-        /// `replicas=N`, `min-replicas=N`, `stripe-width=N`, `writes=parallel|chain`,
-        /// `trust-restarted=always|never`, `spread=region=N,zone=M`, `sequencer=STANDBY`, or
-        /// `layout-servers=A,B,C` with all names or addresses.
+        /// One of the settings below.
         #[arg(value_name = "KEY=VALUE")]
         setting: String,
-        /// Value of a key without `=`.
-        #[arg(hide = true)]
-        values: Vec<String>,
         #[command(flatten)]
         options: ChangeOptions,
     },
@@ -119,29 +89,30 @@ to their successors while they run.")]
   milonga cluster heal --wait")]
     Heal {
         /// After all units of a chain were down, goes on with two of them instead of waiting for
-        /// all. Loses acknowledged records if their machines came back with older data (admin).
+        /// all. Loses acknowledged records if their machines came back with older data.
+        /// Needs an admin certificate.
         #[arg(long)]
         trust_restarted: bool,
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Starts a new term with the current incarnations of all servers and a fresh sequencer.
+    /// Begins a new term with the same servers, and rebuilds the sequencer's state.
+    ///
+    /// This brings restarted servers back into service. Caretakers do it by themselves.
     #[command(after_help = "Example:
   milonga cluster rebuild-sequencer")]
     RebuildSequencer {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Declares positions lost: those that no reachable unit holds become junk, and readers stop
-    /// waiting (admin).
-    #[command(
-        hide = true,
-        after_help = "Example:
+    /// Gives up records that no log unit holds any more, so that readers stop waiting for them.
+    ///
+    /// Their positions read as junk afterwards. Needs an admin certificate.
+    #[command(after_help = "Example:
   milonga cluster declare-lost 1000..1010 --plan
   milonga cluster declare-lost 1000..1010 --yes-lose-data
 
-Entries that some unit still holds are recovered and stay readable."
-    )]
+Entries that some unit still holds are recovered and stay readable.")]
     DeclareLost {
         /// Range of positions; TO is excluded.
         #[arg(value_name = "FROM..TO", value_parser = parse_span)]
@@ -149,8 +120,8 @@ Entries that some unit still holds are recovered and stay readable."
         /// Confirms the data loss.
         #[arg(long, required_unless_present = "plan")]
         yes_lose_data: bool,
-        /// First position for new records, above everything ever appended. Required if no sequencer
-        /// remembers the end.
+        /// Position at which the log continues; choose one above every record ever appended.
+        /// Required if no running sequencer remembers the end of the log.
         #[arg(long, value_name = "P")]
         end: Option<u64>,
         #[command(flatten)]
@@ -158,54 +129,148 @@ Entries that some unit still holds are recovered and stay readable."
     },
 }
 
-/// Parts of a cluster that can be added and removed.
-#[derive(Copy, Clone, Debug, ValueEnum)]
-pub(super) enum ClusterPart {
-    /// Log unit of a chain.
-    Unit,
-    /// Chain of log units, for more throughput.
-    Chain,
-    /// Spare log unit, which replaces the next one that fails.
-    Spare,
-    /// Standby sequencer, which takes over when the sequencer fails.
-    Standby,
+#[derive(Debug, Subcommand)]
+pub(super) enum AddedPart {
+    /// Adds a log unit at the tail of a chain.
+    #[command(after_help = "Example:
+  milonga cluster add unit 10.0.0.9:7021 --chain 0 --wait
+
+The target number of replicas stays the same: see `milonga cluster set replicas=N`.")]
+    Unit {
+        /// Address of a running, empty unit, or the name of a spare.
+        #[arg(value_name = "ADDRESS")]
+        unit: String,
+        /// Number of the chain, from 0, in the order of `cluster status`.
+        #[arg(long, value_name = "N")]
+        chain: usize,
+    },
+    /// Adds a chain, for more throughput. It takes a share of the new records; nothing is copied.
+    #[command(after_help = "Example:
+  milonga cluster add chain 10.0.0.7:7021,10.0.0.8:7021,10.0.0.9:7021")]
+    Chain {
+        /// Addresses of running, empty units, or names of spares, head first.
+        #[arg(value_name = "ADDRESS", required = true, value_delimiter = ',')]
+        units: Vec<String>,
+    },
+    /// Adds spare log units, which take the place of units that fail or are removed.
+    #[command(after_help = "Example:
+  milonga cluster add spare 10.0.0.9:7021")]
+    Spare {
+        /// Addresses of running, empty units.
+        #[arg(value_name = "ADDRESS", required = true, value_delimiter = ',')]
+        units: Vec<String>,
+    },
+    /// Adds a standby sequencer, which takes over when the sequencer fails.
+    #[command(after_help = "Example:
+  milonga cluster add standby 10.0.0.9:7011")]
+    Standby {
+        /// Address of a running sequencer.
+        #[arg(value_name = "ADDRESS")]
+        sequencer: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RemovedPart {
+    /// Removes a log unit from its chain.
+    ///
+    /// A unit is removed once a spare has copied its data, so no position is under-replicated. This
+    /// takes several terms. After an interruption, repeat the command to continue.
+    #[command(after_help = "Example:
+  milonga cluster remove unit unit-2 --plan
+  milonga cluster remove unit unit-2
+  milonga cluster remove unit unit-2 --now --wait    # unit-2 is down
+
+A unit is not removed if it may hold the only copy of some records.")]
+    Unit {
+        /// Name or address of the unit. Several are allowed with `--now --force-lose-data`.
+        #[arg(value_name = "NAME", required = true, value_delimiter = ',')]
+        names: Vec<String>,
+        /// Removes the unit at once: a spare replaces it and copies its data afterwards.
+        #[arg(long)]
+        now: bool,
+        /// Leaves the unit's place empty until the cluster is next healed.
+        #[arg(long, requires = "now", conflicts_with_all = ["force_lose_data", "end"])]
+        no_spare: bool,
+        #[command(flatten)]
+        loss: LossOptions,
+    },
+    /// Removes chains, so that new records go to the others.
+    ///
+    /// The records of a removed chain stay on its units, which become spares once those records are
+    /// trimmed. The remaining chains are numbered again.
+    #[command(after_help = "Example:
+  milonga cluster remove chain 1
+  milonga cluster remove chain 1 --force-lose-data --plan    # all its units are lost")]
+    Chain {
+        /// Numbers of the chains, from 0, in the order of `cluster status`.
+        #[arg(value_name = "N", required = true, value_delimiter = ',')]
+        chains: Vec<usize>,
+        #[command(flatten)]
+        loss: LossOptions,
+        /// Addresses of new units, which form a chain in place of the lost ones.
+        #[arg(
+            long,
+            value_name = "ADDRS",
+            value_delimiter = ',',
+            requires = "force_lose_data"
+        )]
+        instead: Vec<String>,
+    },
+    /// Removes a spare log unit.
+    #[command(after_help = "Example:
+  milonga cluster remove spare unit-7")]
+    Spare {
+        /// Name or address of the spare.
+        name: String,
+    },
+    /// Removes a standby sequencer.
+    #[command(after_help = "Example:
+  milonga cluster remove standby sequencer-2")]
+    Standby {
+        /// Name or address of the standby.
+        name: String,
+    },
 }
 
 /// Options of changes that may lose data.
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Giving up data")]
 pub(super) struct LossOptions {
-    /// Removes units even if they hold the only copy of some entries, which are recorded as lost
-    /// (admin).
+    /// Removes units even if they hold the only copy of some entries, which are recorded as lost.
+    /// Needs an admin certificate.
     #[arg(long)]
     force_lose_data: bool,
-    /// First position for new records, above everything ever appended. Required if no sequencer
-    /// remembers the end.
+    /// Position at which the log continues; choose one above every record ever appended.
+    /// Required if no running sequencer remembers the end of the log.
     #[arg(long, value_name = "P", requires = "force_lose_data")]
     end: Option<u64>,
 }
 
 /// Options of every change.
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "For every change")]
 pub(super) struct ChangeOptions {
     /// Prints the effects of the change without making it.
-    #[arg(long)]
+    #[arg(long, global = true)]
     plan: bool,
     /// Waits until all data is fully replicated, or no unit is left to copy it to.
-    #[arg(long, conflicts_with = "plan")]
+    #[arg(long, global = true, conflicts_with = "plan")]
     wait: bool,
     /// Reason, recorded in the history of layouts.
-    #[arg(long, value_name = "TEXT", default_value = DEFAULT_REASON, hide_default_value = true)]
+    #[arg(long, global = true, value_name = "TEXT", default_value = DEFAULT_REASON)]
     why: String,
 }
 
-/// Parses `KEY=VALUE`, or `KEY,VALUE`.
+/// Parses `KEY=VALUE`.
 fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
-    let (key, value) = text.split_once(['=', ',']).unwrap_or((text, ""));
+    let (key, value) = text.split_once('=').unwrap_or((text, ""));
     Ok(match (key, value) {
         ("replicas", _) => ChangeRequest::Replicas(parse_number(value)?),
         ("min-replicas", _) => ChangeRequest::MinReplicas(parse_number(value)?),
         ("stripe-width", _) => ChangeRequest::StripeWidth(parse_number(value)?),
-        ("writes", "parallel" | "chain") => ChangeRequest::ParallelWrites(value == "parallel"),
+        ("writes", "chain") => ChangeRequest::Writes(WriteMode::Chain),
+        ("writes", "parallel") => ChangeRequest::Writes(WriteMode::Parallel),
         ("trust-restarted", "always" | "never") => ChangeRequest::TrustRestarted(value == "always"),
         ("spread", _) => ChangeRequest::Spread(value.parse().map_err(Failure::usage)?),
         ("sequencer", to) if !to.is_empty() => ChangeRequest::MoveSequencer { to: to.to_owned() },
@@ -215,7 +280,7 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         _ => {
             return Err(Failure::usage(format!(
                 "`{text}` is not a setting; expected `replicas=N`, `min-replicas=N`, \
-                 `stripe-width=N`, `writes=parallel|chain`, `trust-restarted=always|never`, `spread=region=N`, `sequencer=STANDBY` or \
+                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=always|never`, `spread=region=N`, `sequencer=STANDBY` or \
                  `layout-servers=A,B,C`"
             )));
         }
@@ -246,10 +311,9 @@ impl ChangeCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let spare = match &self {
             Self::Remove {
-                part: ClusterPart::Spare,
-                names,
+                part: RemovedPart::Spare { name },
                 ..
-            } => names.first().cloned(),
+            } => Some(name.clone()),
             _ => None,
         };
         let (request, options) = self.into_request()?;
@@ -262,24 +326,8 @@ impl ChangeCommand {
 
     fn into_request(self) -> Outcome<(ChangeRequest, ChangeOptions)> {
         Ok(match self {
-            Self::Add {
-                part,
-                servers,
-                chain,
-                options,
-            } => (add(part, servers, chain)?, options),
-            Self::Remove {
-                part,
-                names,
-                now,
-                no_spare,
-                loss,
-                instead,
-                options,
-            } => {
-                let request = remove(part, names, now, no_spare, loss.force_lose_data, instead)?;
-                (with_end(loss.end, request), options)
-            }
+            Self::Add { part, options } => (part.into_request(), options),
+            Self::Remove { part, options } => (part.into_request()?, options),
             Self::Replace {
                 old,
                 new,
@@ -290,17 +338,7 @@ impl ChangeCommand {
                 let request = ChangeRequest::Replace { old, new, force };
                 (with_end(loss.end, request), options)
             }
-            Self::Set {
-                setting,
-                values,
-                options,
-            } => {
-                if values.iter().any(|value| value.contains('=')) {
-                    return Err(Failure::usage("expected one setting at a time"));
-                }
-                let words = [vec![setting], values].concat();
-                (parse_setting(&words.join(","))?, options)
-            }
+            Self::Set { setting, options } => (parse_setting(&setting)?, options),
             Self::Heal {
                 trust_restarted: true,
                 options,
@@ -314,84 +352,58 @@ impl ChangeCommand {
     }
 }
 
-fn add(part: ClusterPart, servers: Vec<String>, chain: Option<usize>) -> Outcome<ChangeRequest> {
-    let named = (part, servers.as_slice(), chain);
-    Ok(match named {
-        (ClusterPart::Unit, [unit], Some(chain)) => ChangeRequest::AddUnit {
-            chain,
-            unit: unit.clone(),
-        },
-        // The order of `add-unit`.
-        (ClusterPart::Unit, [chain, unit], None) => ChangeRequest::AddUnit {
-            chain: parse_number(chain)?,
-            unit: unit.clone(),
-        },
-        (ClusterPart::Chain, _, None) => ChangeRequest::AddChain { units: servers },
-        (ClusterPart::Spare, _, None) => ChangeRequest::AddSpare {
-            unit: servers.join(","),
-        },
-        (ClusterPart::Standby, [sequencer], None) => ChangeRequest::AddStandby {
-            sequencer: sequencer.clone(),
-        },
-        _ => {
-            return Err(Failure::usage(
-                "expected `unit ADDRESS --chain N`, `chain ADDRESS,…`, `spare ADDRESS` or \
-                 `standby ADDRESS`",
-            ));
+impl AddedPart {
+    fn into_request(self) -> ChangeRequest {
+        match self {
+            Self::Unit { unit, chain } => ChangeRequest::AddUnit { chain, unit },
+            Self::Chain { units } => ChangeRequest::AddChain { units },
+            Self::Spare { units } => ChangeRequest::AddSpare {
+                unit: units.join(","),
+            },
+            Self::Standby { sequencer } => ChangeRequest::AddStandby { sequencer },
         }
-    })
-}
-
-fn remove(
-    part: ClusterPart,
-    names: Vec<String>,
-    now: bool,
-    no_spare: bool,
-    force: bool,
-    instead: Vec<String>,
-) -> Outcome<ChangeRequest> {
-    if !instead.is_empty() && !matches!(part, ClusterPart::Chain) {
-        return Err(Failure::usage(
-            "--instead applies only to `remove chain`; for a unit, try `milonga cluster replace OLD NEW`",
-        ));
     }
-    let [unit] = names.as_slice() else {
-        return match part {
-            ClusterPart::Chain => remove_chains(&names, force, instead),
-            ClusterPart::Unit if now && force => {
-                let unit = names.join(",");
-                Ok(ChangeRequest::Evict { unit, force })
-            }
-            ClusterPart::Unit | ClusterPart::Spare | ClusterPart::Standby => Err(Failure::usage(
-                "expected one name; several are allowed for chains, and for units with --now --force-lose-data",
-            )),
-        };
-    };
-    let unit = unit.clone();
-    Ok(match (part, force) {
-        (ClusterPart::Chain, _) => return remove_chains(&names, force, instead),
-        (ClusterPart::Standby, false) => ChangeRequest::RemoveStandby { sequencer: unit },
-        (ClusterPart::Unit | ClusterPart::Spare, _) if no_spare => {
-            ChangeRequest::RemoveUnit { unit }
-        }
-        (ClusterPart::Unit | ClusterPart::Spare, _) if now => ChangeRequest::Evict { unit, force },
-        (ClusterPart::Unit | ClusterPart::Spare, false) => ChangeRequest::Drain { unit },
-        _ => {
-            return Err(Failure::usage(
-                "--force-lose-data requires a chain, or a unit with --now",
-            ));
-        }
-    })
 }
 
-fn remove_chains(names: &[String], force: bool, instead: Vec<String>) -> Outcome<ChangeRequest> {
-    let chains = names.iter().map(|name| parse_number(name));
-    let chains = chains.collect::<Outcome<Vec<usize>>>()?;
-    Ok(if force {
-        ChangeRequest::LoseChains { chains, instead }
-    } else {
-        ChangeRequest::RemoveChains { chains }
-    })
+impl RemovedPart {
+    fn into_request(self) -> Outcome<ChangeRequest> {
+        Ok(match self {
+            Self::Unit {
+                names,
+                now,
+                no_spare,
+                loss,
+            } => {
+                let force = loss.force_lose_data;
+                if force && !now {
+                    return Err(Failure::usage("--force-lose-data requires --now"));
+                }
+                if names.len() > 1 && !force {
+                    return Err(Failure::usage(
+                        "expected one name; several are allowed with --now --force-lose-data",
+                    ));
+                }
+                let unit = names.join(",");
+                if no_spare {
+                    ChangeRequest::RemoveUnit { unit }
+                } else if now {
+                    with_end(loss.end, ChangeRequest::Evict { unit, force })
+                } else {
+                    ChangeRequest::Drain { unit }
+                }
+            }
+            Self::Chain {
+                chains,
+                loss,
+                instead,
+            } if loss.force_lose_data => {
+                with_end(loss.end, ChangeRequest::LoseChains { chains, instead })
+            }
+            Self::Chain { chains, .. } => ChangeRequest::RemoveChains { chains },
+            Self::Spare { name } => ChangeRequest::Drain { unit: name },
+            Self::Standby { name } => ChangeRequest::RemoveStandby { sequencer: name },
+        })
+    }
 }
 
 /// Refuses to remove a unit that serves in a chain as if it were a spare.
@@ -472,7 +484,7 @@ impl ChangeOptions {
         }
         crowded_chains(&layout).iter().for_each(notice);
         let term = layout.term;
-        let made = printed! { term, layout: &layout };
+        let made = printed! { term, layout: printed_layout(&layout) };
         context.output.one(&made, || {
             let change = if layout.term == before.layout.term {
                 "nothing to change"
@@ -506,7 +518,7 @@ fn report_pending_copies(layout: &Layout) {
         ));
     } else if old < new {
         notice(format_args!(
-            "records below {start} keep {old} copies; `milonga cluster set replicas={new} --wait` copies them, too"
+            "records below {start} keep {old} of {new} copies; `milonga cluster set replicas={new} --wait` copies them, too"
         ));
     }
 }
@@ -524,7 +536,7 @@ fn with_end(end: Option<u64>, request: ChangeRequest) -> ChangeRequest {
 async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> Outcome<Layout> {
     let decided = control::apply_request(log, request, &options.why).await?;
     if matches!(request, ChangeRequest::Heal) {
-        return match crate::status::missing_copies(&decided.layout).first() {
+        return match milonga_admin::status::missing_copies(&decided.layout).first() {
             None => Ok(decided.layout.clone()),
             Some(issue) => Err(Failure::conflict(format!(
                 "still under-replicated: {issue}"
@@ -543,7 +555,7 @@ async fn apply(log: &Log, request: &ChangeRequest, options: &ChangeOptions) -> O
     }
     control::heal_all(log, &options.why).await?;
     let layout = log.newest_layout().await?.layout.clone();
-    if let Some(issue) = crate::status::missing_copies(&layout).first() {
+    if let Some(issue) = milonga_admin::status::missing_copies(&layout).first() {
         notice(format_args!("warning: still under-replicated: {issue}"));
     }
     Ok(layout)
@@ -627,7 +639,7 @@ fn print_plan(context: &CommandContext, preview: &ChangePreview) -> Outcome {
         lost: spans(&preview.lost),
     };
     let layout = &preview.layout;
-    let planned = printed! { term: layout.term, layout, plan };
+    let planned = printed! { term: layout.term, layout: printed_layout(layout), plan };
     context.output.one(&planned, || format_plan(preview))
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use milonga_admin::history;
 use milonga_client::control::{self, InitError, relocate};
 use milonga_objects::is_bound_to_position;
 use milonga_wire::Address;
@@ -12,8 +13,7 @@ use super::context::CommandContext;
 use super::genesis::{InitialServers, print_layout};
 use super::{backup, latency, mirror, status, verify};
 use crate::failure::{Failure, Outcome};
-use crate::history;
-use crate::output::{notice, printed};
+use crate::output::{counted, notice, printed};
 
 /// Timeout of the request for an existing layout, and the pause before the next attempt.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Creates the first layout. The servers must be running and blank.
+    /// Forms a new cluster from running servers with empty directories.
     #[command(after_help = "Example:
   milonga cluster init --layout 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 \\
       --sequencer 10.0.0.1:7011 --standby 10.0.0.2:7011 \\
@@ -60,20 +60,23 @@ The exit code is 3 if health is `unavailable`, and 0 if it is `ok` or `degraded`
   milonga cluster repair
   milonga cluster repair unit-2")]
     Repair(verify::RepairArguments),
-    /// Copies the log to a directory. The backup holds every record acknowledged before it started.
+    /// Copies the log to a directory.
+    ///
+    /// The backup holds every record acknowledged before it started.
     #[command(after_help = "Example:
   milonga cluster backup /backup/milonga
   milonga cluster backup /backup/milonga     # later: new records only
   milonga cluster backup rescued --dirs unit-1 unit-4 layout-1    # of a cluster that cannot start")]
     Backup(backup::BackupArguments),
-    /// Starts a new cluster from a backup. The servers must be running and blank.
+    /// Forms a new cluster from a backup, on running servers with empty directories.
     #[command(after_help = "Example:
   milonga cluster restore /backup/milonga --layout 10.0.0.1:7001 --sequencer 10.0.0.1:7011 \\
     --chain 10.0.0.1:7021,10.0.0.2:7021
   milonga cluster restore /backup/milonga --to 4711 --layout …     # as of a position")]
     Restore(backup::RestoreArguments),
-    /// Copies the log to another cluster as it grows, until stopped. Readers there see the same
-    /// positions, streams and objects.
+    /// Copies the log to another cluster as it grows, until stopped.
+    ///
+    /// Readers there see the same positions, streams and objects.
     #[command(after_help = "Example:
   milonga cluster mirror --to other/milonga.toml --admin 127.0.0.1:9741
   milonga --cluster other/milonga.toml log follow")]
@@ -98,8 +101,9 @@ files of clients and the configuration of servers. A log unit that was down for 
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Empties a removed log unit, so that it can join again. Refused if a layout lists the unit,
-    /// or if it holds records that the log lacks.
+    /// Empties a removed log unit, so that it can join again.
+    ///
+    /// Refused if the unit is still part of the cluster, or holds records that the log lacks.
     #[command(after_help = "Example:
   milonga cluster reset-unit 10.0.0.9:7021
   milonga cluster reset-unit 10.0.0.9:7021 --append     # first appends what the log lacks
@@ -111,7 +115,7 @@ files of clients and the configuration of servers. A log unit that was down for 
         /// Leaves out snapshots, roll-backs, and the creation and removal of objects.
         #[arg(long, conflicts_with = "force_lose_data")]
         append: bool,
-        /// Discards the records that only this unit holds (admin).
+        /// Discards the records that only this unit holds. Needs an admin certificate.
         #[arg(long)]
         force_lose_data: bool,
         /// Prints the positions of the records that only this unit holds, and changes nothing.
@@ -210,13 +214,17 @@ async fn reset_unit(
     }
     if left_out > 0 {
         return Err(Failure::conflict(format!(
-            "{appended} records were appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
-             and retention, which would do harm at new positions; objects that were created there stay lost, with their updates; `--force-lose-data` gives those up"
+            "{appended} appended again, but the unit was not emptied: {left_out} others are snapshots, roll-backs, or changes of names \
+             and retention, which would do harm at new positions; objects that were created there stay lost, with their updates; `--force-lose-data` gives those up",
+            appended = counted(appended, "record")
         )));
     }
     let reset = control::reset_removed_unit(&log, address, give_up).await;
     if reset.is_err() && appended > 0 {
-        notice(format_args!("{appended} records were appended again"));
+        notice(format_args!(
+            "{appended} appended again",
+            appended = counted(appended, "record")
+        ));
     }
     let reset = reset?;
     let emptied = printed! {
@@ -229,7 +237,10 @@ async fn reset_unit(
         let name = &emptied.name;
         if emptied.before.is_some() {
             let first = if append {
-                format!("{appended} records appended again; ")
+                format!(
+                    "{appended} appended again; ",
+                    appended = counted(appended, "record")
+                )
             } else {
                 String::new()
             };

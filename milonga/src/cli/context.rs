@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::connect::ClusterAccess;
+use super::connect::ClusterAccess;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::OutputFormat;
 

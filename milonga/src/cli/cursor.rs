@@ -1,113 +1,121 @@
 //! `milonga cursor`: durable, named positions in the log.
 
-use clap::ValueEnum;
+use clap::Subcommand;
 use milonga_client::Position;
+use milonga_frontend_server::entries::check_start;
 use milonga_objects::cursors::{Cursor, CursorCondition, CursorOutcome as MoveOutcome};
 use milonga_objects::{Cursors, Objects};
 
 use super::arguments::{parse_cursor_name, parse_position};
 use super::context::CommandContext;
-use crate::entry::check_start;
 use crate::failure::{Failure, Outcome};
 use crate::output::printed;
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  milonga log follow --cursor billing --raw      # continues at the cursor
-  milonga cursor list
-  milonga cursor set billing 4712 --expect-version 4711")]
-pub(super) struct CursorCommand {
-    action: CursorAction,
-    #[arg(value_parser = parse_cursor_name)]
-    #[arg(required_if_eq_any([("action", "get"), ("action", "set"), ("action", "delete")]))]
-    name: Option<String>,
-    /// Next position to read, for `set`.
-    #[arg(required_if_eq("action", "set"), value_parser = parse_position)]
-    position: Option<u64>,
-    /// Changes the cursor only if its last move was at this position. Exits 4 otherwise.
-    #[arg(long, value_name = "P")]
-    expect_version: Option<u64>,
-    /// Sets the cursor only if it does not exist. Exits 4 otherwise.
-    #[arg(long, conflicts_with = "expect_version")]
-    absent: bool,
-}
-
-#[derive(Copy, Clone, Debug, Eq, PartialEq, ValueEnum)]
-enum CursorAction {
-    /// Prints all cursors.
+#[derive(Debug, Subcommand)]
+pub(super) enum CursorCommand {
+    /// Lists all cursors with their positions.
+    #[command(after_help = "Example:
+  milonga cursor list")]
     List,
-    /// Prints the position of a cursor.
-    Get,
-    /// Creates or moves a cursor.
-    Set,
-    /// Removes a cursor.
-    Delete,
+    /// Prints the position of a cursor. Exits 5 if it does not exist.
+    #[command(after_help = "Example:
+  milonga cursor get billing -o json")]
+    Get {
+        /// Name of the cursor.
+        #[arg(value_parser = parse_cursor_name)]
+        name: String,
+    },
+    /// Creates or moves a cursor. The log keeps the records from its position on.
+    #[command(after_help = "Example:
+  milonga cursor set billing 0 --absent
+  milonga cursor set billing 4712 --expect-version 4711")]
+    Set {
+        /// Name of the cursor.
+        #[arg(value_parser = parse_cursor_name)]
+        name: String,
+        /// Next position to read.
+        #[arg(value_parser = parse_position)]
+        position: u64,
+        /// Exits 4 and changes nothing unless the cursor has this version, which `cursor get -o
+        /// json` prints.
+        #[arg(long, value_name = "VERSION")]
+        expect_version: Option<u64>,
+        /// Exits 4 and changes nothing if the cursor exists.
+        #[arg(long, conflicts_with = "expect_version")]
+        absent: bool,
+    },
+    /// Removes a cursor, so that the records that it has not read can be trimmed.
+    #[command(after_help = "Example:
+  milonga cursor delete billing")]
+    Delete {
+        /// Name of the cursor.
+        #[arg(value_parser = parse_cursor_name)]
+        name: String,
+        /// Exits 4 and changes nothing unless the cursor has this version, which `cursor get -o
+        /// json` prints.
+        #[arg(long, value_name = "VERSION")]
+        expect_version: Option<u64>,
+    },
 }
 
 impl CursorCommand {
-    fn check(&self) -> Outcome {
-        let is_conditional = self.expect_version.is_some() || self.absent;
-        let is_right = match self.action {
-            CursorAction::List => self.name.is_none() && !is_conditional,
-            CursorAction::Get => self.position.is_none() && !is_conditional,
-            CursorAction::Set => true,
-            CursorAction::Delete => self.position.is_none() && !self.absent,
-        };
-        if is_right {
-            return Ok(());
-        }
-        Err(Failure::usage(
-            "expected `list`, `get NAME`, `set NAME POSITION` or `delete NAME`",
-        ))
-    }
-
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        self.check()?;
         let log = context.cluster.connect()?;
         let cursors = Cursors::of(&Objects::new(&log));
-        let expect = match (self.expect_version, self.absent) {
-            (Some(version), _) => CursorCondition::Version(Position(version)),
-            (None, true) => CursorCondition::Absent,
-            (None, false) => CursorCondition::Always,
-        };
-        let name = self.name.unwrap_or_default();
-        let find = async || {
-            let found = cursors.get(&name).await?;
+        let find = async |name: &str| {
+            let found = cursors.get(name).await?;
             found.ok_or_else(|| Failure::not_found(format!("there is no cursor `{name}`")))
         };
-        match self.action {
-            CursorAction::Get => {
-                let cursor = find().await?;
+        match self {
+            Self::Get { name } => {
+                let cursor = find(&name).await?;
                 print_cursor(context, &name, cursor, cursor.position.to_string())
             }
-            CursorAction::List => {
+            Self::List => {
                 for (name, cursor) in cursors.all().await? {
                     let text = format!("{name} {}", cursor.position);
                     print_cursor(context, &name, cursor, text)?;
                 }
                 Ok(())
             }
-            CursorAction::Set => {
+            Self::Set {
+                name,
+                position,
+                expect_version,
+                absent,
+            } => {
                 if is_feed_cursor(&name) && cursors.objects().look_up(&name).await?.is_some() {
                     return Err(Failure::conflict(format!(
                         "`{name}` belongs to a change feed, which would skip changes without notice; nothing was changed; run `milonga kafka` until it has caught up, or delete the cursor to give them up"
                     )));
                 }
-                let position = Position(self.position.unwrap_or_default());
-                let position = check_start(&log, position).await?;
+                let expect = condition(expect_version, absent);
+                let position = check_start(&log, Position(position)).await?;
                 let (version, moved) = cursors.move_to(&name, position, expect).await?;
                 check_outcome(context, &name, moved)?;
                 let cursor = Cursor { position, version };
                 print_cursor(context, &name, cursor, position.to_string())
             }
-            CursorAction::Delete => {
-                find().await?;
+            Self::Delete {
+                name,
+                expect_version,
+            } => {
+                let expect = condition(expect_version, false);
+                find(&name).await?;
                 let (version, removed) = cursors.remove(&name, expect).await?;
                 check_outcome(context, &name, removed)?;
                 let deleted = printed! { name: &name, version };
                 context.output.one(&deleted, || format!("deleted {name}"))
             }
         }
+    }
+}
+
+fn condition(version: Option<u64>, absent: bool) -> CursorCondition {
+    match version {
+        Some(version) => CursorCondition::Version(Position(version)),
+        None if absent => CursorCondition::Absent,
+        None => CursorCondition::Always,
     }
 }
 

@@ -2,15 +2,18 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use milonga_dashboard::{ClusterView, Watcher};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::context::CommandContext;
-use crate::dashboard;
 use crate::failure::{Failure, Outcome};
-use crate::output::{json, printed, with_former_keys};
-use crate::watch::{ClusterView, Watcher};
+use crate::output::{json, printed};
+
+/// Deadline for the layout servers: the loss of their quorum must show soon.
+const DEADLINE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
@@ -32,15 +35,15 @@ impl DashboardArguments {
             ))
         })?;
         let address = listener.local_addr().unwrap_or(self.listen);
-        let mut watcher = Watcher::new(&context.cluster)?;
-        let shown = |view: ClusterView| Arc::from(json(&with_former_keys(view)));
+        let mut watcher = Watcher::new(context.cluster.connect_passive(Some(DEADLINE))?);
+        let shown = |view: ClusterView| Arc::from(json(&view));
         let (newest, views) = watch::channel(shown(watcher.observe().await));
         let url = format!("http://{address}/");
         let text = || format!("the dashboard is at {url}");
         context.output.one(&printed! { url: &url }, text)?;
         tokio::select! {
             biased;
-            served = dashboard::serve(listener, views) => {
+            served = milonga_dashboard::serve(listener, views) => {
                 served.map_err(|why| Failure::failed(format!("the dashboard's server failed: {why}")))
             }
             () = watcher.run(&newest, shown) => Ok(()),

@@ -1,19 +1,26 @@
-//! `milonga demo`: failover and recovery on a local cluster, with real processes and kills.
+//! `milonga demo`: writers and servers that die, on a local cluster of real processes.
+//!
+//! The tour begins with head-to-tail writes, and switches to parallel ones before servers are
+//! killed.
+
+mod dead_writer;
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use indicatif::BinaryBytes;
-use milonga_client::control;
+use milonga_client::control::{self, ChangeRequest};
 use milonga_client::verify::VerifyOptions;
 use milonga_client::{Log, Span, Term};
 use milonga_objects::{Map, Objects};
+use milonga_wire::WriteMode;
 use serde::Serialize;
 
+use self::dead_writer::{ResolvedPosition, WriterProgress};
 use super::context::{CommandContext, block_on};
 use crate::dev;
 use crate::failure::{Failure, Outcome};
-use crate::output::notice;
+use crate::output::{counted, notice};
 
 const RECORD_BYTES: usize = 4 << 10;
 const KEY_COUNT: u32 = 100;
@@ -45,6 +52,10 @@ struct DemoSummary {
     records: u64,
     keys: u32,
     terms: Vec<u64>,
+    /// Write modes of the cluster, in the order in which they were used.
+    writes: Vec<WriteMode>,
+    half_written: ResolvedPosition,
+    hole: ResolvedPosition,
     /// Entries that were compared between log units.
     checked: u64,
     verified: bool,
@@ -60,9 +71,9 @@ impl DemoArguments {
             .unwrap_or_else(|| own.path().join("cluster"));
         let file = self.file()?;
         notice(
-            "1. starting a cluster: 3 layout servers, 2 sequencers, 2 chains of 3 log units, a spare",
+            "1. starting a cluster: 3 layout servers, 2 sequencers, 2 chains of 3 log units, a spare; clients write head to tail",
         );
-        let cluster = dev::ClusterChild::start(&dir)?;
+        let cluster = dev::ClusterChild::start(&dir, WriteMode::Chain)?;
         block_on(context, run_tour(context, &cluster, &file))
     }
 
@@ -112,12 +123,15 @@ async fn run_tour(context: &CommandContext, cluster: &dev::ClusterChild, path: &
         "4. put {KEY_COUNT} keys of a replicated map and got them back"
     ));
 
+    show_dead_writers(&log, &mut summary).await?;
+    switch_to_parallel(&log, &mut summary).await?;
+
     let sequencer = log.layout().await?.layout.sequencer.name.to_string();
     cluster.kill(&sequencer)?;
     let (term, name) = await_next_term(&log, "after").await?;
     summary.terms.push(term.0);
     notice(format_args!(
-        "5. killed {sequencer} (SIGKILL): {name} issues positions in term {term}"
+        "8. killed {sequencer} (SIGKILL): {name} issues positions in term {term}"
     ));
 
     let unit = first_chain(&log).await?.swap_remove(0);
@@ -126,7 +140,7 @@ async fn run_tour(context: &CommandContext, cluster: &dev::ClusterChild, path: &
     summary.terms.push(term.0);
     let replacement = first_chain(&log).await?.pop().unwrap_or_default();
     notice(format_args!(
-        "6. killed {unit} (SIGKILL), the head of a chain: removed in term {term}, and {replacement} took its place"
+        "9. killed {unit} (SIGKILL), the head of a chain: removed in term {term}, and {replacement} took its place"
     ));
 
     // A caretaker may have done so already.
@@ -134,7 +148,7 @@ async fn run_tour(context: &CommandContext, cluster: &dev::ClusterChild, path: &
     let healed = log.newest_layout().await?.layout.term;
     summary.terms.push(healed.0);
     notice(format_args!(
-        "7. copied the closed positions to it: fully replicated in term {healed}"
+        "10. copied the older records to it: fully replicated in term {healed}"
     ));
 
     verify_file(&log, span, &original).await?;
@@ -149,15 +163,48 @@ async fn run_tour(context: &CommandContext, cluster: &dev::ClusterChild, path: &
     summary.checked = findings.checked;
     summary.verified = true;
     notice(format_args!(
-        "8. everything is still there, byte for byte, key for key; {} copies were compared, none differs\n",
+        "11. everything is still there, byte for byte, key for key; {} copies were compared, none differs\n",
         findings.checked
     ));
     context.output.one(&summary, || {
         format!(
-            "{} bytes in {} records and {} keys survived two kills, in terms {:?}",
-            summary.bytes, summary.records, summary.keys, summary.terms
+            "{} bytes in {} and {} keys survived two kills, in terms {:?}",
+            summary.bytes,
+            counted(summary.records, "record"),
+            summary.keys,
+            summary.terms
         )
     })
+}
+
+async fn show_dead_writers(log: &Log, summary: &mut DemoSummary) -> Outcome {
+    summary.half_written = dead_writer::stage(log, WriterProgress::WroteHead).await?;
+    notice(format_args!(
+        "5. a writer stopped after the head of its chain, at position {}: the next reader completed the write\n{}",
+        summary.half_written.position, summary.half_written
+    ));
+    summary.hole = dead_writer::stage(log, WriterProgress::TookToken).await?;
+    notice(format_args!(
+        "6. a writer took position {} and wrote nothing: the next reader filled the hole with junk, which readers skip\n{}",
+        summary.hole.position, summary.hole
+    ));
+    Ok(())
+}
+
+async fn switch_to_parallel(log: &Log, summary: &mut DemoSummary) -> Outcome {
+    summary
+        .writes
+        .push(log.newest_layout().await?.layout.writes());
+    let request = ChangeRequest::Writes(WriteMode::Parallel);
+    let decided = control::apply_request(log, &request, "the demonstration").await?;
+    let term = decided.layout.term;
+    summary.writes.push(decided.layout.writes());
+    summary.terms.push(term.0);
+    let position = log.append("to all units at once").await?;
+    notice(format_args!(
+        "7. switched the running cluster to parallel writes in term {term}: record {position} went to all its replicas at once"
+    ));
+    Ok(())
 }
 
 /// Names of the units of the first chain, head first.

@@ -4,16 +4,17 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
+use super::connect::DEV_DIR;
 use super::context::{CommandContext, block_on};
-use crate::connect::DEV_DIR;
 use crate::dev::{self, ControlRequest, ControlVerb, DevOptions};
 use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
 use crate::output::printed;
+use crate::serve::local_path::local_path;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   milonga dev --dir /tmp/m
+  milonga dev --writes chain
   milonga dev --chains 1 --replicas 2 --layout-servers 1
   milonga dev restart unit-2")]
 pub(super) struct DevArguments {
@@ -25,8 +26,8 @@ pub(super) struct DevArguments {
     dir: Option<PathBuf>,
     #[command(flatten)]
     options: DevOptions,
-    /// Exits when this parent process ends.
-    #[arg(long, hide = true)]
+    /// Dies with the parent process, which has this id, so that a test leaves no server behind.
+    #[arg(long, value_name = "PID", help_heading = "For tests")]
     parent: Option<u32>,
 }
 

@@ -1,6 +1,8 @@
 //! `milonga explain`: causes of terms, junk, aborts and server states, from the cluster's records.
 
-use clap::ValueEnum;
+use clap::Subcommand;
+use milonga_admin::history::{self, format_millis, format_seconds};
+use milonga_admin::status::{ClusterStatus, segments};
 use milonga_client::{EntryKind, Log, control};
 use milonga_objects::{AbortReason, ObjectPart, Objects, TransactionOutcome};
 use milonga_wire::{Layout, Position, ServerName, Term, TokenHolder};
@@ -8,34 +10,38 @@ use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::history::{self, format_millis, format_seconds};
-use crate::status::{ClusterStatus, segments};
+use crate::output::counted;
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  milonga explain term 3
-  milonga explain position 4711
-  milonga explain abort 4711      # the position from the abort message
+#[derive(Debug, Subcommand)]
+pub(super) enum ExplainCommand {
+    /// Shows who began a term and why, what it changed, and its chains.
+    #[command(after_help = "Example:
+  milonga explain term 3")]
+    Term {
+        /// Number of the term, as in `milonga cluster layouts`.
+        term: u64,
+    },
+    /// Shows what a position holds, its chain, and who wrote it when.
+    #[command(after_help = "Example:
+  milonga explain position 4711")]
+    Position {
+        /// Position in the log.
+        position: u64,
+    },
+    /// Shows the key that made a transaction abort, and who changed it.
+    #[command(after_help = "Example:
+  milonga explain abort 4711")]
+    Abort {
+        /// Position of the transaction, from the message about its abort.
+        position: u64,
+    },
+    /// Shows the role, state and issues of a server, and the terms that concerned it.
+    #[command(after_help = "Example:
   milonga explain server unit-2")]
-pub(super) struct ExplainArguments {
-    /// Kind of the subject.
-    kind: SubjectKind,
-    /// Number of the term, position in the log, or name of the server.
-    subject: String,
-}
-
-#[derive(Copy, Clone, Debug, ValueEnum)]
-enum SubjectKind {
-    /// Author, reason, changes and chains of a term.
-    Term,
-    /// Content, chain, writer and time of a position.
-    Position,
-    /// The key that made a transaction abort, and its writer.
-    #[value(alias = "conflict-report")]
-    Abort,
-    /// Role, state, issues and terms of a server.
-    #[value(alias = "unit")]
-    Server,
+    Server {
+        /// Name of the server, as in `milonga cluster status`.
+        name: ServerName,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -72,22 +78,14 @@ impl PrintedExplanation {
     }
 }
 
-impl ExplainArguments {
+impl ExplainCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let log = context.cluster.connect()?;
-        let subject = self.subject;
-        let number = || {
-            let number = subject.parse::<u64>();
-            number.map_err(|_| Failure::usage(format!("`{subject}` is not a number")))
-        };
-        let explained = match self.kind {
-            SubjectKind::Term => explain_term(&log, Term(number()?)).await?,
-            SubjectKind::Position => explain_position(&log, Position(number()?)).await?,
-            SubjectKind::Abort => explain_abort(&log, Position(number()?)).await?,
-            SubjectKind::Server => {
-                let name = subject.parse().map_err(Failure::usage)?;
-                explain_server(&log, &name).await?
-            }
+        let explained = match self {
+            Self::Term { term } => explain_term(&log, Term(term)).await?,
+            Self::Position { position } => explain_position(&log, Position(position)).await?,
+            Self::Abort { position } => explain_abort(&log, Position(position)).await?,
+            Self::Server { name } => explain_server(&log, &name).await?,
         };
         explained.print(context)
     }
@@ -156,10 +154,11 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
             streams,
             payload,
         } => {
-            explained.add("holds", format!("a record of {} bytes", payload.len()));
-            if let Some(time_ms) = time_ms {
-                explained.add("time", format_millis(*time_ms));
-            }
+            explained.add(
+                "holds",
+                format!("a record of {}", counted(payload.len(), "byte")),
+            );
+            explained.add("time", format_millis(*time_ms));
             let streams = streams.iter().map(|link| link.stream.to_string());
             let streams = streams.collect::<Vec<_>>().join(", ");
             explained.add(
@@ -266,7 +265,7 @@ async fn explain_abort(log: &Log, position: Position) -> Outcome<PrintedExplanat
 }
 
 async fn issued_to(log: &Log, position: Position) -> String {
-    // Sequencers of older versions do not answer this; the rest of the explanation stays useful.
+    // Without an answer, the rest of the explanation stays useful.
     let issued = control::token_holder(log, position).await;
     let Ok(Some(TokenHolder {
         term,

@@ -14,9 +14,9 @@ use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::local_path::local_path;
-use crate::output::{json, line, or_dash, table, with_former_keys};
+use crate::output::{counted, json, line, or_dash, table};
 use crate::serve::ServerRole;
+use crate::serve::local_path::local_path;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
@@ -93,9 +93,7 @@ impl InspectArguments {
             role: ServerRole::LogUnit,
             report: &report,
         };
-        context
-            .output
-            .one(&with_former_keys(&unit), || format_unit(&report))?;
+        context.output.one(&unit, || format_unit(&report))?;
         self.check_violations(
             report.violations.len(),
             "repair a log unit with `milonga cluster repair`, a backup with `milonga cluster backup --verify`",
@@ -136,7 +134,8 @@ impl InspectArguments {
         match violations {
             0 => Ok(()),
             count => Err(Failure::damage(format!(
-                "{count} violations in {dir}; {hint}"
+                "{count} in {dir}; {hint}",
+                count = counted(count, "violation")
             ))),
         }
     }
@@ -195,10 +194,10 @@ impl PrintedLayoutServer {
     fn format(&self) -> String {
         let mut text = match (&self.name, self.cluster) {
             (Some(name), Some(cluster)) => format!(
-                "{name} of cluster {cluster}, a layout server\nterm {}   voted in {}   {} layouts   {}",
+                "{name} of cluster {cluster}, a layout server\nterm {}   voted in {}   {}   {}",
                 or_dash(self.term),
                 or_dash(self.vote),
-                self.layouts,
+                counted(self.layouts, "layout"),
                 BinaryBytes(self.bytes)
             ),
             _ => "a layout server".to_owned(),
@@ -212,15 +211,15 @@ impl PrintedLayoutServer {
 
 fn format_unit(report: &InspectionReport) -> String {
     let head = format!(
-        "{} of cluster {}\nterm {}   trimmed {}   end {}   watermark {}   {} records checked   {} spare files\n\n",
+        "{} of cluster {}\nterm {}   trimmed {}   end {}   watermark {}   {} checked   {}\n\n",
         report.name,
         report.cluster,
         report.term,
         report.trimmed,
         report.end,
         report.watermark,
-        report.checked,
-        report.spares
+        counted(report.checked, "record"),
+        counted(report.spares, "spare file")
     );
     let columns = [
         "FILE",

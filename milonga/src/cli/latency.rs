@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::Outcome;
-use crate::output::{table, with_former_keys};
+use crate::output::table;
 
 /// Requests per server. The shortest time counts: the others include the server's work.
 const ROUNDS: usize = 8;
@@ -59,7 +59,7 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
     };
     let chains = layout.open_segment().chains.iter().map(|chain| ChainTimes {
         units: layout.units_of(chain).map(time_to).collect(),
-        parallel: chain.parallel,
+        parallel: chain.is_parallel(),
     });
     let chains: Vec<ChainTimes> = chains.collect();
     let write = slowest(chains.iter().map(ChainTimes::append));
@@ -71,9 +71,7 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
         replica_read_ms: slowest(chains.iter().map(ChainTimes::replica_read)),
         servers,
     };
-    context
-        .output
-        .one(&with_former_keys(&printed), || printed.text())
+    context.output.one(&printed, || printed.text())
 }
 
 async fn measure(log: &Log, server: &ServerEntry, kind: ServerKind) -> ServerDistance {

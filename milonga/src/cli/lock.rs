@@ -47,11 +47,8 @@ pub(super) enum LockCommand {
         wait: Option<Duration>,
     },
     /// Renews a held lock. Exits 4 if it is lost.
-    #[command(
-        hide = true,
-        after_help = "Example:
-  milonga lock renew backup 4711"
-    )]
+    #[command(after_help = "Example:
+  milonga lock renew backup 4711")]
     Renew {
         /// Name of the lock.
         name: String,
@@ -72,13 +69,19 @@ pub(super) enum LockCommand {
     /// Prints the holder of a lock. Exits 5 if it is free.
     #[command(after_help = "Example:
   milonga lock show backup -o json")]
-    Show { name: String },
-    /// Waits for a lock and runs a command while holding it. The command finds its fence in
-    /// `MILONGA_FENCE`, as `--fence` takes it.
+    Show {
+        /// Name of the lock.
+        name: String,
+    },
+    /// Waits for a lock and runs a command while holding it.
     ///
-    /// Signals are passed on to the command's process group. After SIGTERM or
-    /// Ctrl-C the lock is held until all its processes but daemons have ended, or another Ctrl-C
-    /// kills them. If it cannot be renewed, they are killed before its lease expires.
+    /// The command finds its fence in `MILONGA_FENCE`, and can pass it to `kv put --fence`. If the
+    /// lock cannot be renewed, the command and the processes that it started are killed before the
+    /// lease expires.
+    ///
+    /// Signals are passed on to the command's process group. After SIGTERM or Ctrl-C, the lock is
+    /// held until all processes of the command have ended, except daemons. A second Ctrl-C kills
+    /// them.
     #[command(after_help = "Example:
   milonga lock run backup -- ./backup.sh
   milonga lock run backup --no-wait -- ./backup.sh     # exits 4 if the lock is held")]
@@ -95,17 +98,18 @@ pub(super) enum LockCommand {
         #[arg(last = true, required = true, value_name = "COMMAND")]
         command: Vec<String>,
     },
-    /// Kills a command when the `lock run` that started it is killed.
-    #[command(
-        hide = true,
-        after_help = "Example: `milonga lock run` starts it by itself."
-    )]
+    /// Watches over the command of a `lock run`, which starts this process by itself.
+    ///
+    /// If `lock run` is killed, nothing renews its lock. The guard notices that its stdin is
+    /// closed, and kills the command before another owner gets the lock.
+    #[command(after_help = "Example:
+  milonga lock run backup -- ./backup.sh     # `ps` shows a `lock guard` beside it")]
     Guard,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct HolderOptions {
-    /// Lease: time that the lock is held without renewal.
+    /// Time after which the lock is free again unless it is renewed.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     lease: Duration,
     /// Name of the holder [default: host, process id and a random suffix]. `acquire` with the same

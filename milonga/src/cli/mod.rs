@@ -2,23 +2,26 @@
 
 mod arguments;
 mod backup;
+mod bench;
 mod certs;
 mod change;
 mod cluster;
 mod completions;
+mod connect;
 mod context;
 mod cursor;
 mod dashboard;
 mod demo;
 mod dev;
 mod encoding;
-mod etcd;
 mod explain;
-mod former;
+mod front_ends;
 mod genesis;
+mod help;
+#[cfg(test)]
+mod help_tests;
 mod input;
 mod inspect;
-mod kafka;
 mod kv;
 mod latency;
 mod lines;
@@ -27,6 +30,7 @@ mod log;
 mod man;
 mod mirror;
 mod object;
+mod printed_layout;
 mod queue;
 mod ready;
 #[cfg(test)]
@@ -36,14 +40,13 @@ mod servers;
 mod status;
 mod verify;
 
-use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::FmtSpan;
@@ -51,13 +54,9 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+use self::connect::ClusterAccess;
 use self::context::{CommandContext, block_on};
-use self::former::replace_former;
-use crate::bench::{Benchmark, NodeArgs};
-use crate::connect::ClusterAccess;
-use crate::etcd::EtcdOptions;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::kafka::KafkaOptions;
 use crate::output::{OutputFormat, notice, sanitize};
 use crate::serve::ServerRole;
 
@@ -68,7 +67,7 @@ use crate::serve::ServerRole;
     name = "milonga",
     version,
     propagate_version = true,
-    max_term_width = 110
+    max_term_width = help::COLUMNS_MAX
 )]
 #[command(after_help = "Example:
   milonga dev                        # starts a local cluster
@@ -106,18 +105,18 @@ struct GlobalArguments {
         global = true,
         env = "MILONGA_LOG_FORMAT",
         value_enum,
-        default_value = "text",
-        hide_short_help = true
+        default_value = "text"
     )]
     log_format: LogFormat,
     /// Logs each request of this command with its duration; servers log it under the same trace id.
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true)]
     trace: bool,
-    /// The cluster file [default: ./milonga.toml, ./milonga-dev/milonga.toml, or the user's].
+    /// The cluster file [default: ./milonga.toml, ./milonga-dev/milonga.toml, or
+    /// ~/.config/milonga/cluster.toml].
     #[arg(long, global = true, env = "MILONGA_CLUSTER", value_name = "FILE")]
     cluster: Option<PathBuf>,
     /// Timeout of an operation, e.g. `5s`. A request in flight may take a little longer.
-    #[arg(long, global = true, value_parser = deadline)]
+    #[arg(long, global = true, value_name = "TIME", value_parser = deadline)]
     deadline: Option<Duration>,
 }
 
@@ -144,14 +143,14 @@ fn deadline(text: &str) -> Result<Duration, String> {
 enum Command {
     /// Runs a local cluster for development.
     Dev(dev::DevArguments),
-    /// Demonstrates failover and recovery on a local cluster.
+    /// Shows on a local cluster how the log survives writers and servers that die.
     Demo(demo::DemoArguments),
-    /// Runs a layout server.
-    Layout(servers::LayoutArguments),
-    /// Runs a sequencer.
-    Sequencer(servers::SequencerArguments),
-    /// Runs a log unit.
-    Logunit(servers::LogunitArguments),
+    /// Runs a layout server, which votes on the membership of the cluster.
+    Layout(servers::ServerArguments<servers::LayoutFlags>),
+    /// Runs a sequencer, which issues the positions of new records.
+    Sequencer(servers::ServerArguments<servers::SequencerFlags>),
+    /// Runs a log unit, which stores records on its disk.
+    Logunit(servers::ServerArguments<servers::UnitFlags>),
     /// Creates, rotates and shows certificates.
     #[command(
         subcommand,
@@ -166,9 +165,7 @@ enum Command {
         after_help = "Example:
   milonga cluster status
   milonga cluster remove unit unit-2 --plan
-  milonga cluster layouts -o json
-
-To give up records that no unit holds any more, see `milonga cluster declare-lost --help`."
+  milonga cluster layouts -o json"
     )]
     Cluster(cluster::ClusterCommand),
     /// Appends to and reads the log.
@@ -180,6 +177,12 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
     )]
     Log(log::LogCommand),
     /// Manages cursors: named positions from which readers continue.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga log follow --cursor billing --raw      # continues at the cursor
+  milonga cursor list"
+    )]
     Cursor(cursor::CursorCommand),
     /// Manages locks with leases and fences.
     #[command(
@@ -200,22 +203,31 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
     Queue(queue::QueueCommand),
     /// Reads and writes a replicated map.
     Kv(kv::KvArguments),
-    /// Lists, rolls back and removes named objects.
+    /// Lists, rolls back and removes named objects, such as maps, locks and queues.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga object list
+  milonga object roll-back orders --to 4711"
+    )]
     Object(object::ObjectCommand),
-    /// Writes due snapshots and trims the log.
-    #[command(hide = true, alias = "keep")]
+    /// Applies the retention: writes snapshots of objects, then trims the log.
+    ///
+    /// The caretakers beside the layout servers do this by themselves. Run it for objects that are
+    /// too large for their memory, or in a cluster without caretakers.
     Retain(retain::RetainCommand),
     /// Explains a term, a position, an aborted transaction or a server.
-    Explain(explain::ExplainArguments),
-    /// Runs `cluster status`. Accepted for one more version.
-    #[command(hide = true, after_help = "Example: milonga cluster status")]
-    Top,
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga explain term 3
+  milonga explain server unit-2"
+    )]
+    Explain(explain::ExplainCommand),
     /// Serves a web page with live cluster status.
     Dashboard(dashboard::DashboardArguments),
-    /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
-    Etcd(EtcdOptions),
-    /// Serves the Kafka protocol, for producers, consumers and tools.
-    Kafka(KafkaOptions),
+    #[command(flatten)]
+    FrontEnd(front_ends::FrontEndCommand),
     /// Measures performance, relative to a baseline of the same machine.
     #[command(
         subcommand,
@@ -223,22 +235,14 @@ To give up records that no unit holds any more, see `milonga cluster declare-los
   milonga bench append --records 100000 --size 200
   milonga bench baseline -o json"
     )]
-    Bench(Benchmark),
-    /// Runs a bare server of the baseline.
-    #[command(
-        hide = true,
-        after_help = "Example: `milonga bench` starts it by itself."
-    )]
-    BenchNode(NodeArgs),
+    Bench(bench::Benchmark),
     /// Prints and checks the directory of a stopped server.
     Inspect(inspect::InspectArguments),
-    /// Checks a server's readiness at its admin endpoint.
-    #[command(hide = true)]
+    /// Exits 0 if a server is ready, and 3 if not: a health check for containers.
     Ready(ready::ReadyArguments),
     /// Prints a completion script for a shell.
     Completions(completions::CompletionsArguments),
     /// Writes the manual pages.
-    #[command(hide = true)]
     Man(man::ManArguments),
 }
 
@@ -250,16 +254,14 @@ fn has_escape_arguments() -> bool {
     })
 }
 
-fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(args).or_else(|error| match replace_former(args, &error) {
-        Some(args) => Cli::try_parse_from(args),
-        None => Err(error),
-    })
+fn parse() -> Result<Cli, clap::Error> {
+    let matches = help::with_headings(Cli::command()).try_get_matches()?;
+    Cli::from_arg_matches(&matches)
 }
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let cli = match parse(&std::env::args_os().collect::<Vec<_>>()) {
+    let cli = match parse() {
         Ok(cli) => cli,
         // Clap quotes the arguments, which may hold escape sequences from elsewhere.
         Err(error) if error.use_stderr() && has_escape_arguments() => {
@@ -300,9 +302,9 @@ fn run(cli: Cli) -> Outcome {
     match cli.command {
         Command::Dev(dev) => dev.run(&context),
         Command::Demo(demo) => demo.run(&context),
-        Command::Layout(flags) => servers::run(ServerRole::Layout, &flags.shared, &flags),
-        Command::Sequencer(flags) => servers::run(ServerRole::Sequencer, &flags.shared, &flags),
-        Command::Logunit(flags) => servers::run(ServerRole::LogUnit, &flags.shared, &flags),
+        Command::Layout(server) => server.run(ServerRole::Layout),
+        Command::Sequencer(server) => server.run(ServerRole::Sequencer),
+        Command::Logunit(server) => server.run(ServerRole::LogUnit),
         Command::Certs(certs) => certs.run(&context),
         Command::Cluster(cluster) => block_on(&context, cluster.run(&context)),
         Command::Log(log) => block_on(&context, log.run(&context)),
@@ -313,12 +315,10 @@ fn run(cli: Cli) -> Outcome {
         Command::Object(object) => block_on(&context, object.run(&context)),
         Command::Retain(retain) => block_on(&context, retain.run(&context)),
         Command::Explain(explain) => block_on(&context, explain.run(&context)),
-        Command::Top => block_on(&context, status::run(&context, false)),
         Command::Dashboard(dashboard) => block_on(&context, dashboard.run(&context)),
-        Command::Etcd(options) => block_on(&context, etcd::run(&context, options)),
-        Command::Kafka(options) => block_on(&context, kafka::run(&context, options)),
+        Command::FrontEnd(front_end) => front_end.run(&context),
         Command::Bench(bench) => block_on(&context, bench.run(&context.cluster, context.output)),
-        Command::BenchNode(node) => crate::bench::node(&node),
+
         Command::Inspect(inspect) => inspect.run(&context),
         Command::Ready(ready) => block_on(&context, ready.run()),
         Command::Completions(completions) => completions.run(Cli::command()),
@@ -338,7 +338,7 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
         command,
         Command::Layout(_) | Command::Sequencer(_) | Command::Logunit(_) | Command::Retain(_)
     );
-    let (writer, guard) = if is_server || matches!(command, Command::Etcd(_) | Command::Kafka(_)) {
+    let (writer, guard) = if is_server || matches!(command, Command::FrontEnd(_)) {
         let queue = NonBlockingBuilder::default().buffered_lines_limit(LOG_LINES_WAITING);
         let (writer, guard) = queue.thread_name("log").finish(std::io::stderr());
         (BoxMakeWriter::new(writer), Some(guard))
@@ -369,60 +369,4 @@ fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<W
         .with(logs.with_filter(filter))
         .init();
     Ok(guard)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Scripts written for the last version go on working.
-    #[test]
-    fn former_names_are_read_as_the_present_ones() {
-        for (former, present) in [
-            ("add-unit --plan 0 a:1", "add unit --plan 0 a:1"),
-            ("add-chain a:1,b:1", "add chain a:1,b:1"),
-            ("add-spare a:1", "add spare a:1"),
-            ("add-standby a:1", "add standby a:1"),
-            ("drain u", "remove unit u"),
-            (
-                "-o json evict u --plan",
-                "-o json remove unit u --now --plan",
-            ),
-            ("remove-unit u", "remove unit u --now --no-spare"),
-            ("remove-chain 0 1", "remove chain 0,1"),
-            ("remove-standby s", "remove standby s"),
-            ("move-sequencer s", "set sequencer s"),
-            ("set-layout-servers a b:1", "set layout-servers a b:1"),
-        ] {
-            let parsed = [former, present].map(|line| {
-                let line = format!("milonga cluster {line}");
-                let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-                format!("{:?}", parse(&args).unwrap().command)
-            });
-            assert_eq!(parsed[0], parsed[1]);
-        }
-    }
-
-    /// Clap finds contradictions only in a built command.
-    #[test]
-    fn every_command_is_well_formed_and_shows_an_example() {
-        fn leaves(command: &clap::Command, path: &str, found: &mut Vec<String>) {
-            let path = format!("{path} {}", command.get_name());
-            let help = command
-                .get_after_help()
-                .map(ToString::to_string)
-                .unwrap_or_default();
-            if !help.contains("Example") {
-                found.push(path.clone());
-            }
-            command
-                .get_subcommands()
-                .for_each(|sub| leaves(sub, &path, found));
-        }
-        let command = Cli::command();
-        command.clone().debug_assert();
-        let mut without = vec![];
-        leaves(&command, "", &mut without);
-        assert_eq!(without, Vec::<String>::new());
-    }
 }

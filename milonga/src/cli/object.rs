@@ -1,8 +1,8 @@
 //! `milonga object`: named objects of any kind.
 
-use clap::ValueEnum;
+use clap::Subcommand;
 use milonga_client::Position;
-use milonga_kafka::Frontend;
+use milonga_frontend_server::registry;
 use milonga_objects::directory::DirectoryEntry;
 use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::lock::LockState;
@@ -12,40 +12,44 @@ use milonga_objects::{Lock, Object, Objects, PlayError, RetentionPolicy, View};
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends;
 use crate::output::{notice, printed};
+use crate::serve::front_ends::topics::namespace_admin;
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:
-  milonga object list -o json
-  milonga kv get stock --at 4711                   # shows the old value
-  milonga object roll-back default orders --to 4711
-  milonga object remove old-orders")]
-pub(super) struct ObjectCommand {
-    action: ObjectAction,
-    /// Names of objects; for maps, the names that `--map` takes.
-    names: Vec<String>,
-    /// Last position whose update `roll-back` keeps.
-    #[arg(long, value_name = "P")]
-    to: Option<u64>,
-}
-
-#[derive(Copy, Clone, Debug, ValueEnum)]
-enum ObjectAction {
-    /// Lists all named objects.
+#[derive(Debug, Subcommand)]
+pub(super) enum ObjectCommand {
+    /// Lists all named objects, with their kinds and streams.
+    #[command(after_help = "Example:
+  milonga object list -o json")]
     List,
-    /// Restores the state that objects had at a position, all at once, by a new record. Idempotency
-    /// keys stay used.
-    #[value(alias = "rollback")]
-    RollBack,
-    /// Removes the names of unused objects.
-    Remove,
+    /// Returns objects to the state that they had at an earlier position.
+    ///
+    /// One new record rolls back all the objects at once, so the history stays in the log.
+    /// Idempotency keys that were used after that position stay used.
+    #[command(after_help = "Example:
+  milonga kv get stock --at 4711                      # shows the old value
+  milonga object roll-back default orders --to 4711")]
+    RollBack {
+        /// Names of the objects; for maps, the names that `--map` takes.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Position of the last update to keep.
+        #[arg(long, value_name = "POSITION")]
+        to: u64,
+    },
+    /// Removes an object with all its content. Only a backup brings it back.
+    ///
+    /// A lock that is held, and a map whose changes feed a Kafka topic, are not removed.
+    #[command(after_help = "Example:
+  milonga object remove old-orders")]
+    Remove {
+        /// Name of the object, as in `milonga object list`.
+        name: String,
+    },
 }
 
 impl ObjectCommand {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let objects = Objects::new(&context.cluster.connect()?);
-        let names = self.names;
         let shown = |name: String, listed: DirectoryEntry| {
             let DirectoryEntry {
                 kind,
@@ -55,8 +59,8 @@ impl ObjectCommand {
             } = listed;
             printed! { name, kind, stream, since }
         };
-        match (self.action, self.to) {
-            (ObjectAction::List, None) if names.is_empty() => {
+        match self {
+            Self::List => {
                 let all = objects.all().await?.into_iter();
                 let all: Vec<_> = all.map(|(name, listed)| shown(name, listed)).collect();
                 let head = ["name", "kind", "since", "stream"];
@@ -70,7 +74,7 @@ impl ObjectCommand {
                     ]
                 })
             }
-            (ObjectAction::RollBack, Some(to)) if !names.is_empty() => {
+            Self::RollBack { names, to } => {
                 for name in &names {
                     check_user_object(&objects, name).await?;
                     check_existed(&objects, name, Position(to)).await?;
@@ -81,11 +85,10 @@ impl ObjectCommand {
                     format!("{names} rolled back to {to}, by the record at {position}")
                 })
             }
-            (ObjectAction::Remove, None) if names.len() == 1 => {
-                let name = &names[0];
+            Self::Remove { ref name } => {
                 check_user_object(&objects, name).await?;
                 check_unused(&objects, name).await?;
-                let mut parts = Frontend::parts(&objects).await?;
+                let mut parts = namespace_admin::parts(&objects).await?;
                 parts.retain(|_, namespace| namespace == name);
                 let parts: Vec<_> = parts.into_keys().collect();
                 let policy = RetentionPolicy::of(&objects);
@@ -95,7 +98,7 @@ impl ObjectCommand {
                     ));
                 }
                 let removed = objects.remove(name).await?;
-                Frontend::remove_parts(&objects, &parts).await?;
+                namespace_admin::remove_parts(&objects, &parts).await?;
                 let Some(removed) = removed else {
                     let rest = if parts.is_empty() {
                         "see `milonga object list`"
@@ -112,9 +115,6 @@ impl ObjectCommand {
                 }
                 context.output.one(&shown(name.clone(), removed), || text)
             }
-            _ => Err(Failure::usage(
-                "expected `list`, `roll-back NAME… --to P` or `remove NAME`",
-            )),
         }
     }
 }
@@ -134,7 +134,7 @@ pub(super) async fn open_user_object<O: Object>(objects: &Objects, name: &str) -
 async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
     let own = [
         (SNAPSHOT_LOCK, LockState::KIND),
-        (front_ends::LIST, MapState::KIND),
+        (registry::LIST, MapState::KIND),
     ];
     if let Some((_, kind)) = own.into_iter().find(|(own, _)| *own == name)
         && objects
@@ -146,7 +146,7 @@ async fn check_user_object(objects: &Objects, name: &str) -> Outcome {
             "`{name}` is an internal object of the cluster; nothing was changed; expected a user object"
         )));
     }
-    if let Some(namespace) = Frontend::parts(objects).await?.get(name)
+    if let Some(namespace) = namespace_admin::parts(objects).await?.get(name)
         && objects.look_up(namespace).await?.is_some()
     {
         return Err(Failure::conflict(format!(
@@ -201,7 +201,7 @@ async fn check_unused(objects: &Objects, name: &str) -> Outcome {
         }
     }
     if listed.kind == MapState::KIND
-        && let Some(topic) = Frontend::feeds_of(objects, &format!("map:{name}"))
+        && let Some(topic) = namespace_admin::feeds_of(objects, &format!("map:{name}"))
             .await?
             .first()
     {

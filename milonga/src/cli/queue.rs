@@ -20,7 +20,7 @@ use super::lines::{lines_in_log, read_ahead};
 use super::lock::this_process;
 use super::object::{check_not_removed, open_user_object, unless_removed};
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::{json, line, notice, one_line, printed, write_line};
+use crate::output::{counted, json, line, notice, one_line, printed, write_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
@@ -29,6 +29,7 @@ pub(super) enum QueueCommand {
   milonga queue push mails 'to: ann@example.com'
   milonga queue push thumbnails --lines pictures.txt")]
     Push {
+        /// Name of the queue.
         name: String,
         /// Element to add; `-` reads it from stdin.
         #[arg(required_unless_present = "lines")]
@@ -50,29 +51,45 @@ pub(super) enum QueueCommand {
     /// Removes a claimed element that is done. Exits 4 if the claim has ended.
     #[command(after_help = "Example:
   milonga queue done mails 4711")]
-    Done { name: String, claim: u64 },
+    Done {
+        /// Name of the queue.
+        name: String,
+        /// Claim that `queue pop` has printed.
+        claim: u64,
+    },
     /// Renews a claim. Exits 4 if it has ended.
-    #[command(
-        hide = true,
-        after_help = "Example:
-  milonga queue renew mails 4711"
-    )]
-    Renew { name: String, claim: u64 },
+    #[command(after_help = "Example:
+  milonga queue renew mails 4711")]
+    Renew {
+        /// Name of the queue.
+        name: String,
+        /// Claim that `queue pop` has printed.
+        claim: u64,
+    },
     /// Returns a claimed element to the queue. Exits 4 if the claim has ended.
     #[command(after_help = "Example:
   milonga queue release mails 4711")]
-    Release { name: String, claim: u64 },
+    Release {
+        /// Name of the queue.
+        name: String,
+        /// Claim that `queue pop` has printed.
+        claim: u64,
+    },
     /// Lists the elements of a queue, or all queues.
     #[command(after_help = "Example:
   milonga queue list
   milonga queue list mails")]
-    List { name: Option<String> },
+    List {
+        /// Name of the queue; without it, all queues are listed.
+        name: Option<String>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PopArguments {
+    /// Name of the queue.
     name: String,
-    /// Lease of the claim without a renewal.
+    /// Time after which another worker gets the element, unless the claim is renewed.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     lease: Duration,
     /// Removes the element at once: it is lost if this worker fails.
@@ -144,7 +161,7 @@ impl QueueCommand {
                 };
                 context.output.one(&pushed, || match pushed.version {
                     Some(version) => format!("pushed at {version}"),
-                    None => format!("pushed {} elements", pushed.pushed),
+                    None => format!("pushed {}", counted(pushed.pushed, "element")),
                 })
             }
             Self::Pop(pop) => pop.run(context, &objects).await,
@@ -271,7 +288,12 @@ async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
             appended.map_err(|error| push_failure(error, before))
         };
         let appended = appended.await;
-        appended.map_err(|why| why.about(format!("stopped after {pushed} elements")))?;
+        appended.map_err(|why| {
+            why.about(format!(
+                "stopped after {pushed}",
+                pushed = counted(pushed, "element")
+            ))
+        })?;
     }
     let checked = check_not_removed(queue).await;
     checked.map_err(|why| why.about(format!("after all {pushed} elements")))?;

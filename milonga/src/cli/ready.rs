@@ -8,6 +8,7 @@ use milonga_host::Clock;
 use crate::failure::{Failure, Outcome};
 use crate::output::line;
 use crate::serve::admin;
+use crate::serve::settings::parse_admin;
 
 const TIMEOUT: Duration = admin::READY_TIMEOUT.saturating_add(Duration::from_secs(1));
 
@@ -17,16 +18,8 @@ const TIMEOUT: Duration = admin::READY_TIMEOUT.saturating_add(Duration::from_sec
   milonga ready 10.0.0.1:9721 || echo 'not yet'")]
 pub(super) struct ReadyArguments {
     /// Admin address of the server: `ip:port`, or a port on the loopback address.
-    #[arg(value_parser = address)]
+    #[arg(value_parser = parse_admin)]
     admin: SocketAddr,
-}
-
-fn address(text: &str) -> Result<SocketAddr, String> {
-    let port = text
-        .parse::<u16>()
-        .map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-    port.or_else(|_| text.parse())
-        .map_err(|_| "expected `ip:port`, or a port".to_owned())
 }
 
 impl ReadyArguments {

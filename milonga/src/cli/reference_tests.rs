@@ -1,17 +1,14 @@
-//! `docs/configuration.md`, generated from the code: keys are flags, and defaults come from a
-//! configuration without the key.
+//! `docs/configuration.md`, generated from the code: keys, defaults and descriptions are those of
+//! the flags, and the valid values are those that a server names when it refuses another one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::{Arg, Command, CommandFactory};
 use milonga_client::{ClusterConfig, Options};
-use milonga_host::{InvalidSettings, ServerSettings, SettingsReader};
-use milonga_layout::LayoutConfig;
-use milonga_logunit::UnitConfig;
-use milonga_sequencer::SequencerConfig;
+use milonga_host::SettingsReader;
 use toml::Table;
 
 use super::Cli;
@@ -26,72 +23,36 @@ This page is generated from the code (`MILONGA_UPDATE_DOCS=1 cargo test -p milon
 A server reads a TOML file (`--config FILE`). Each key is also a flag, and flags override the file. Paths in a file are relative to its folder. A server
 with an unknown key or an invalid value does not start. [`deploy/config/`](../deploy/config/) has an example of each file. Certificates are reloaded while
 a server runs; other changes need a restart, which starts a new term and loses no data.
+
+Other pages explain the keys for [ports](ports.md), [quotas](security.md#restricting-clients), [removed units](operations.md#removed-units) and
+[leases of the end](regions.md#latency). A *scrub* slowly reads all records of a log unit, to find damage while other copies still exist.
 ";
 
-/// Commands of the servers, with their titles.
-const SERVERS: [(&str, &str); 3] = [
-    ("layout", "Layout servers"),
-    ("sequencer", "Sequencers"),
-    ("logunit", "Log units"),
+const CLIENTS: &str = "
+## Clients
+
+Commands, front ends and your own programs read a *cluster file*, which says where the cluster is and which certificate to use.
+A command takes the file that `--cluster FILE` or the variable `MILONGA_CLUSTER` names. Without those, it takes the first that exists
+of `./milonga.toml`, `./milonga-dev/milonga.toml` and `~/.config/milonga/cluster.toml`.
+";
+
+/// The servers, with their titles.
+const SERVERS: [(ServerRole, &str); 3] = [
+    (ServerRole::Layout, "Layout servers"),
+    (ServerRole::Sequencer, "Sequencers"),
+    (ServerRole::LogUnit, "Log units"),
 ];
 
-/// Values of all required keys.
-const NEEDED: &str =
-    "name = 'a'\nlisten = 'a:1'\ndir = 'd'\nca = 'a'\ncert = 'c'\nkey = 'k'\nlayout = ['a:1']\n";
-
-/// Reads `text` as `server` does, and returns the values of the keys that it omits.
-fn defaults(server: &str, text: &str) -> Result<BTreeMap<&'static str, String>, InvalidSettings> {
-    let reader = SettingsReader::new(Path::new(""), text.to_owned(), Table::new())?;
-    reader.read(|keys| {
-        ServerSettings::read(keys);
-        keys.required_path("dir");
-        let millis = |wait: Duration| wait.as_millis().to_string();
-        match server {
-            "layout" => {
-                let config = LayoutConfig::read(keys);
-                BTreeMap::from([
-                    ("caretaker", "true".to_owned()),
-                    ("reports-max", config.reports_max.to_string()),
-                    ("probe-timeout-ms", millis(config.probe_timeout)),
-                    ("return-after-ms", millis(Options::default().return_after)),
-                ])
-            }
-            "sequencer" => {
-                let config = SequencerConfig::read(keys);
-                BTreeMap::from([
-                    ("streams-max", config.streams_max.to_string()),
-                    ("confirm-ms", millis(config.confirm)),
-                    ("ends-max", config.ends_max.to_string()),
-                    ("end-lease-ms", millis(config.end_lease)),
-                ])
-            }
-            _ => {
-                let config = UnitConfig::read(keys);
-                let scrub = config.scrub.unwrap();
-                BTreeMap::from([
-                    ("entry-bytes-max", config.entry_bytes_max.to_string()),
-                    ("queue-bytes-max", config.queue_bytes_max.to_string()),
-                    ("file-bytes", config.file_bytes.to_string()),
-                    ("scrub-every", scrub.every.as_secs().to_string()),
-                    ("scrub-bytes-per-second", scrub.bytes_per_second.to_string()),
-                ])
-            }
-        }
-    })
-}
-
-/// Tells whether `server` refuses to start without `key`.
-fn is_needed(server: &str, key: &str) -> bool {
-    let without = NEEDED
-        .lines()
-        .filter(|line| !line.starts_with(&format!("{key} ")));
-    let without: Vec<&str> = without.collect();
-    without.len() < NEEDED.lines().count() && defaults(server, &without.join("\n")).is_err()
+/// The error of a server that is started with the file `text`.
+fn refusal(server: ServerRole, text: &str) -> String {
+    let settings = SettingsReader::new(Path::new(""), text.to_owned(), Table::new()).unwrap();
+    let started = runtime().unwrap().block_on(serve::start(server, settings));
+    started.err().unwrap().to_string()
 }
 
 fn keys(command: &Command) -> Vec<&Arg> {
     let flags = command.get_arguments();
-    let keys = flags.filter(|flag| !flag.is_hide_set() && flag.get_id() != "config");
+    let keys = flags.filter(|flag| flag.get_id() != "parent" && flag.get_id() != "config");
     keys.filter(|flag| flag.get_long().is_some()).collect()
 }
 
@@ -105,31 +66,21 @@ fn row(page: &mut String, cells: [&str; 4]) {
     writeln!(page, "| `{key}` | {value} | {default} | {what} |").unwrap();
 }
 
-fn table(page: &mut String, server: &str, keys: &[&Arg]) {
-    let defaults = defaults(server, NEEDED).unwrap();
+fn table(page: &mut String, server: ServerRole, keys: &[&Arg]) {
+    let missing = refusal(server, "");
     page.push_str("\n| key | value | default | meaning |\n|---|---|---|---|\n");
     for key in keys {
         let name = key.get_long().unwrap();
-        let is_own = |value: &str| value.replace('_', "-").eq_ignore_ascii_case(name);
-        let value = match key.get_value_names() {
-            Some([one]) if !is_own(one) => one.to_string().to_lowercase(),
-            _ if matches!(
-                defaults.get(name).map(String::as_str),
-                Some("true" | "false")
-            ) =>
-            {
-                "true or false".to_owned()
-            }
-            _ => "text".to_owned(),
-        };
-        let default = match defaults.get(name) {
-            None if ["ca", "cert", "key"].contains(&name) => "from `certs`",
-            Some(default) => default.as_str(),
-            None if is_needed(server, name) => "required",
-            None => "",
+        let refused = refusal(server, &format!("{name} = 0.5"));
+        let (_, expected) = refused.split_once("is 0.5; expected ").unwrap();
+        let value = expected.split("; also").next().unwrap();
+        let default = match key.get_default_values() {
+            [default] => default.to_str().unwrap(),
+            _ if missing.contains(&format!("`{name}` is missing")) => "required",
+            _ => "",
         };
         let what = key.get_help().unwrap().to_string();
-        row(page, [name, &value, default, &what]);
+        row(page, [name, value, default, &what]);
     }
 }
 
@@ -177,8 +128,8 @@ fn of_clients() -> Vec<[String; 4]> {
 
 fn page() -> String {
     let cli = Cli::command();
-    let commands =
-        SERVERS.map(|(server, title)| (server, title, cli.find_subcommand(server).unwrap()));
+    let commands = SERVERS
+        .map(|(server, title)| (server, title, cli.find_subcommand(server.as_str()).unwrap()));
     let shared = commands.iter().map(|(_, _, command)| names(command));
     let shared = shared.reduce(|all, some| &all & &some).unwrap();
     let is_shared = |key: &&Arg| shared.contains(key.get_long().unwrap());
@@ -187,16 +138,16 @@ fn page() -> String {
     page.push_str("\n## All servers\n");
     let (server, _, command) = &commands[0];
     let all: Vec<&Arg> = keys(command).into_iter().filter(is_shared).collect();
-    table(&mut page, server, &all);
+    table(&mut page, *server, &all);
     for (server, title, command) in &commands {
         let own: Vec<&Arg> = keys(command)
             .into_iter()
             .filter(|key| !is_shared(key))
             .collect();
-        write!(page, "\n## {title}\n\n`milonga {server}`\n").unwrap();
-        table(&mut page, server, &own);
+        write!(page, "\n## {title}\n\n`milonga {}`\n", server.as_str()).unwrap();
+        table(&mut page, *server, &own);
     }
-    page.push_str("\n## Clients\n\n`--cluster FILE`, `MILONGA_CLUSTER`, `./milonga.toml`, `./milonga-dev/milonga.toml` or `~/.config/milonga/cluster.toml`.\n");
+    page.push_str(CLIENTS);
     page.push_str("\n| key | value | default | meaning |\n|---|---|---|---|\n");
     for cells in of_clients() {
         row(&mut page, cells.each_ref().map(String::as_str));
@@ -254,18 +205,9 @@ fn the_reference_has_every_key_of_cluster_files() {
 #[test]
 fn the_reference_has_every_key_of_servers() {
     let cli = Cli::command();
-    for role in [
-        ServerRole::Layout,
-        ServerRole::Sequencer,
-        ServerRole::LogUnit,
-    ] {
-        let text = "colour = 1".to_owned();
-        let settings = SettingsReader::new(Path::new(""), text, Table::new()).unwrap();
-        let started = runtime().unwrap().block_on(serve::start(role, settings));
+    for (role, _) in SERVERS {
         let command = cli.find_subcommand(role.as_str()).unwrap();
-        let mut expected = expected_keys(&started.err().unwrap());
-        // It has no effect any more.
-        expected.remove("map");
+        let expected = expected_keys(&refusal(role, "colour = 1"));
         assert_eq!(names(command), expected);
     }
 }

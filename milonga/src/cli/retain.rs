@@ -6,9 +6,9 @@ use milonga_wire::Position;
 use super::context::CommandContext;
 use super::log::{SNAPSHOTS_HINT, print_trim};
 use crate::failure::Outcome;
-use crate::front_ends::with_keyspaces;
 use crate::output::{notice, printed};
-use crate::size::parse_size;
+use crate::serve::front_ends::with_keyspaces;
+use crate::serve::size::parse_size;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:

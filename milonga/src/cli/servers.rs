@@ -1,192 +1,128 @@
 //! `milonga layout`, `sequencer` and `logunit`: run one server until a signal ends it.
 
 use std::io::{self, Write};
+use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use clap::Arg;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use milonga_host::SettingsReader;
+use milonga_layout::LayoutSettings;
+use milonga_logunit::UnitSettings;
+use milonga_sequencer::SequencerSettings;
 use sd_notify::NotifyState;
 use serde::Serialize;
 
-use crate::failure::{Failure, Outcome};
-use crate::local_path::local_path;
+use crate::failure::Outcome;
 use crate::output::notice;
+use crate::serve::settings::{CaretakerSettings, DirectorySetting, SharedSettings};
 use crate::serve::{self, ServerRole, runtime};
 
-/// Flags for a first start. `--help` omits all others.
-const FIRST: [&str; 9] = [
-    "config",
-    "name",
-    "listen",
-    "admin",
-    "layout",
-    "certs",
-    "dir",
-    "caretaker_cert",
-    "caretaker_key",
-];
-
-fn hide_unless_first(flag: Arg) -> Arg {
-    let hidden = !FIRST.contains(&flag.get_id().as_str());
-    flag.hide_short_help(hidden).hide_long_help(hidden)
-}
-
-/// Settings of every server.
-#[derive(Debug, clap::Args, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct SharedSettings {
-    /// Configuration file. Each key is also a flag, which overrides it: see docs/configuration.md.
+/// Arguments of a server whose settings are `S`.
+#[derive(Debug, Args)]
+pub(super) struct ServerArguments<S: Args + Serialize> {
+    /// Configuration file in TOML. Its keys are named like the flags below, which override them.
     #[arg(long, value_name = "FILE")]
-    #[serde(skip)]
     config: Option<PathBuf>,
-    /// Name of the server, as in its certificate.
-    #[arg(long)]
-    name: Option<String>,
-    /// Listen address, `host:port`.
-    #[arg(long, value_name = "ADDR")]
-    listen: Option<String>,
-    /// Address of `/metrics`, `/livez` and `/readyz`: `ip:port`, or a port on the loopback address.
-    #[arg(long, value_name = "ADDR")]
-    admin: Option<String>,
-    /// Addresses of the layout servers, `host:port`, separated by commas.
-    #[arg(long, value_delimiter = ',', value_name = "ADDRS")]
-    layout: Option<Vec<String>>,
-    /// Directory with `ca.pem`, `NAME.pem` and `NAME.key`, instead of `ca`, `cert` and `key`.
-    #[arg(long, value_name = "DIR")]
-    certs: Option<PathBuf>,
-    /// Certificate authority of the cluster.
-    #[arg(long, value_name = "FILE")]
-    ca: Option<PathBuf>,
-    /// Certificate of the server.
-    #[arg(long, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// Key of the certificate.
-    #[arg(long, value_name = "FILE")]
-    key: Option<PathBuf>,
-    /// Maximum connections per client name.
-    #[arg(long, value_name = "N")]
-    client_connections: Option<u64>,
-    /// Audit log file: one JSON object per request that needs a control or admin certificate.
-    #[arg(long, value_name = "FILE")]
-    audit: Option<PathBuf>,
-    /// Exits when this parent process ends.
-    #[arg(long, hide = true)]
-    #[serde(skip)]
+    #[command(flatten)]
+    flags: GivenFlags<S>,
+    /// Dies with the parent process, which has this id, so that a test leaves no server behind.
+    #[arg(long, value_name = "PID", help_heading = "For tests")]
     parent: Option<u32>,
 }
 
-#[derive(Debug, clap::Args, Serialize)]
-#[command(
-    mut_args(hide_unless_first),
-    after_help = "Example:
+#[derive(Debug, Args, Serialize)]
+#[command(after_help = "Example:
   milonga layout --config /etc/milonga/layout-1.toml
   milonga layout --name layout-1 --listen 10.0.0.1:7001 --dir /var/lib/milonga/layout-1 \\
-      --layout 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 --certs /etc/milonga/certs"
-)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct LayoutArguments {
+      --layout 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 --certs /etc/milonga/certs")]
+pub(super) struct LayoutFlags {
     #[command(flatten)]
     #[serde(flatten)]
-    pub(super) shared: SharedSettings,
-    /// Data directory.
-    #[arg(long, value_parser = local_path())]
-    dir: Option<PathBuf>,
-    /// Runs a caretaker beside the layout server, if it has a certificate.
-    #[arg(long)]
-    caretaker: Option<bool>,
-    /// Certificate of the caretaker, with role control.
-    #[arg(long, value_name = "FILE")]
-    caretaker_cert: Option<PathBuf>,
-    /// Key of the caretaker's certificate.
-    #[arg(long, value_name = "FILE")]
-    caretaker_key: Option<PathBuf>,
-    /// Time that a removed log unit must answer before the caretaker takes it back, in
-    /// milliseconds.
-    #[arg(long, value_name = "MS", alias = "steady-ms")]
-    return_after_ms: Option<u64>,
-    /// Maximum client reports kept for the caretaker.
-    #[arg(long, value_name = "N")]
-    reports_max: Option<u64>,
-    /// Timeout of a probe that confirms a failure, in milliseconds.
-    #[arg(long, value_name = "MS", alias = "opinion-ms")]
-    probe_timeout_ms: Option<u64>,
-}
-
-#[derive(Debug, clap::Args, Serialize)]
-#[command(
-    mut_args(hide_unless_first),
-    after_help = "Example:
-  milonga sequencer --config /etc/milonga/sequencer-1.toml"
-)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct SequencerArguments {
+    shared: SharedSettings,
     #[command(flatten)]
     #[serde(flatten)]
-    pub(super) shared: SharedSettings,
-    /// Maximum streams in memory.
-    #[arg(long, value_name = "N")]
-    streams_max: Option<u64>,
-    /// Timeout of a confirmation by the layout servers, in milliseconds.
-    #[arg(long, value_name = "MS")]
-    confirm_ms: Option<u64>,
-    /// Maximum pending requests for the end of the log.
-    #[arg(long, value_name = "N")]
-    ends_max: Option<u64>,
-    /// Lease of the log's end, in milliseconds: reads then skip the layout servers.
-    #[arg(long, value_name = "MS")]
-    end_lease_ms: Option<u64>,
-    /// Maximum record bytes per second and client name.
-    #[arg(long, value_name = "BYTES")]
-    client_bytes_per_second: Option<u64>,
-    /// Maximum streams per client name, until the sequencer restarts.
-    #[arg(long, value_name = "N")]
-    client_streams: Option<u32>,
+    directory: DirectorySetting,
+    #[command(flatten)]
+    #[serde(flatten)]
+    caretaker: CaretakerSettings,
+    #[command(flatten)]
+    #[serde(flatten)]
+    service: LayoutSettings,
 }
 
-#[derive(Debug, clap::Args, Serialize)]
-#[command(
-    mut_args(hide_unless_first),
-    after_help = "Example:
+#[derive(Debug, Args, Serialize)]
+#[command(after_help = "Example:
+  milonga sequencer --config /etc/milonga/sequencer-1.toml")]
+pub(super) struct SequencerFlags {
+    #[command(flatten)]
+    #[serde(flatten)]
+    shared: SharedSettings,
+    #[command(flatten)]
+    #[serde(flatten)]
+    service: SequencerSettings,
+}
+
+#[derive(Debug, Args, Serialize)]
+#[command(after_help = "Example:
   milonga logunit --config /etc/milonga/unit-1.toml
-  milonga logunit --config unit-1.toml --listen 10.0.0.1:7021 --admin 9721"
-)]
-#[serde(rename_all = "kebab-case")]
-pub(super) struct LogunitArguments {
+  milonga logunit --config unit-1.toml --listen 10.0.0.1:7021 --admin 9721")]
+pub(super) struct UnitFlags {
     #[command(flatten)]
     #[serde(flatten)]
-    pub(super) shared: SharedSettings,
-    /// Data directory.
-    #[arg(long, value_parser = local_path())]
-    dir: Option<PathBuf>,
-    /// Maximum bytes of new records.
-    #[arg(long, value_name = "BYTES")]
-    entry_bytes_max: Option<u64>,
-    /// Maximum bytes of requests that wait for a commit.
-    #[arg(long, value_name = "BYTES")]
-    queue_bytes_max: Option<u64>,
-    /// Size of a data file in bytes.
-    #[arg(long, value_name = "BYTES")]
-    file_bytes: Option<u64>,
-    /// Accepted for one more version, without an effect.
-    #[arg(long, hide = true)]
-    map: Option<bool>,
-    /// Interval between two scrubs in seconds; 0 for none.
-    #[arg(long, value_name = "SECONDS")]
-    scrub_every: Option<u64>,
-    /// Maximum bytes scrubbed per second; 0 for no scrubs.
-    #[arg(long, value_name = "BYTES")]
-    scrub_bytes_per_second: Option<u64>,
+    shared: SharedSettings,
+    #[command(flatten)]
+    #[serde(flatten)]
+    directory: DirectorySetting,
+    #[command(flatten)]
+    #[serde(flatten)]
+    service: UnitSettings,
 }
 
-/// Runs a server with the given flags.
-pub(super) fn run(role: ServerRole, shared: &SharedSettings, flags: &impl Serialize) -> Outcome {
-    if let Some(parent) = shared.parent {
-        serve::end_with(parent)?;
+impl<S: Args + Serialize> ServerArguments<S> {
+    pub(super) fn run(self, role: ServerRole) -> Outcome {
+        if let Some(parent) = self.parent {
+            serve::end_with(parent)?;
+        }
+        let settings = serve::settings(self.config.as_deref(), self.flags.0)?;
+        runtime()?.block_on(run_until_signal(role, settings))
     }
-    let flags = toml::Table::try_from(flags)
-        .map_err(|why| Failure::usage(format!("a flag is invalid: {why}")))?;
-    let settings = serve::settings(shared.config.as_deref(), flags)?;
-    runtime()?.block_on(run_until_signal(role, settings))
+}
+
+/// The flags of `S` that are on the command line, as keys. The default of an absent flag must not
+/// override the file.
+#[derive(Debug)]
+struct GivenFlags<S>(toml::Table, PhantomData<S>);
+
+impl<S: Args + Serialize> FromArgMatches for GivenFlags<S> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut keys = toml::Table::try_from(S::from_arg_matches(matches)?).map_err(|why| {
+            clap::Error::raw(
+                ErrorKind::InvalidValue,
+                format!("a flag is invalid: {why}\n"),
+            )
+        })?;
+        keys.retain(|key, _| {
+            matches.value_source(&key.replace('-', "_")) == Some(ValueSource::CommandLine)
+        });
+        Ok(Self(keys, PhantomData))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.extend(Self::from_arg_matches(matches)?.0);
+        Ok(())
+    }
+}
+
+impl<S: Args + Serialize> Args for GivenFlags<S> {
+    fn augment_args(command: Command) -> Command {
+        S::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        S::augment_args_for_update(command)
+    }
 }
 
 /// Reports a state to systemd, if it started this process.
@@ -222,4 +158,31 @@ async fn run_until_signal(role: ServerRole, settings: SettingsReader) -> Outcome
     notice(format_args!("{}: {signal}, draining", running.name));
     running.drain().await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_sequencer::SequencerConfig;
+
+    use super::*;
+
+    /// A flag wins even if it repeats the default.
+    #[test]
+    fn a_flag_overrides_the_file_which_overrides_the_default() {
+        let file = "confirm-ms = 7\nends-max = 8".to_owned();
+        let matches = SequencerFlags::augment_args(Command::new("sequencer")).get_matches_from([
+            "sequencer",
+            "--confirm-ms",
+            "1000",
+        ]);
+        let flags = GivenFlags::<SequencerFlags>::from_arg_matches(&matches).unwrap();
+
+        let reader = SettingsReader::new("s.toml".as_ref(), file, flags.0).unwrap();
+        let settings = reader.read(SettingsReader::section).unwrap();
+        let config = SequencerConfig::new("s".parse().unwrap(), vec![], &settings);
+
+        assert_eq!(config.confirm.as_millis(), 1000);
+        assert_eq!(config.ends_max, 8);
+        assert_eq!(config.streams_max, SequencerConfig::STREAMS_MAX);
+    }
 }

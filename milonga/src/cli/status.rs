@@ -5,20 +5,27 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
-use milonga_client::Position;
-use milonga_objects::{Objects, RetentionPolicy};
+use milonga_admin::status::{ClusterHealth, ClusterStatus, ServerRow};
+use milonga_frontend_server::registry::{FrontEndList, FrontEndRow, total_lag};
+use milonga_objects::Objects;
+use serde::Serialize;
 
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends::{FrontEndList, total_lag};
-use crate::output::{json, line, or_dash, table, with_former_keys};
-use crate::status::{ClusterHealth, ClusterIssue, ClusterStatus, ServerRow};
+use crate::output::{counted, json, line, or_dash, table};
 
 /// Default deadline for a majority of the layout servers.
 const DEADLINE: Duration = Duration::from_secs(3);
 /// Deadline for the list of front ends, and for the retention.
 const FRONT_ENDS_DEADLINE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct PrintedStatus<'a> {
+    #[serde(flatten)]
+    status: &'a ClusterStatus,
+    front_ends: &'a [FrontEndRow],
+}
 
 pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
     let log = context.cluster.connect_passive(Some(DEADLINE))?;
@@ -27,39 +34,25 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
         let mut status = ClusterStatus::of(&log).await?;
         let waited = log.host().clock.now().since(began);
         if !wait || status.health == ClusterHealth::Ok || waited > log.options().deadline {
+            let mut front_ends = vec![];
             if status.end.is_some() {
                 let quick = log.with_deadline(FRONT_ENDS_DEADLINE);
                 let (objects, clock) = (Objects::new(&quick), &log.host().clock);
                 let mut listed = FrontEndList::new(&objects);
                 // The deadline holds for each read of the log, and slow units may need many.
-                let (front_ends, blocked) = tokio::join!(
+                let (rows, blocked) = tokio::join!(
                     biased;
                     clock.within(DEADLINE, listed.read()),
-                    clock.within(DEADLINE, blocked_trim(&objects, &status))
+                    clock.within(DEADLINE, status.blocked_trim(&objects))
                 );
-                status.front_ends = front_ends.unwrap_or_default();
+                front_ends = rows.unwrap_or_default();
                 status.advice.extend(blocked.ok().flatten());
             }
-            print(&status, context)?;
+            print(&status, &front_ends, context)?;
             return check_health(&status, wait);
         }
         log.host().clock.sleep(RETRY_INTERVAL).await;
     }
-}
-
-/// Advice if trims are far behind the retention; a mirror follows those of its source.
-async fn blocked_trim(objects: &Objects, status: &ClusterStatus) -> Option<ClusterIssue> {
-    let trimmed = Position(status.trimmed.filter(|_| !status.mirror)?);
-    let due = RetentionPolicy::of(objects)
-        .find_overdue(trimmed)
-        .await
-        .ok()??;
-    Some(ClusterIssue {
-        code: "trim-blocked",
-        subject: "the log".to_owned(),
-        text: format!("is trimmed to {trimmed}, but its retention releases all below {due}"),
-        fix: "`milonga log retention` shows what needs those records".to_owned(),
-    })
 }
 
 fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
@@ -80,19 +73,20 @@ fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
     }
 }
 
-fn print(status: &ClusterStatus, context: &CommandContext) -> Outcome {
+fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandContext) -> Outcome {
     if context.output.is_json() {
-        return line(&json(&with_former_keys(status)));
+        return line(&json(&PrintedStatus { status, front_ends }));
     }
     let spread = status.spread.as_ref();
     line(&format!(
-        "health {}   term {}   end {}   watermark {}   trimmed {}   min-replicas {}{}",
+        "health {}   term {}   end {}   watermark {}   trimmed {}   min-replicas {}   writes {}{}",
         status.health,
         or_dash(status.term),
         or_dash(status.end),
         or_dash(status.watermark),
         or_dash(status.trimmed),
         or_dash(status.min_replicas),
+        or_dash(status.writes),
         spread.map_or(String::new(), |rule| format!("   spread {rule}"))
     ))?;
     if status.mirror {
@@ -111,12 +105,15 @@ fn print(status: &ClusterStatus, context: &CommandContext) -> Outcome {
         let lost: Vec<String> = lost.collect();
         line(&format!("declared lost: {}", lost.join(", ")))?;
     }
-    for front_end in &status.front_ends {
+    for front_end in front_ends {
         let (protocol, address) = (&front_end.protocol, &front_end.address);
         line(&format!("front end for {protocol}: {address}"))?;
     }
-    for (group, lag) in total_lag(&status.front_ends) {
-        line(&format!("consumer group {group}: {lag} records behind"))?;
+    for (group, lag) in total_lag(front_ends) {
+        line(&format!(
+            "consumer group {group}: {lag} behind",
+            lag = counted(lag, "record")
+        ))?;
     }
     for removed in &status.removed {
         line(&format!(

@@ -5,23 +5,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use milonga_client::{ClusterConfig, Log};
+use milonga_wire::WriteMode;
 use rustix::process::Signal;
 
-use super::folder::last_line;
+use super::folder::{CLUSTER_FILE, last_line};
 use super::process::send_signal;
 use super::supervisor::ListedServer;
-use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
 
 /// The child process and its cluster; dropping it stops both.
 pub(crate) struct ClusterChild {
     child: std::process::Child,
     dir: PathBuf,
+    writes: WriteMode,
 }
 
 impl ClusterChild {
     /// Starts a cluster in `dir`, and waits until it is ready.
-    pub(crate) fn start(dir: &Path) -> Outcome<Self> {
+    pub(crate) fn start(dir: &Path, writes: WriteMode) -> Outcome<Self> {
         let failed = |why| Failure::failed(format!("the cluster did not start: {why}"));
         let program = std::env::current_exe().map_err(failed)?;
         std::fs::create_dir_all(dir).map_err(|why| Failure::file(dir, why))?;
@@ -31,6 +32,7 @@ impl ClusterChild {
             .arg("dev")
             .arg("--dir")
             .arg(dir)
+            .args(["--writes", &writes.to_string()])
             .args(["--parent", &std::process::id().to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -41,6 +43,7 @@ impl ClusterChild {
         let cluster = Self {
             child,
             dir: dir.to_owned(),
+            writes,
         };
         let mut line = String::new();
         let read = stdout.map(|stdout| BufReader::new(stdout).read_line(&mut line));
@@ -66,7 +69,7 @@ impl ClusterChild {
             let _ = send_signal(pid, Signal::KILL);
         }
         let _ = self.child.wait();
-        Self::start(&self.dir)
+        Self::start(&self.dir, self.writes)
     }
 
     pub(crate) fn kill(&self, name: &str) -> Outcome {

@@ -7,9 +7,8 @@ use milonga_host::{Clock, Random};
 use milonga_wire::{Role as Certified, ServerName};
 use toml::{Table, Value};
 
-use super::folder::{config_file, write_file};
+use super::folder::{CLUSTER_FILE, config_file, write_file};
 use super::plan::{DevPlan, PlannedServer};
-use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, Outcome};
 use crate::serve::ServerRole;
 
@@ -29,14 +28,15 @@ const CARETAKER: &str = "caretaker";
 
 /// Options of the caretakers, valid until the next start.
 #[derive(Copy, Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "For tests")]
 pub(crate) struct CaretakerOptions {
-    /// Runs no caretakers until the next start; only clients with a control certificate repair the
-    /// cluster.
-    #[arg(long, hide = true)]
+    /// Runs no caretakers this time, so failed servers are replaced only by clients with a control
+    /// certificate.
+    #[arg(long)]
     no_caretaker: bool,
-    /// Time that a removed log unit must answer before a caretaker takes it back, until the next
-    /// start [default: 60000].
-    #[arg(long, hide = true, alias = "steady-ms", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Milliseconds for which a removed log unit must answer before a caretaker takes it back
+    /// [default: 60000].
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..))]
     return_after_ms: Option<u32>,
 }
 

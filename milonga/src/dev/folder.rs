@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::failure::{Failure, Outcome};
 
+pub(crate) const CLUSTER_FILE: &str = "milonga.toml";
+
 pub(super) fn plan_file(dir: &Path) -> PathBuf {
     dir.join("dev.json")
 }

@@ -4,72 +4,82 @@ mod child;
 mod control;
 mod files;
 mod folder;
+mod front_ends;
 mod plan;
 mod process;
 mod supervisor;
 mod thread;
+pub(crate) mod write_mode;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use milonga_client::{ClusterConfig, Log};
+use milonga_client::Log;
 use milonga_host::Transport;
+use milonga_wire::WriteMode;
 use tempfile::TempDir;
-use tokio::task::JoinSet;
 
 pub(crate) use self::child::ClusterChild;
 pub(crate) use self::control::{ControlRequest, ControlVerb, ask, is_stopped};
+pub(crate) use self::folder::CLUSTER_FILE;
 
 use self::control::{ControlReply, ControlSocket};
 use self::files::CaretakerOptions;
+use self::front_ends::{FrontendAddresses, FrontendTasks};
 use self::plan::ClusterShape;
 use self::supervisor::DevSupervisor;
-use crate::etcd::{EtcdOptions, EtcdServer};
+use self::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
-use crate::kafka::{KafkaOptions, KafkaServer};
-use crate::local_path::local_path;
 use crate::output::{line, notice};
-use crate::serve::admin::MetricsRegistry;
+use crate::serve::local_path::local_path;
 
 /// Options of `milonga dev`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevOptions {
-    /// `None` for the existing cluster, or the default shape.
-    #[command(flatten)]
-    shape: Option<ClusterShape>,
+    /// Order in which clients write to the units of a chain. An existing cluster is switched to it
+    /// [default: parallel for a new cluster; an existing one keeps its mode].
+    #[arg(long, value_name = "MODE", value_parser = write_mode())]
+    writes: Option<WriteMode>,
     /// First port of a new cluster [default: free ports, chosen once].
     #[arg(long, value_name = "PORT")]
     port_base: Option<u16>,
     /// Runs all servers as threads of this process.
     #[arg(long)]
     in_process: bool,
-    #[command(flatten)]
-    care: CaretakerOptions,
     /// Starts a new cluster with the log of this backup.
     #[arg(long, value_name = "BACKUP", value_parser = local_path())]
+    #[arg(help_heading = "Starting from a backup")]
     restore: Option<PathBuf>,
     /// Restores only positions below this one.
     #[arg(long, value_name = "POSITION", requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
     to: Option<u64>,
-    /// Removes the limits of the restored retention, and `retention.ms` of Kafka's topics, which
-    /// would delete old records at once.
+    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
+    /// Otherwise records that have become too old since the backup are deleted at once.
     #[arg(long, requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
     keep_all: bool,
-    /// Also serves the etcd API [at 127.0.0.1:2379].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:2379")]
-    etcd: Option<SocketAddr>,
-    /// Also serves the Kafka protocol [at 127.0.0.1:9092].
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:9092")]
-    kafka: Option<SocketAddr>,
+    #[command(flatten)]
+    front_ends: FrontendAddresses,
+    /// `None` for the existing cluster, or the default shape.
+    #[command(flatten)]
+    shape: Option<ClusterShape>,
+    #[command(flatten)]
+    care: CaretakerOptions,
 }
 
 impl DevOptions {
     /// Runs the cluster in `dir` until a signal ends it.
     pub(crate) async fn run_until_signal(self, dir: &Path) -> Outcome {
         let shutdown = crate::serve::catch_signals()?;
-        let mut supervisor =
-            DevSupervisor::open(dir, self.in_process, self.shape, self.port_base, self.care)
-                .await?;
+        let mut supervisor = DevSupervisor::open(
+            dir,
+            self.in_process,
+            self.shape,
+            self.port_base,
+            self.care,
+            self.writes,
+        )
+        .await?;
         if let Some(backup) = &self.restore {
             supervisor.restore(backup, self.to, self.keep_all)?;
         }
@@ -90,7 +100,10 @@ impl DevOptions {
             }
         };
         let mut frontends = FrontendTasks::default();
-        match frontends.start(self.etcd, self.kafka, &supervisor).await {
+        match frontends
+            .start(&self.front_ends, &supervisor.cluster_file())
+            .await
+        {
             // The trim that frees the disk needs the servers, and so does the copier of a mirror.
             Err(failure) if supervisor.is_full || is_mirror => report_front_end(&failure),
             started => started?,
@@ -125,71 +138,17 @@ impl DevOptions {
 
 fn report_front_end(failure: &Failure) {
     notice(format_args!(
-        "{failure}; the servers keep running, and `milonga etcd` or `milonga kafka` starts a front end"
+        "{failure}; the servers keep running, and `milonga etcd`, `milonga kafka` or `milonga http` starts a front end"
     ));
-}
-
-/// The front ends for clients of etcd and Kafka, if there are any.
-#[derive(Default)]
-struct FrontendTasks {
-    running: JoinSet<Outcome>,
-    transport: Option<Transport>,
-}
-
-impl FrontendTasks {
-    async fn start(
-        &mut self,
-        etcd: Option<SocketAddr>,
-        kafka: Option<SocketAddr>,
-        supervisor: &DevSupervisor,
-    ) -> Outcome {
-        if etcd.is_none() && kafka.is_none() {
-            return Ok(());
-        }
-        let config = ClusterConfig::load(&supervisor.cluster_file())?;
-        let metrics = MetricsRegistry::install()?;
-        let (log, transport) = config.connect_with_transport()?;
-        self.transport = Some(transport);
-        let host = log.host();
-        host.tasks.spawn(metrics.clone().upkeep(host.clock.clone()));
-        if let Some(address) = etcd {
-            let options = EtcdOptions::new(address);
-            let server = EtcdServer::bind(metrics, &log, &config, options).await?;
-            notice(format_args!("etcd's clients are served at {}", server.url));
-            self.running.spawn(server.run(std::future::pending()));
-        }
-        if let Some(address) = kafka {
-            let options = KafkaOptions::new(address);
-            let server = KafkaServer::bind(&log, &config, options).await?;
-            let address = &server.address;
-            notice(format_args!("Kafka's clients are served at {address}"));
-            self.running.spawn(server.run());
-        }
-        Ok(())
-    }
-
-    /// Waits until a front end fails.
-    async fn ended(&mut self) -> Failure {
-        match self.running.join_next().await {
-            Some(Ok(Err(failure))) => failure,
-            Some(Ok(Ok(())) | Err(_)) => Failure::failed("a front end has ended"),
-            None => std::future::pending().await,
-        }
-    }
-
-    /// Closes their connections, for which draining servers would wait.
-    async fn stop(mut self) {
-        self.running.abort_all();
-        if let Some(transport) = self.transport {
-            transport.close().await;
-        }
-    }
 }
 
 /// Prints the servers and the cluster file, then `ready` once appends work.
 fn print_servers(supervisor: &DevSupervisor) -> Outcome {
     for listed in supervisor.listed() {
         notice(listed);
+    }
+    if let Some(writes) = supervisor.switched_to {
+        notice(format_args!("switched the cluster to {writes} writes"));
     }
     notice(format_args!(
         "use it with:  export MILONGA_CLUSTER={}",
@@ -240,6 +199,7 @@ pub struct DevCluster {
 pub struct DevBuilder {
     shape: ClusterShape,
     dir: Option<PathBuf>,
+    writes: Option<WriteMode>,
 }
 
 impl DevCluster {
@@ -264,6 +224,7 @@ impl DevCluster {
                 ..ClusterShape::default()
             },
             dir: None,
+            writes: None,
         }
     }
 
@@ -350,6 +311,14 @@ impl DevBuilder {
         self
     }
 
+    /// Selects how clients write to a chain: head to tail, or to all units at once, which is the
+    /// default. A cluster that exists in [`Self::dir`] is switched to this mode.
+    #[must_use]
+    pub fn writes(mut self, mode: WriteMode) -> Self {
+        self.writes = Some(mode);
+        self
+    }
+
     /// Keeps the cluster in `dir`, for a later start.
     #[must_use]
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Self {
@@ -372,6 +341,7 @@ impl DevBuilder {
             Some(self.shape),
             None,
             CaretakerOptions::default(),
+            self.writes,
         )
         .await?;
         let (log, transport) = supervisor.start().await?;

@@ -15,11 +15,13 @@ use milonga_client::control::Genesis;
 use milonga_host::Random;
 use milonga_logunit::store::FIRST_FILE_BYTES;
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
-use milonga_wire::{Address, Spread};
+use milonga_wire::{Address, Spread, UnreadableFormat, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::folder::{plan_file, write_file};
+use crate::dev::write_mode::DEFAULT_WRITES;
 use crate::failure::{Failure, Outcome};
+use crate::output::counted;
 use crate::serve::ServerRole;
 
 /// Range of default ports, below the system's ephemeral ports, so that no other program takes the
@@ -32,34 +34,31 @@ const UNIT_BYTES: u64 = 4 * FIRST_FILE_BYTES;
 
 /// Size of a dev cluster.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize, clap::Args)]
+#[command(next_help_heading = "Size of a new cluster")]
 pub(crate) struct ClusterShape {
-    /// Number of chains [default: 2].
+    /// Number of chains.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
-    #[arg(default_value_t = Self::default().chains, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().chains)]
     pub(crate) chains: u16,
-    /// Log units per chain [default: 3].
+    /// Log units per chain.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16))]
-    #[arg(default_value_t = Self::default().replicas, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().replicas)]
     pub(crate) replicas: u16,
-    /// Number of layout servers: 1, 3 or 5 [default: 3].
+    /// Number of layout servers: 1, 3 or 5.
     #[arg(long, value_name = "N", value_parser = parse_quorum)]
-    #[arg(default_value_t = Self::default().layout_servers, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().layout_servers)]
     pub(crate) layout_servers: u16,
-    /// Number of standby sequencers [default: 1].
+    /// Number of standby sequencers.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=8))]
-    #[arg(default_value_t = Self::default().standbys, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().standbys)]
     pub(crate) standbys: u16,
-    /// Number of spare log units [default: 1].
+    /// Number of spare log units.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=64))]
-    #[arg(default_value_t = Self::default().spares, hide_default_value = true)]
+    #[arg(default_value_t = Self::default().spares)]
     pub(crate) spares: u16,
-    /// Positions per stripe [default: 256].
-    #[arg(long, hide = true, default_value_t = Self::default().stripe_width)]
+    /// Consecutive positions that go to one chain.
+    #[arg(long, value_name = "N", default_value_t = Self::default().stripe_width)]
     pub(crate) stripe_width: u32,
-    /// Uses chain writes, so that earlier versions can take part.
-    #[arg(long, hide = true)]
-    #[serde(default)]
-    pub(crate) chain_writes: bool,
 }
 
 fn parse_quorum(text: &str) -> Result<u16, String> {
@@ -78,10 +77,12 @@ impl Default for ClusterShape {
             standbys: 1,
             spares: 1,
             stripe_width: 256,
-            chain_writes: false,
         }
     }
 }
+
+/// Format of the folder. It rises when the servers cannot read their earlier directories.
+const FOLDER_FORMAT: u32 = 2;
 
 /// A server of the plan. It uses one port for calls (UDP) and for its admin endpoint (TCP).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -99,10 +100,33 @@ impl PlannedServer {
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DevPlan {
+    /// Always [`FOLDER_FORMAT`].
+    format: u32,
     pub(crate) shape: ClusterShape,
     pub(crate) servers: Vec<PlannedServer>,
+    /// Write mode of the first layout. Only the cluster knows the present one.
+    pub(crate) first_writes: WriteMode,
     /// The first layout has been decided.
     pub(crate) initialised: bool,
+}
+
+/// Refuses a folder of another format, before anything in it is changed. [`DevPlan::open`] deals
+/// with a plan that is missing or malformed.
+pub(super) fn check_format(dir: &Path) -> Outcome {
+    #[derive(Deserialize)]
+    struct PlanHead {
+        /// Plans of format 1 do not name it.
+        format: Option<u32>,
+    }
+    let text = milonga_host::fs::read_regular(&plan_file(dir)).unwrap_or_default();
+    match serde_json::from_str(&text).map(|head: PlanHead| head.format.unwrap_or(1)) {
+        Ok(FOLDER_FORMAT) | Err(_) => Ok(()),
+        Ok(found) => Err(Failure::failed(UnreadableFormat {
+            found,
+            known: FOLDER_FORMAT,
+        })
+        .about(dir.display())),
+    }
 }
 
 impl DevPlan {
@@ -166,8 +190,10 @@ impl DevPlan {
             .zip(ports)
             .map(|((role, name), port)| PlannedServer { name, role, port });
         Ok(Self {
+            format: FOLDER_FORMAT,
             shape,
             servers: servers.collect(),
+            first_writes: DEFAULT_WRITES,
             initialised: false,
         })
     }
@@ -237,7 +263,7 @@ impl DevPlan {
             chains: chains.map(<[Address]>::to_vec).collect(),
             spares,
             stripe_width: self.shape.stripe_width,
-            parallel: !self.shape.chain_writes,
+            writes: self.first_writes,
             spread: Spread::default(),
         }
     }
@@ -247,12 +273,12 @@ impl std::fmt::Display for ClusterShape {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} chains of {}, {} layout servers, {} standbys and {} spares with stripes of {}",
-            self.chains,
+            "{} of {}, {}, {} and {} with stripes of {}",
+            counted(self.chains, "chain"),
             self.replicas,
-            self.layout_servers,
-            self.standbys,
-            self.spares,
+            counted(self.layout_servers, "layout server"),
+            counted(self.standbys, "standby"),
+            counted(self.spares, "spare"),
             self.stripe_width
         )
     }

@@ -7,22 +7,23 @@ use std::time::Duration;
 
 use futures_util::future::pending;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use milonga_client::control::ClusterProbe;
+use milonga_admin::restore::PendingRestore;
+use milonga_client::control::{ChangeRequest, ClusterProbe};
 use milonga_client::{ClusterConfig, Log, control};
 use milonga_host::fs::FsDisk;
 use milonga_host::{Clock, Disk, Random, Transport, join_all};
+use milonga_wire::{ServerState, WriteMode};
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, CaretakerOptions};
-use super::folder::{processes_file, write_file};
-use super::plan::{ClusterShape, DevPlan, PlannedServer};
+use super::folder::{CLUSTER_FILE, processes_file, write_file};
+use super::plan::{ClusterShape, DevPlan, PlannedServer, check_format};
 use super::process::{self, ServerProcess};
 use super::thread::ServerThread;
-use crate::connect::CLUSTER_FILE;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{json, or_dash};
-use crate::restore::PendingRestore;
 use crate::serve::ServerRole;
+use crate::serve::front_ends::restore::restore_with_topics;
 
 /// Time until the cluster accepts appends.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -99,6 +100,10 @@ pub(super) struct DevSupervisor {
     clock: Clock,
     /// Backup that a new cluster starts from.
     backup: Option<PendingRestore>,
+    /// Write mode that was asked for. Without one, an existing cluster keeps its own.
+    writes: Option<WriteMode>,
+    /// The start has changed the write mode of an existing cluster to this one.
+    pub(super) switched_to: Option<WriteMode>,
     /// A log unit had no space left at the start.
     pub(super) is_full: bool,
     /// Locks the directory against a second supervisor.
@@ -113,6 +118,7 @@ impl DevSupervisor {
         shape: Option<ClusterShape>,
         port_base: Option<u16>,
         care: CaretakerOptions,
+        writes: Option<WriteMode>,
     ) -> Outcome<Self> {
         let (clock, random) = (Clock::real(), Random::real());
         let disk = FsDisk::at(dir).map_err(|why| Failure::file(dir, why))?;
@@ -124,9 +130,16 @@ impl DevSupervisor {
             _ => Failure::file(dir, why),
         })?;
         let dir = dir.canonicalize().map_err(|why| Failure::file(dir, why))?;
+        check_format(&dir)?;
         kill_leftovers(&dir, &clock).await;
         let free = disk.free_bytes().map_err(|why| Failure::file(&dir, why))?;
-        let plan = DevPlan::open(&dir, shape, port_base, free, &random)?;
+        let mut plan = DevPlan::open(&dir, shape, port_base, free, &random)?;
+        if let Some(writes) = writes
+            && !plan.initialised
+        {
+            plan.first_writes = writes;
+            plan.save(&dir)?;
+        }
         files::prepare(&dir, &plan, care, &clock, &random)?;
         Ok(Self {
             live: BTreeMap::new(),
@@ -135,6 +148,8 @@ impl DevSupervisor {
             plan,
             clock,
             backup: None,
+            writes,
+            switched_to: None,
             is_full: false,
             _lock: Arc::new(disk),
         })
@@ -173,15 +188,27 @@ impl DevSupervisor {
             tracing::debug!(%failure, "not ready yet");
             self.clock.sleep(PAUSE).await;
         }
+        self.switch_writes(&log).await?;
         self.is_full = self.looks_full(&log).await?;
         Ok((log, transport))
+    }
+
+    async fn switch_writes(&mut self, log: &Log) -> Outcome {
+        if let Some(writes) = self.writes
+            && log.newest_layout().await?.layout.writes() != writes
+        {
+            let why = "the dev cluster was started with another write mode";
+            control::apply_request(log, &ChangeRequest::Writes(writes), why).await?;
+            self.switched_to = Some(writes);
+        }
+        Ok(())
     }
 
     async fn looks_full(&self, log: &Log) -> Outcome<bool> {
         let layout = log.layout().await?;
         let probe = ClusterProbe::of(log, &layout.layout, END_TIMEOUT).await;
         let mut description = probe.units.iter().flat_map(|unit| &unit.description);
-        Ok(description.any(|description| description.state == "full"))
+        Ok(description.any(|description| description.state == ServerState::Full))
     }
 
     /// Initialises a new cluster, then starts a term that lists the current incarnation of every
@@ -190,7 +217,9 @@ impl DevSupervisor {
         if !self.plan.initialised {
             let genesis = self.plan.genesis();
             match &mut self.backup {
-                Some(restore) => drop(restore.run(log, &genesis, &|_, _| {}).await?),
+                Some(restore) => {
+                    drop(restore_with_topics(restore, log, &genesis, &|_, _| {}).await?);
+                }
                 None => drop(control::init(log, &genesis).await?),
             }
             // Unlock the backup.

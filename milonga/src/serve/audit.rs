@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use milonga_admin::history::format_seconds;
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Clock, Responder, Service};
 use milonga_wire::{Caller, Payload, Refusal, Reply, RequiredRole, ServerName, Term};
@@ -21,7 +22,6 @@ use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::failure::{Failure, Outcome};
-use crate::history::format_seconds;
 use crate::output::json;
 
 const REFUSALS_MAX: u64 = 100;

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use milonga_host::fs::FsDisk;
 use milonga_host::net::NetworkRequest;
-use milonga_host::{DiskThread, Network, Peer, ServerSettings, SettingsReader, join_all};
+use milonga_host::{DiskThread, Network, Peer, SettingsReader, join_all};
 use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService};
 use milonga_wire::{Address, ClusterId, HealthReport, LayoutRequest, Request, ServerKind, Term};
 
 use super::parts::{ServerRole, ServiceParts, open_node};
 use super::readiness;
+use super::settings::{DirectorySetting, ServerConfig};
 use crate::failure::{Failure, Outcome};
 
 /// Timeout for each layout server to receive the announcement.
@@ -19,8 +20,13 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let (dir, config, settings) = settings.read(|keys| {
-        let dir = keys.required_path("dir");
-        (dir, UnitConfig::read(keys), ServerSettings::read(keys))
+        let settings = ServerConfig::read(keys);
+        let config = UnitConfig::new(
+            settings.name.clone(),
+            settings.layout.clone(),
+            &keys.section(),
+        );
+        (DirectorySetting::read(keys), config, settings)
     })?;
     let node = open_node(&settings, ServerRole::LogUnit)?;
     let cluster = node.caller.cluster;

@@ -2,16 +2,22 @@
 //!
 //! `layout.rs`, `sequencer.rs` and `logunit.rs` assemble one service each.
 
-mod added_metrics;
 pub(crate) mod admin;
 mod audit;
 mod bounded;
+mod client_thread;
+mod described;
+pub(crate) mod front_ends;
 mod layout;
+pub(crate) mod local_path;
 mod logunit;
+mod node;
 mod parts;
 pub(crate) mod process;
 pub(crate) mod readiness;
 mod sequencer;
+pub(crate) mod settings;
+pub(crate) mod size;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,11 +28,10 @@ use milonga_host::quic::ServerHandle;
 use milonga_host::{BoxFuture, DiskThread, Runtime, SettingsReader, Shutdown};
 use milonga_wire::ServerName;
 
+use self::node::Node;
 use crate::failure::{Failure, Outcome};
-use crate::node::Node;
-use crate::probe::CERTIFICATE_ENDS_IN;
-use added_metrics::AddedMetrics;
 use audit::AuditedService;
+use described::DescribedService;
 pub(crate) use parts::ServerRole;
 use parts::ServiceParts;
 
@@ -73,9 +78,11 @@ pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome
         service = Arc::new(audited);
     }
     let credentials = node.credentials.clone();
-    let service = Arc::new(AddedMetrics {
+    let service = Arc::new(DescribedService {
         service,
-        find: move || vec![(CERTIFICATE_ENDS_IN, credentials.expires_soon())],
+        complete: Arc::new(move |description| {
+            description.certificate_ends_in = credentials.expires_soon();
+        }),
     });
     if let Some(address) = settings.admin {
         let metrics = admin::MetricsRegistry::install()?;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use milonga_host::{BoxFuture, DiskThread, ServerSettings, Service};
+use milonga_host::{BoxFuture, DiskThread, Service};
 use milonga_wire::ServerKind;
 
 use super::admin::{MetricsRegistry, ReadinessCheck};
+use super::node::Node;
+use super::settings::ServerConfig;
 use crate::failure::{Failure, Outcome};
-use crate::node::Node;
 
 #[derive(Copy, Clone, Debug, Eq, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -39,7 +40,7 @@ impl ServerRole {
 /// An assembled service and its node.
 pub(super) struct ServiceParts {
     pub(super) node: Node,
-    pub(super) settings: ServerSettings,
+    pub(super) settings: ServerConfig,
     pub(super) service: Arc<dyn Service>,
     pub(super) ready: ReadinessCheck,
     pub(super) finish: BoxFuture<'static, ()>,
@@ -47,7 +48,7 @@ pub(super) struct ServiceParts {
 }
 
 /// Opens the node of a server, whose certificate must have its name and role.
-pub(super) fn open_node(settings: &ServerSettings, role: ServerRole) -> Outcome<Node> {
+pub(super) fn open_node(settings: &ServerConfig, role: ServerRole) -> Outcome<Node> {
     if settings.admin.is_some() {
         // Install the recorder first: metrics created earlier are not collected.
         MetricsRegistry::install()?;

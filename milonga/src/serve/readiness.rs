@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use milonga_client::{Log, Options, control};
-use milonga_host::ServerSettings;
 use milonga_logunit::UnitService;
 use milonga_sequencer::Sequencer;
 
 use super::admin::{READY_TIMEOUT, ReadinessCheck};
-use crate::node::Node;
+use super::node::Node;
+use super::settings::ServerConfig;
 
 /// A front end is ready if it passes its `own` check, and the log can take records.
 pub(crate) fn of_front_end(
@@ -31,7 +31,7 @@ pub(crate) fn of_front_end(
 /// A log unit is ready if it takes commands, and the next one may be stopped.
 pub(super) fn of_unit(
     node: &Node,
-    settings: &ServerSettings,
+    settings: &ServerConfig,
     unit: Arc<UnitService>,
 ) -> ReadinessCheck {
     let log = passive_client(node, settings);
@@ -52,7 +52,7 @@ pub(super) fn of_unit(
 /// A sequencer is ready if it issues positions, or is a standby.
 pub(super) fn of_sequencer(
     node: &Node,
-    settings: &ServerSettings,
+    settings: &ServerConfig,
     sequencer: Arc<Sequencer>,
 ) -> ReadinessCheck {
     let log = passive_client(node, settings);
@@ -71,7 +71,7 @@ pub(super) fn of_sequencer(
 }
 
 /// A client with the server's certificate. It gives up in time for its error to be the answer.
-fn passive_client(node: &Node, settings: &ServerSettings) -> Log {
+fn passive_client(node: &Node, settings: &ServerConfig) -> Log {
     let options = Options {
         deadline: READY_TIMEOUT / 4,
         reconfigure: false,

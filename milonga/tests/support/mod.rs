@@ -217,7 +217,12 @@ impl Dev {
 
     /// Starts the cluster again, on the same directory.
     pub(crate) fn start_again(&mut self) {
-        self.child = spawn(&self.dir(), &[]);
+        self.start_again_with(&[]);
+    }
+
+    /// The same, with flags for `milonga dev`.
+    pub(crate) fn start_again_with(&mut self, flags: &[&str]) {
+        self.child = spawn(&self.dir(), flags);
     }
 
     /// Sends Ctrl-C, and returns the exit code.

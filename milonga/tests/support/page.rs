@@ -6,18 +6,18 @@
 //!   own for any number of lines.
 //! - Every command must succeed; `; echo $?` after one shows its exit code. If the page shows no
 //!   output for a command, its output is not compared.
-//! - `cat FILE` creates a missing file with the contents that the page shows.
-//! - `milonga dev`, and every command with `until Ctrl-C`, runs in the background until the page
-//!   ends.
+//! - `milonga dev`, and every command that ends with `&` or says `until Ctrl-C`, runs in the
+//!   background until the page ends.
 //! - `cargo run -- …` runs the binary under test, `cargo run -p … --example …` the
 //!   example built beside it. Other `cargo` commands are tested elsewhere, and skipped.
+//! - A block `console with PROGRAM` is skipped if that program is not installed.
 //! - A block `console on N` runs on machine N. `console on each` runs on every machine, with its
 //!   number in place of `N=1`.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -271,8 +271,15 @@ pub(crate) fn run(path: &str, section: Option<&str>, first: &str, machines: &Mac
         assert_eq!(code, "0", "{first}: {said:#?}");
     }
     for block in blocks {
+        let program = block.on.strip_prefix("with ");
+        if let Some(program) = program
+            && Command::new(program).arg("-h").output().is_err()
+        {
+            println!("skipped: there is no {program} here");
+            continue;
+        }
         let on = match block.on.as_str() {
-            "" => 1..=1,
+            on if on.is_empty() || program.is_some() => 1..=1,
             "on each" => 1..=3,
             on => {
                 let number = on.strip_prefix("on ").unwrap().parse().unwrap();
@@ -318,23 +325,17 @@ fn follow(shell: &mut Shell, machines: &Machines<'_>, number: usize, step: &Step
         && !["dev stop", "dev restart"]
             .iter()
             .any(|verb| command.contains(verb));
-    let goes_on = is_dev || command.contains("until Ctrl-C");
-    if let Some(file) = command
-        .strip_prefix("cat ")
-        .filter(|file| !file.contains([' ', '>']))
-    {
-        let file: PathBuf = machines.root.join(number.to_string()).join(file);
-        if !file.exists() {
-            return std::fs::write(file, step.shown.join("\n") + "\n").unwrap();
-        }
-    }
+    let before_comment = command.split(" #").next().unwrap_or_default();
+    let job = before_comment.trim_end().strip_suffix(" &");
+    let goes_on = is_dev || job.is_some() || command.contains("until Ctrl-C");
     let (mut printed, code) = if goes_on {
         let ready = match command.split_whitespace().nth(1) {
             Some("dev") => "^ready",
             Some("layout" | "sequencer" | "logunit") => "listens at",
+            Some("etcd" | "kafka") => "served at",
             _ => "",
         };
-        shell.start(&command, ready)
+        shell.start(job.unwrap_or(&command), ready)
     } else {
         shell.run(&command)
     };
@@ -364,7 +365,8 @@ pub(crate) fn check_flags(path: &str) {
             info = info.is_none().then(|| begins.to_owned());
             continue;
         }
-        let is_command = line.starts_with("milonga ") && info.is_some();
+        let is_shell = matches!(info.as_deref(), Some("" | "sh"));
+        let is_command = is_shell && line.starts_with("milonga ");
         if !is_command {
             continue;
         }

@@ -11,8 +11,8 @@ use super::needs::CONCURRENCY;
 use super::{RetentionError, RetentionPolicy};
 use crate::codec::{ObjectRecord, TransactionDecision};
 use crate::error::{DecideError, PlayError};
-use crate::playback::read_stream;
-use crate::player::append_decision;
+use crate::replay::player::append_decision;
+use crate::replay::record_feed::read_stream;
 
 impl RetentionPolicy {
     /// Publishes the missing outcomes of transactions that checked the object `name` and wrote

@@ -10,7 +10,7 @@ use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
 use super::needs::RUNTIME;
-use super::{RequiredRange, RetentionError, RetentionPolicy};
+use super::{RangeOwner, RequiredRange, RetentionError, RetentionPolicy};
 use crate::error::{OpenError, PlayError, SnapshotError};
 use crate::snapshot;
 use crate::untyped_view::UntypedView;
@@ -123,7 +123,7 @@ impl RetentionPolicy {
     /// Writes snapshots of the runtime's objects among `needs`, and removes them from there.
     async fn save_runtime(&self, needs: &mut Vec<RequiredRange>) -> Result<(), RetentionError> {
         for name in RUNTIME {
-            let what = format!("object {name}");
+            let what = RangeOwner::Object(name.to_owned());
             if needs.iter().any(|need| need.what == what) {
                 let kind = self.runtime_kind(name);
                 let view = UntypedView::new(self.objects(), StreamId::of_name(name), kind);
@@ -191,9 +191,9 @@ mod tests {
     use milonga_wire::{Refusal, Request, Role, UnitRequest};
 
     use super::*;
-    use crate::any_object::ObjectKind;
     use crate::counter::CounterState;
     use crate::cursors::CursorCondition;
+    use crate::replay::any_object::ObjectKind;
     use crate::retention::RetentionTask;
     use crate::testing::{Cluster, Fault};
     use crate::{Counter, Cursors, Map, Objects};

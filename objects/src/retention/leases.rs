@@ -17,11 +17,11 @@ use milonga_client::{End, EntryKind};
 use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
 use crate::directory::DirectoryEntry;
-use crate::lease_renewal::leases_stream;
 use crate::lock::LockState;
 use crate::map::MapState;
-use crate::observed_leases::ObservedLeases;
 use crate::queue::QueueState;
+use crate::types::lease_renewal::leases_stream;
+use crate::types::observed_leases::ObservedLeases;
 use crate::{Lock, Map, Object, Objects, PlayError, Queue, View};
 
 use super::MEMORY;

@@ -1,21 +1,22 @@
 //! Needs: the lowest position that each object, cursor and pin requires, and trims that respect it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use futures_util::future::try_join_all;
 use milonga_client::{Entry, EntryKind, Log, TrimError};
 use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::{RetentionPolicy, RetentionState};
-use crate::any_object::ObjectKind;
 use crate::codec::{ObjectId, ROLL_BACK_WINDOW, SnapshotManifest};
 use crate::cursors::CursorsState;
 use crate::directory::{DirectoryEntry, DirectoryState};
 use crate::error::{DecideError, OpenError, PlayError};
 use crate::lock::LockError;
-use crate::playback::read_stream;
+use crate::replay::any_object::ObjectKind;
+use crate::replay::record_feed::read_stream;
 use crate::snapshot;
 use crate::{Cursors, Object, Objects, SnapshotError};
 
@@ -28,11 +29,39 @@ pub(super) const RUNTIME: [&str; 3] = [
 /// Objects examined concurrently.
 pub(super) const CONCURRENCY: usize = 16;
 
+/// The owner of a [`RequiredRange`]. It is displayed, also in JSON, as `cursor NAME`, `object NAME`
+/// or `pin POSITION`.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum RangeOwner {
+    /// The cursor of this name.
+    Cursor(String),
+    /// The object of this name.
+    Object(String),
+    /// The pin that was added at this position.
+    Pin(Position),
+}
+
+impl fmt::Display for RangeOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cursor(name) => write!(f, "cursor {name}"),
+            Self::Object(name) => write!(f, "object {name}"),
+            Self::Pin(position) => write!(f, "pin {position}"),
+        }
+    }
+}
+
+impl Serialize for RangeOwner {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
 /// A part of the log that something needs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub struct RequiredRange {
-    /// Its owner: `object NAME`, `cursor NAME` or `pin POSITION`.
-    pub what: String,
+    /// Its owner.
+    pub what: RangeOwner,
     /// Lowest position needed.
     pub from: Position,
     /// Set after a roll-back: the object's past is kept until the log reaches this position.
@@ -197,16 +226,16 @@ impl RetentionPolicy {
         };
         let mut needs = vec![];
         for (name, cursor) in Cursors::of(self.objects()).all().await? {
-            needs.push(need(format!("cursor {name}"), cursor.position));
+            needs.push(need(RangeOwner::Cursor(name), cursor.position));
         }
         let pins = self.read(|state| state.pins().collect::<Vec<_>>());
         for (name, pin) in pins.await? {
-            needs.push(need(format!("pin {name}"), pin.from));
+            needs.push(need(RangeOwner::Pin(name), pin.from));
         }
         let histories = self.histories().await?;
         for history in &histories {
             let need = RequiredRange {
-                what: format!("object {}", history.name),
+                what: RangeOwner::Object(history.name.clone()),
                 from: history.from,
                 until: history
                     .roll_back_until
@@ -236,7 +265,7 @@ impl RetentionPolicy {
             let lowest = histories.min_by_key(|it| (it.without_roll_back, it.is_for_decisions));
             let lowest = lowest.filter(|it| it.without_roll_back < to);
             Ok(lowest.map(|history| RequiredRange {
-                what: format!("object {}", history.name),
+                what: RangeOwner::Object(history.name),
                 from: history.without_roll_back,
                 until: None,
             }))

@@ -14,10 +14,10 @@ use milonga_wire::{Backpointers, Position, Span, Term};
 use super::needs::ObjectHistory;
 use super::size::estimate_bytes;
 use super::{MEMORY, RetentionError, RetentionPolicy, SnapshotInterval};
-use crate::any_object::{AnyObject, ObjectKind};
 use crate::codec::ObjectId;
 use crate::lock::LockGuard;
 use crate::map::{MapState, in_log};
+use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::untyped_view::UntypedView;
 use crate::{Lock, Map, Object, Objects, PlayError, UpdateVolume, snapshot};
 

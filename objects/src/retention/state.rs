@@ -101,8 +101,6 @@ pub enum RetentionUpdate {
     Unpin(Position),
     /// Sets after how many updates objects get snapshots.
     Snapshots(SnapshotInterval),
-    /// Starts or stops marks of time. No longer written.
-    Times(bool),
 }
 
 /// State of retention.
@@ -110,7 +108,6 @@ pub enum RetentionUpdate {
 pub struct RetentionState {
     retention: Retention,
     every: SnapshotInterval,
-    times: bool,
     /// In the order of the log. Times fall where the clocks were set back.
     marks: Vec<TimedEnd>,
     pins: BTreeMap<Position, Pin>,
@@ -127,10 +124,9 @@ impl RetentionState {
         self.every
     }
 
-    /// True if marks of time are written. Retention by age needs them; `Times` asked for them
-    /// before records had timestamps.
+    /// True if marks of time are written: retention by age or size needs them.
     pub fn wants_marks(&self) -> bool {
-        self.times || self.retention.has_limit()
+        self.retention.has_limit()
     }
 
     /// The newest mark.
@@ -256,6 +252,17 @@ fn thin_out(marks: &[TimedEnd], newest: TimedEnd, precision: u64) -> Vec<TimedEn
     kept
 }
 
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// This number of `marks` follows, then the pins.
+    V1 {
+        retention: Retention,
+        every: SnapshotInterval,
+        marks: u64,
+    },
+}
+
 impl Object for RetentionState {
     const KIND: &'static str = "keeping";
     type Update = RetentionUpdate;
@@ -268,30 +275,33 @@ impl Object for RetentionState {
             RetentionUpdate::Pin(pin) => drop(self.pins.insert(position, pin)),
             RetentionUpdate::Unpin(name) => drop(self.pins.remove(&name)),
             RetentionUpdate::Snapshots(every) => self.every = every,
-            RetentionUpdate::Times(times) => self.times = times,
         }
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&(self.retention, self.every, self.times));
-        to.write(&(self.marks.len() as u64));
+        to.write(&SnapshotHead::V1 {
+            retention: self.retention,
+            every: self.every,
+            marks: self.marks.len() as u64,
+        });
         self.marks.iter().for_each(|mark| to.write(mark));
         self.pins.iter().for_each(|pin| to.write(&pin));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let (retention, every, times) = from.read()?.unwrap_or_default();
-        let mut state = Self {
+        let SnapshotHead::V1 {
             retention,
             every,
-            times,
-            ..Self::default()
-        };
-        for _ in 0..from.read::<u64>()?.unwrap_or_default() {
-            state.marks.extend(from.read::<TimedEnd>()?);
-        }
-        state.pins = from.read_rest()?;
-        Ok(state)
+            marks,
+        } = from.read_required()?;
+        Ok(Self {
+            retention,
+            every,
+            marks: (0..marks)
+                .map(|_| from.read_required())
+                .collect::<Result<_, _>>()?,
+            pins: from.read_rest()?,
+        })
     }
 }
 

@@ -11,11 +11,11 @@ use super::needs::ObjectHistory;
 use super::size::estimate_bytes;
 use super::snapshots::SnapshotWriter;
 use super::{
-    LeaseWatch, Pin, RequiredRange, RetentionError, RetentionPolicy, RetentionState,
+    LeaseWatch, Pin, RangeOwner, RequiredRange, RetentionError, RetentionPolicy, RetentionState,
     RetentionUpdate, TimedEnd, TrimResult,
 };
 use crate::metrics::retention_blocked;
-use crate::observed_leases::ObservedLeases;
+use crate::types::observed_leases::ObservedLeases;
 use crate::{Object, Objects, PlayError};
 
 /// Shortest interval between two rounds.
@@ -78,7 +78,7 @@ pub struct RetentionTask {
     /// It has written a mark while no disk was full, and not used the reserve since.
     may_use_reserve: bool,
     /// The need that made the last trim overdue.
-    blocker: Option<String>,
+    blocker: Option<RangeOwner>,
 }
 
 impl RetentionTask {
@@ -209,7 +209,7 @@ impl RetentionTask {
         let before = std::mem::replace(&mut self.blocker, need.map(|need| need.what.clone()));
         if let Some(need) = need.filter(|_| before != self.blocker) {
             tracing::warn!(
-                by = need.what,
+                by = %need.what,
                 from = %need.from,
                 "retention cannot trim the log; see `milonga log retention`"
             );

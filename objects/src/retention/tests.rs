@@ -6,15 +6,15 @@ use milonga_wire::{Request, Role, Span, Term, UnitRequest};
 use miniature::Slot;
 
 use super::*;
-use crate::any_object::ObjectKind;
 use crate::counter::CounterState;
 use crate::cursors::CursorCondition;
 use crate::cursors::CursorsState;
 use crate::directory::DirectoryState;
 use crate::map::MapState;
 use crate::queue::QueueState;
+use crate::replay::any_object::ObjectKind;
 use crate::testing::{Cluster, Fault, Gate};
-use crate::transact::tests::{append_untold, value};
+use crate::transaction::commit::tests::{append_untold, value};
 use crate::{
     Counter, Cursors, ImageError, ImageReader, ImageWriter, Lock, Map, PlayError, Queue, codec,
     snapshot,
@@ -79,7 +79,7 @@ async fn needed_records_are_not_trimmed() {
     }
     let end = log.end().await.unwrap().counter;
     let trimmed = |kept: &TrimResult| {
-        let held_by = kept.held_by.as_ref().map(|need| need.what.clone());
+        let held_by = kept.held_by.as_ref().map(|need| need.what.to_string());
         (kept.trimmed.0, held_by.unwrap_or_default())
     };
     let kept = policy.trim(end).await.unwrap();
@@ -352,7 +352,7 @@ async fn old_records_are_trimmed_automatically() {
     }
     let kept = task.work().await.unwrap().unwrap();
     assert_eq!(kept.trimmed, end);
-    assert_eq!(kept.held_by.unwrap().what, "cursor c");
+    assert_eq!(kept.held_by.unwrap().what.to_string(), "cursor c");
     let late = Objects::new(&cluster.client(Role::Writer));
     let again = Map::open(&late, "m").await.unwrap();
     assert_eq!(again.get(b"k").await.unwrap().unwrap().value, "39");
@@ -909,7 +909,7 @@ async fn an_object_whose_next_snapshot_comes_while_it_is_looked_at_is_not_lost()
     };
     let (needs, from) = futures_util::future::join(looking.needs(), next).await;
     let own = needs.unwrap().into_iter();
-    let own = own.filter(|need| need.what == "object m");
+    let own = own.filter(|need| need.what.to_string() == "object m");
     assert_eq!(own.map(|need| need.from).collect::<Vec<_>>(), [from]);
 }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::codec::{ObjectRecord, ROLL_BACK_WINDOW, decode};
 use crate::directory::DirectoryState;
 use crate::testing::{Cluster, Fault};
-use crate::transact::tests::{move_one, value};
+use crate::transaction::commit::tests::{move_one, value};
 use crate::{Counter, Map, Object, retention};
 
 /// Several objects are reset at once, to any position, and restored again. Later replicas agree.
@@ -90,7 +90,9 @@ async fn snapshots_of_a_roll_back_are_kept_while_a_replica_may_need_them() {
     map.snapshot().await.unwrap();
     let need = async || {
         let needs = policy.needs().await.unwrap();
-        needs.into_iter().find(|need| need.what == "object m")
+        needs
+            .into_iter()
+            .find(|need| need.what.to_string() == "object m")
     };
     assert!(need().await.unwrap().from < back, "{:?}", need().await);
 

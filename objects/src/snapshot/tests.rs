@@ -8,9 +8,9 @@ use crate::codec;
 use crate::counter::CounterState;
 use crate::counter::CounterUpdate as Add;
 use crate::map::MapUpdate;
-use crate::second_index_tests::Count;
+use crate::replay::second_index_tests::Count;
 use crate::testing::{Cluster, Fault};
-use crate::transact::tests::{move_one, process, text, value};
+use crate::transaction::commit::tests::{move_one, process, text, value};
 use crate::{IdempotencyKey, Keys, Objects, PlayError, Writes};
 
 /// A snapshot and the records behind it are equivalent to the whole history, with and without a

@@ -69,7 +69,7 @@ fn entry(position: u64) -> (EntryHead, Payload) {
             request: position,
             record: 0,
         },
-        time_ms: None,
+        time_ms: 0,
         streams: vec![StreamLink {
             stream: StreamId([position as u8 % 3; 16]),
             backpointers: Backpointers::Known(vec![]),

@@ -187,7 +187,7 @@ cert = "server-1.pem"
 key = "server-1.key"
 "#;
     let unit = "dir = \"unit\"\nfile-bytes = 268435456\nscrub-every = 604800\n";
-    let layout = "dir = \"layout\"\nopinion-ms = 400\n";
+    let layout = "dir = \"layout\"\nprobe-timeout-ms = 400\n";
     let client = include_str!("../../../deploy/config/milonga.toml");
     let servers = ["streams-max = 1000\n", unit, layout].map(|own| format!("{server}{own}"));
     let texts = servers.into_iter().chain([client.to_owned()]);

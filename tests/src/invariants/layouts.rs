@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_wire::{DecidedLayout, Identity, Layout, Position, Term};
+use milonga_wire::{DecidedLayout, Identity, Layout, Position, Term, TermCause};
 
 /// Checks the layouts of consecutive terms. Positions below `trimmed`, the highest trim requested,
 /// may move in the terms that drop trimmed segments (P10).
@@ -32,7 +32,7 @@ pub fn check(history: &[DecidedLayout], trimmed: Position) -> Vec<String> {
                 "I12: the open segment of term {term} starts below the one before"
             ));
         }
-        let drops = new.origin.why == "old segments are trimmed";
+        let drops = new.origin.cause == TermCause::SegmentsTrimmed;
         let moved = moved(old, new).filter(|position| !drops || *position >= trimmed);
         violations.extend(moved.map(|position| {
             format!("I12: in term {term} no unit that held position {position} is listed for it")
@@ -127,7 +127,9 @@ mod tests {
             units: named.into_iter().map(server).collect(),
             segments,
             spares: vec![],
+            placeholders: vec![],
             lost: vec![],
+            found_lost: vec![],
             removed: vec![],
             settings: ClusterSettings::new(2),
             origin: LayoutOrigin::default(),
@@ -161,7 +163,7 @@ mod tests {
         let one = decided(1, &[(0, &[&[1]]), (4, &[&[1]])]);
         assert_eq!(check(&[two.clone(), one]).len(), 2 + 2 - 2);
         let mut dropped = decided(1, &[(0, &[&[3]]), (2, &[&[3]])]);
-        dropped.layout.origin.why = "old segments are trimmed".to_owned();
+        dropped.layout.origin.cause = TermCause::SegmentsTrimmed;
         assert_eq!(check(&[two, dropped]).len(), 1, "position 1 is not trimmed");
     }
 

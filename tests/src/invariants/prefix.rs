@@ -59,7 +59,7 @@ mod tests {
                         request: *number,
                         record: 0,
                     },
-                    time_ms: None,
+                    time_ms: 0,
                     streams: vec![],
                     payload: Bytes::new(),
                 },

@@ -56,7 +56,7 @@ pub fn check(replicas: &Replicas) -> Vec<String> {
     for (position, units) in replicas {
         let held = units.iter().map(|(_, held)| held);
         let time_ms = held.filter_map(|held| match held {
-            Held::Data(head, _) => head.time_ms,
+            Held::Data(head, _) => Some(head.time_ms),
             Held::Junk(_) => None,
         });
         let Some(time_ms) = time_ms.max() else {
@@ -100,7 +100,7 @@ mod tests {
                 request,
                 record: 0,
             },
-            time_ms: None,
+            time_ms: 0,
             streams: vec![],
             len,
         })
@@ -112,8 +112,10 @@ mod tests {
             let ReadAnswer::Data(head) = data(position, 1, 0) else {
                 unreachable!("it is a record")
             };
-            let time_ms = Some(time);
-            ReadAnswer::Data(EntryHead { time_ms, ..head })
+            ReadAnswer::Data(EntryHead {
+                time_ms: time,
+                ..head
+            })
         };
         let found = |times: [u64; 3]| {
             let held = [1, 2, 4].into_iter().zip(times);

@@ -11,10 +11,10 @@ use std::time::Duration;
 use milonga_client::control::{self, LayoutEdit};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Random};
-use milonga_wire::{Layout, Role, ServerEntry};
+use milonga_wire::{Layout, Role, ServerEntry, WriteMode};
 
 use super::audit::audit;
-use super::caretaker::{CaretakerMachine, note};
+use super::caretaker::{add_caretaker, note};
 use super::cluster::{Cluster, Shape, log};
 use super::records;
 use super::workload::{ClientMachine, Workload};
@@ -49,7 +49,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let workload = Workload::new(&world, &cluster.layout, random.below(4) == 0);
         world.start_faults(profile.network.clone());
-        let clients = clients(&world, &workload, &profile, &random).await;
+        let clients = clients(&world, &workload, &cluster, &profile, &random).await;
         let targets = Targets {
             servers: cluster.servers.clone(),
             clients,
@@ -72,6 +72,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
 async fn clients(
     world: &World,
     workload: &Workload,
+    cluster: &Cluster,
     profile: &Profile,
     random: &Random,
 ) -> Vec<NodeId> {
@@ -87,11 +88,7 @@ async fn clients(
         };
         clients.push(world.add_server(&name, role, 0, Arc::new(machine)));
     }
-    let machine = CaretakerMachine {
-        workload: workload.clone(),
-        name: "caretaker".parse().expect("a server name"),
-    };
-    clients.push(world.add_server("caretaker", Role::Control, 0, Arc::new(machine)));
+    clients.push(add_caretaker(workload, cluster, 0));
     for client in &clients {
         if let Err(why) = world.start(*client).await {
             world.violation(why);
@@ -201,7 +198,10 @@ impl Operator {
             7 => (
                 "kind of writes",
                 LayoutEdit {
-                    parallel: Some(!layout.is_parallel()),
+                    writes: Some(match layout.writes() {
+                        WriteMode::Chain => WriteMode::Parallel,
+                        WriteMode::Parallel => WriteMode::Chain,
+                    }),
                     ..LayoutEdit::default()
                 },
             ),

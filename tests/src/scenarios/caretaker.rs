@@ -1,27 +1,45 @@
-//! A caretaker: the checks that run beside each layout server, with their real pauses. It gets no
-//! reports from clients, so it finds each failure by itself.
+//! The binary's caretaker, on simulated machines.
 //!
-//! It runs on a machine, so it may crash at any step, and there may be several of them.
+//! A caretaker gets the reports of one layout server, as in the binary. But it has a node of its
+//! own, so it may also crash, freeze or be cut off while that server runs. Reports are only hints:
+//! in half of the runs all are lost, and the caretakers must find each failure by themselves.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use milonga_client::control::{self, ChangeError, ClusterWatchdog, PlanError};
+use milonga_admin::caretaker::{Caretaker, CaretakerHealth};
+use milonga_client::control::{ChangeError, PlanError};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Host, Random, Service};
+use milonga_layout::{LayoutConfig, ReceivedReport, ReportList};
 use milonga_wire::{Caller, Role, ServerName};
+use tokio::sync::watch;
 
+use super::cluster::{Cluster, LayoutProcess};
 use super::workload::{NoService, Workload};
-use crate::sim::Machine;
-use crate::sim::faults::pick;
+use crate::sim::faults::{flip, pick};
+use crate::sim::{Machine, NodeId, World};
 
-/// The machine of one such client.
-pub struct CaretakerMachine {
-    /// State shared by all clients of the run.
-    pub workload: Workload,
-    /// Its name.
-    pub name: ServerName,
+/// Adds the caretaker of the layout server at `index`, not yet started. It works until the clients
+/// are told to stop. If there is no such server, it gets no reports.
+pub fn add_caretaker(workload: &Workload, cluster: &Cluster, index: usize) -> NodeId {
+    let name = format!("k-{}", index + 1);
+    let gets_reports = flip(&workload.world.random("reports"));
+    let machine = CaretakerMachine {
+        workload: workload.clone(),
+        name: name.parse().expect("a server name"),
+        server: cluster.layout_process(index).filter(|_| gets_reports),
+    };
+    workload
+        .world
+        .add_server(&name, Role::Control, 0, Arc::new(machine))
+}
+
+struct CaretakerMachine {
+    workload: Workload,
+    name: ServerName,
+    server: Option<LayoutProcess>,
 }
 
 impl Machine for CaretakerMachine {
@@ -38,7 +56,12 @@ impl Machine for CaretakerMachine {
         };
         let tasks = host.tasks.clone();
         let log = Log::new(host, caller, self.workload.layout.clone(), options);
-        tasks.spawn(keep(self.workload.clone(), log));
+        let workload = self.workload.clone();
+        let server = self.server.clone();
+        tasks.spawn(async move {
+            let goes_on = || !workload.stop.load(Ordering::Relaxed);
+            take_care(&workload.world, &log, server, &goes_on).await;
+        });
         Box::pin(std::future::ready(Ok(
             Arc::new(NoService) as Arc<dyn Service>
         )))
@@ -47,27 +70,50 @@ impl Machine for CaretakerMachine {
     fn crashed(&self, _: &Random) {}
 }
 
-/// Takes care of the cluster until the clients are told to stop.
-async fn keep(workload: Workload, log: Log) {
-    take_care(&log, || !workload.stop.load(Ordering::Relaxed)).await;
-}
-
-/// Takes care of the cluster for as long as `goes_on` says so after each check.
-pub async fn take_care(log: &Log, goes_on: impl Fn() -> bool) {
-    let Host { clock, random, .. } = log.host();
-    let checks = async {
-        let mut watchdog = ClusterWatchdog::new(log);
-        while goes_on() {
-            clock
-                .sleep(random.jittered(ClusterWatchdog::INTERVAL))
-                .await;
-            watchdog.check().await;
+/// Runs a caretaker with the reports of `server`, for as long as `goes_on` says so after each
+/// check.
+pub async fn take_care(
+    world: &World,
+    log: &Log,
+    server: Option<LayoutProcess>,
+    goes_on: &(dyn Fn() -> bool + Sync),
+) {
+    let reports = Arc::new(ReportList::new(LayoutConfig::REPORTS_MAX));
+    let health = CaretakerHealth {
+        status: watch::Sender::default(),
+        server: Weak::new(),
+        credentials: None,
+    };
+    let caretaker = Caretaker::new(log, Arc::clone(&reports), health).expect("a control client");
+    let relay = async {
+        if let Some(server) = server {
+            relay_reports(world, server, &reports).await;
         }
+        std::future::pending::<()>().await;
     };
     tokio::select! {
         biased;
-        () = checks => {}
-        () = control::replace_slow_units(log) => {}
+        () = relay => {}
+        () = caretaker.run_while(goes_on) => {}
+    }
+}
+
+/// Passes on the reports that `server` gets, through all its restarts.
+async fn relay_reports(world: &World, mut server: LayoutProcess, to: &ReportList) {
+    loop {
+        // The service itself must not be held: it has to end when its machine crashes.
+        let list = server.borrow_and_update().upgrade().map(|it| it.reports());
+        let next = async { Some(list?.next().await) };
+        let received = tokio::select! {
+            biased;
+            Ok(()) = server.changed() => continue,
+            Some(received) = next => received,
+            else => return,
+        };
+        for ReceivedReport { by, report } in received {
+            world.count("report reached a caretaker");
+            to.note(by, report).expect("the server has checked it");
+        }
     }
 }
 

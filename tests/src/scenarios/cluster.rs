@@ -2,14 +2,16 @@
 //! crash.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_client::control::{self, Genesis};
 use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
-use milonga_wire::{Address, Caller, ClusterId, Role, ServerName, Spread};
+use milonga_layout::LayoutService;
+use milonga_wire::{Address, Caller, ClusterId, Role, ServerName, Spread, WriteMode};
+use tokio::sync::watch;
 
 use super::drive::Drive;
 use super::observed_unit::ObservedUnit;
@@ -60,7 +62,11 @@ pub struct Cluster {
     /// First part of the names of its servers and clients.
     pub prefix: &'static str,
     drives: Drives,
+    layout_processes: Vec<LayoutProcess>,
 }
+
+/// The service of a layout server, which is another one after each start.
+pub type LayoutProcess = watch::Receiver<Weak<LayoutService>>;
 
 type Drives = BTreeMap<NodeId, Arc<Drive>>;
 
@@ -68,14 +74,16 @@ struct LayoutMachine {
     cluster: ClusterId,
     config: milonga_layout::LayoutConfig,
     drive: Arc<Drive>,
+    process: watch::Sender<Weak<LayoutService>>,
 }
 
 impl Machine for LayoutMachine {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
         Box::pin(async move {
             let server = self.drive.open(&host.random, |disk| {
-                milonga_layout::LayoutService::start(&host, disk, self.cluster, &self.config)
+                LayoutService::start(&host, disk, self.cluster, &self.config)
             })?;
+            self.process.send_replace(Arc::downgrade(&server));
             Ok(server as Arc<dyn Service>)
         })
     }
@@ -200,7 +208,8 @@ impl Cluster {
             random: world.random(&format!("{prefix}machines")),
             layout: layout.clone(),
         };
-        let (layout_servers, mut drives) = builder.add_layout_servers(&names.layout);
+        let (layout_servers, mut drives, layout_processes) =
+            builder.add_layout_servers(&names.layout);
         let sequencers = builder.add_sequencers(&names.sequencers);
         let (units, more) = builder.add_units(&names.units, shape.replicas as usize);
         drives.extend(more);
@@ -221,7 +230,11 @@ impl Cluster {
                 .collect(),
             spares,
             stripe_width: shape.stripe_width,
-            parallel: shape.parallel,
+            writes: if shape.parallel {
+                WriteMode::Parallel
+            } else {
+                WriteMode::Chain
+            },
             spread: Spread::default(),
         };
         let cluster = Self {
@@ -229,6 +242,7 @@ impl Cluster {
             layout,
             prefix,
             drives,
+            layout_processes,
         };
         Ok((cluster, genesis))
     }
@@ -244,6 +258,11 @@ impl Cluster {
             .copied()
             .filter(|id| some && !lies(id))
             .collect()
+    }
+
+    /// The process of the layout server at `index`, if the cluster has so many.
+    pub fn layout_process(&self, index: usize) -> Option<LayoutProcess> {
+        self.layout_processes.get(index).cloned()
     }
 
     /// The disk of server `id`.
@@ -294,18 +313,20 @@ impl Builder<'_> {
         self.random.below(range) as i32 - most
     }
 
-    fn add_layout_servers(&self, names: &[String]) -> (Vec<NodeId>, Drives) {
+    fn add_layout_servers(&self, names: &[String]) -> (Vec<NodeId>, Drives, Vec<LayoutProcess>) {
         let add = |text: &String| {
             let drive = Arc::new(Drive::new(self.world, text, self.profile.torn, false));
+            let (sender, process) = watch::channel(Weak::new());
             let machine = LayoutMachine {
+                process: sender,
                 cluster: self.world.cluster_of(text),
                 config: layout_config(text),
                 drive: Arc::clone(&drive),
             };
             let id = add(self.world, text, Role::Layout, self.skew(), machine, &drive);
-            (id, (id, drive))
+            (id, (id, drive), process)
         };
-        names.iter().map(add).unzip()
+        names.iter().map(add).collect()
     }
 
     fn add_sequencers(&self, names: &[String]) -> Vec<NodeId> {

@@ -6,7 +6,6 @@
 //! If another server fails meanwhile, a control client that reaches the others removes it, and the
 //! one that is cut off makes no term that would lack the healthy server (6.2a).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use milonga_wire::{DecidedLayout, Role, ServerName, StreamId};
 use tokio::task::JoinHandle;
 
 use super::audit::audit;
-use super::caretaker::CaretakerMachine;
+use super::caretaker::add_caretaker;
 use super::cluster::{Cluster, Shape, log};
 use super::records;
 use super::workload::{Client, STREAMS, Workload};
@@ -86,7 +85,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         } else {
             // Caretakers reach all servers.
             if flip(&random) || dies {
-                add_caretaker(&world, &workload).await;
+                start_caretaker(&world, &workload, &cluster).await;
             }
             // One layout server may be cut off with the client: it is no majority.
             let alone = cluster.servers[0].len() == 1 || flip(&random);
@@ -186,12 +185,8 @@ async fn try_everything(workload: Workload, client: Client, log: Log) {
 }
 
 /// Adds a healthy control client that looks for failures.
-async fn add_caretaker(world: &World, workload: &Workload) {
-    let machine = CaretakerMachine {
-        workload: workload.clone(),
-        name: "caretaker".parse().expect("a server name"),
-    };
-    let node = world.add_server("caretaker", Role::Control, 0, Arc::new(machine));
+async fn start_caretaker(world: &World, workload: &Workload, cluster: &Cluster) {
+    let node = add_caretaker(workload, cluster, 0);
     if let Err(why) = world.start(node).await {
         world.violation(why);
     }

@@ -72,7 +72,7 @@ impl Saved {
                 request: position,
                 record: 0,
             },
-            time_ms: Some(position),
+            time_ms: position,
             streams: vec![link],
             payload: Bytes::from(format!("record {position}")),
         }

@@ -133,7 +133,7 @@ impl Hostile {
                 request: 0,
                 record: 0,
             },
-            time_ms: None,
+            time_ms: 0,
             run: first,
             streams: vec![],
             lengths: lengths.collect(),
@@ -193,6 +193,7 @@ impl Hostile {
         let tokens = SequencerRequest::Tokens {
             count: 1 + self.random.below(1_000) as u32,
             streams: vec![],
+            bytes: 0,
         };
         let sequencer = &decided.layout.sequencer;
         let tokens = Wanted::Sequencer(tokens);

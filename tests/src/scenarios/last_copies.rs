@@ -14,11 +14,12 @@ use bytes::Bytes;
 use milonga_client::control::{self, ChangeError, ChangeRequest, ChangeRequestError, PlanError};
 use milonga_client::verify::{VerifyOptions, verify};
 use milonga_client::{Log, Options};
-use milonga_host::{BoxFuture, MemoryDisk, Random, join_all};
+use milonga_host::{BoxFuture, MemoryDisk, Random};
 use milonga_wire::{
-    Address, Position, Request, Role, ServerDescription, ServerEntry, ServerKind, Span, UnitRequest,
+    Address, Position, Request, Role, ServerDescription, ServerEntry, Span, UnitRequest, WriteMode,
 };
 
+use super::caretaker::take_care;
 use super::cluster::{Cluster, Shape, log};
 use super::{damage, records};
 use crate::sim::faults::{flip, pick};
@@ -133,7 +134,12 @@ impl FaultyCluster {
         let log = client("operator", Role::Admin, false);
         let initialised = control::init(&log, &genesis).await;
         initialised.map_err(|error| error.to_string())?;
-        world.watch(take_care(client("caretaker", Role::Control, true)));
+        let caretaker = client("caretaker", Role::Control, true);
+        world.watch({
+            let world = world.clone();
+            let server = cluster.layout_process(0);
+            async move { take_care(&world, &caretaker, server, &|| true).await }
+        });
         let has_read = Arc::new(AtomicBool::new(false));
         let (watched, flag) = (world.clone(), Arc::clone(&has_read));
         world.watch(async move {
@@ -211,7 +217,8 @@ impl FaultyCluster {
             },
             8 => ChangeRequest::Drain { unit },
             9 => ChangeRequest::StripeWidth(*pick(&self.random, &[1, 4, 64])),
-            10 => ChangeRequest::ParallelWrites(flip(&self.random)),
+            10 if flip(&self.random) => ChangeRequest::Writes(WriteMode::Parallel),
+            10 => ChangeRequest::Writes(WriteMode::Chain),
             _ => ChangeRequest::Replicas(*pick(&self.random, &[1, 2, 3])),
         };
         let (log, world) = (self.log.clone(), self.world.clone());
@@ -480,29 +487,6 @@ impl FaultyCluster {
                 let appended = control::reappend_records(&self.log, &address, |_, _| true).await;
                 self.world.note(&format!("appended again: {appended:?}"));
             }
-        }
-    }
-}
-
-/// Starts terms, heals, and returns removed units.
-async fn take_care(log: Log) {
-    // Each attempt begins another recovery, so a successful one is repeated only after a change.
-    let mut served = None;
-    loop {
-        let pause = Duration::from_millis(500);
-        log.host().clock.sleep(pause).await;
-        let Ok(newest) = log.newest_layout().await else {
-            continue;
-        };
-        let units = newest.layout.units.iter();
-        let units = units.map(|unit| control::describe(&log, unit, ServerKind::LogUnit, pause));
-        let units = join_all(units).await.into_iter();
-        let running: Vec<_> = units.map(|it| Some(it.ok()?.incarnation)).collect();
-        let view = Some((newest.layout.term, running));
-        let why = "it does not serve";
-        if view == served || control::reconfigure(&log, why, None).await.is_ok() {
-            served = view;
-            control::maintain(&log);
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use milonga_client::control::{self, ChangeRequest};
 use milonga_client::{Log, Options};
 use milonga_host::join_all;
-use milonga_wire::{Identity, Layout, Role, ServerEntry};
+use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerState};
 
 use super::caretaker::take_care;
 use super::cluster::{Cluster, log};
@@ -50,7 +50,9 @@ pub async fn check_liveness(workload: &Workload, cluster: &Cluster) {
         check_replication(workload, cluster, REPLICATION_WITHIN).await;
         is_checking.store(false, Ordering::Relaxed);
     };
-    tokio::join!(biased; checks, take_care(&caretaker, || is_checking.load(Ordering::Relaxed)));
+    let goes_on = || is_checking.load(Ordering::Relaxed);
+    // Without reports: I19 must hold even if all are lost.
+    tokio::join!(biased; checks, take_care(world, &caretaker, None, &goes_on));
 }
 
 /// Checks that an append to all chains is acknowledged within five seconds, in one region.
@@ -138,7 +140,7 @@ async fn count_units<'a>(
         let now = records::describe(log.host(), world, &unit.name)
             .await
             .ok()?;
-        (now.state != "failed").then_some((unit, now.identity))
+        (now.state != ServerState::Failed).then_some((unit, now.identity))
     }));
     let mut outside: Vec<_> = working.await.into_iter().flatten().collect();
     let mut lacking = 0;

@@ -45,7 +45,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let workload = Workload::new(&world, &cluster.layout, random.below(4) == 0);
         world.start_faults(profile.network.clone());
-        let clients = clients(&world, &workload, &profile, &random).await;
+        let clients = clients(&world, &workload, &cluster, &profile, &random).await;
         let mut regions = vec![Region::default(); REGIONS];
         for servers in &cluster.servers {
             for (number, server) in servers.iter().enumerate() {

@@ -21,7 +21,7 @@ use milonga_wire::{
 use tokio::task::JoinHandle;
 
 use super::audit::audit;
-use super::caretaker::{CaretakerMachine, note};
+use super::caretaker::{add_caretaker, note};
 use super::cluster::{Cluster, Shape, log};
 use super::drive::Drive;
 use super::inspection::inspect_whole;
@@ -92,7 +92,7 @@ pub(super) fn play_on(world: World, profile: Profile, variant: Variant) -> BoxFu
             Variant::LostUnits | Variant::SpoiltDisks => None,
         };
         world.start_faults(profile.network.clone());
-        let clients = clients(&world, &workload, &profile, &random).await;
+        let clients = clients(&world, &workload, &cluster, &profile, &random).await;
         let targets = Targets {
             servers: cluster.servers.clone(),
             clients,
@@ -134,6 +134,7 @@ const FAR_US_MAX: u64 = 20_000;
 pub(super) async fn clients(
     world: &World,
     workload: &Workload,
+    cluster: &Cluster,
     profile: &Profile,
     random: &Random,
 ) -> Vec<NodeId> {
@@ -149,13 +150,8 @@ pub(super) async fn clients(
         };
         clients.push(world.add_server(&name, role, 0, Arc::new(machine)));
     }
-    for number in 1..=1 + random.below(3) {
-        let name = format!("k-{number}");
-        let machine = CaretakerMachine {
-            workload: workload.clone(),
-            name: name.parse().expect("a server name"),
-        };
-        clients.push(world.add_server(&name, Role::Control, 0, Arc::new(machine)));
+    for index in 0..=random.below(3) {
+        clients.push(add_caretaker(workload, cluster, index as usize));
     }
     // In some runs, all of them are far from the servers.
     let far_us = if random.below(3) == 0 {

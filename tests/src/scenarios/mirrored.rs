@@ -52,7 +52,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let workload = Workload::new(&world, &source.layout, random.below(4) == 0);
         world.start_faults(profile.network.clone());
-        let clients = clients(&world, &workload, &profile, &random).await;
+        let clients = clients(&world, &workload, &source, &profile, &random).await;
         let servers = source.servers.iter().zip(&mirror.servers);
         let targets = Targets {
             servers: servers

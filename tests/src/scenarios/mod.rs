@@ -16,6 +16,7 @@ pub mod hostile_writer;
 pub mod inspection;
 pub mod last_copies;
 pub mod late_trims;
+pub mod leftovers;
 pub mod liveness;
 pub mod lost_region;
 pub mod lost_unit;
@@ -37,7 +38,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 20] = [
+pub const ALL: [(&str, Scenario); 21] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -50,6 +51,7 @@ pub const ALL: [(&str, Scenario); 20] = [
     ("stopped_cluster", stopped_cluster::play),
     ("outages", outages::play),
     ("last_copies", last_copies::play),
+    ("leftovers", leftovers::play),
     ("wrong_clocks", wrong_clocks::play),
     ("hostile_writer", hostile_writer::play),
     ("duelling_proposers", duelling_proposers::play),

@@ -5,7 +5,6 @@
 //! the caretakers that lived through it.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use milonga_host::{BoxFuture, Random};
 use milonga_wire::{Layout, Position, Request, Role, SequencerRequest, Term};
 
 use super::audit::audit;
-use super::caretaker::CaretakerMachine;
+use super::caretaker::add_caretaker;
 use super::cluster::{Cluster, Shape, log};
 use super::liveness::{check_appends, check_replication, connect};
 use super::workload::{Client, Workload};
@@ -128,12 +127,8 @@ impl OutageRun {
         let cluster = Cluster::start(world, &Profile::calm(), &shape).await?;
         let workload = Workload::new(world, &cluster.layout, false);
         let mut caretakers = vec![];
-        for name in ["k-1", "k-2", "k-3"] {
-            let machine = CaretakerMachine {
-                workload: workload.clone(),
-                name: name.parse().expect("a server name"),
-            };
-            let caretaker = world.add_server(name, Role::Control, 0, Arc::new(machine));
+        for index in 0..3 {
+            let caretaker = add_caretaker(&workload, &cluster, index);
             world.start(caretaker).await?;
             caretakers.push(caretaker);
         }
@@ -364,8 +359,5 @@ impl OutageRun {
 }
 
 fn is_token_request(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Sequencer(SequencerRequest::TimedTokens { .. })
-    )
+    matches!(request, Request::Sequencer(SequencerRequest::Tokens { .. }))
 }

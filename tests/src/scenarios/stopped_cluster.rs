@@ -50,7 +50,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         };
         let workload = Workload::new(&world, &cluster.layout, random.below(4) == 0);
         world.start_faults(profile.network.clone());
-        clients(&world, &workload, &profile, &random).await;
+        clients(&world, &workload, &cluster, &profile, &random).await;
         for _ in 0..=random.below(3) {
             stop_and_start(&world, &cluster, &random).await;
         }

@@ -78,10 +78,6 @@ impl HealthReport {
     }
 }
 
-/// Content of a withdrawn variant: no bytes decode to it. Variants keep their numbers forever.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub enum WithdrawnVariant {}
-
 /// Requests to a layout server. They refer to the head's term.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum LayoutRequest {
@@ -126,8 +122,6 @@ pub enum LayoutRequest {
         /// Kind it is listed as: log unit or sequencer.
         kind: ServerKind,
     },
-    /// Placeholder for a request of earlier versions, which is refused as malformed.
-    Withdrawn(WithdrawnVariant),
     /// Reads the last progress that a log unit reported. A restarted unit compares its store with
     /// it.
     Progress {
@@ -178,7 +172,6 @@ impl LayoutRequest {
             Self::Genesis { .. } => "initialise a cluster",
             Self::Report(_) => "report",
             Self::ProbeSuspect { .. } => "confirm a failure",
-            Self::Withdrawn(never) => match *never {},
             Self::Progress { .. } => "ask how far a unit got",
             Self::NameStreams { .. } => "name streams",
             Self::StreamNames { .. } => "read names of streams",
@@ -249,8 +242,6 @@ pub enum LayoutReply {
         /// reason.
         trouble: Option<String>,
     },
-    /// Placeholder for a withdrawn reply.
-    Withdrawn(WithdrawnVariant),
     /// Reply to [`LayoutRequest::Progress`]: none if the unit never reported.
     Progress(Option<UnitProgress>),
     /// Reply to [`LayoutRequest::StreamNames`]: one page, empty at the end.

@@ -13,18 +13,6 @@ use crate::{
     SequencerRequest, ServerDescription, ServerEntry, Term, TraceId, UnitReply, UnitRequest,
 };
 
-/// Metric of every server: its wall clock, in milliseconds since 1970.
-pub const CLOCK_MS: &str = "clock-ms";
-/// Metric of a sequencer: requests for tokens since its start.
-pub const REQUESTS: &str = "runs";
-/// Prefix of the same by the region in the caller's name.
-pub const REQUESTS_FROM: &str = "requests-from-";
-/// Metric of log units: the latest time of a record they hold, in milliseconds since 1970, or 0.
-pub const LATEST_MS: &str = "latest-record-ms";
-/// Prefix of a log unit's metrics for clients that wrote where no position was issued; the client's
-/// name follows.
-pub const UNISSUED_WRITES: &str = "made-up-positions:";
-
 /// Server that a request is meant for.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct RequestTarget {
@@ -161,8 +149,8 @@ pub enum Reply {
     Sequencer(SequencerReply),
     /// Of a layout server.
     Layout(LayoutReply),
-    /// Reply to [`Request::Metrics`]: metrics by name. Names differ between versions; code relies
-    /// on [`CLOCK_MS`], [`LATEST_MS`], [`REQUESTS`] and [`REQUESTS_FROM`] only.
+    /// Reply to [`Request::Metrics`]: metrics by name, for display only. Facts that a decision
+    /// depends on are fields of [`ServerDescription`].
     Metrics(BTreeMap<String, u64>),
 }
 

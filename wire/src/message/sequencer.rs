@@ -20,6 +20,9 @@ pub struct BootstrapPage {
     pub decided: DecidedLayout,
     /// True if the tails cover all streams. Otherwise an unlisted stream is unknown, not empty.
     pub complete: bool,
+    /// A time that no record on the units exceeds, in milliseconds since 1970. New records get no
+    /// earlier one.
+    pub latest_record_ms: u64,
     /// Random id of the attempt that this page belongs to.
     pub driver: [u8; 16],
     /// Number of the page, from 0.
@@ -40,6 +43,8 @@ pub enum SequencerRequest {
         count: u32,
         /// Streams of every record in the batch.
         streams: Vec<StreamId>,
+        /// Bytes of all records in the batch, for quotas.
+        bytes: u64,
     },
     /// Asks for the end of the log, confirmed by a majority of the layout servers after this
     /// request arrived, and for the last positions of streams.
@@ -59,31 +64,6 @@ pub enum SequencerRequest {
         /// The position.
         position: Position,
     },
-    /// Like [`SequencerRequest::Tokens`], for sequencers with quotas
-    /// ([`crate::Refusal::SizeRequired`]).
-    TokensFor {
-        /// Number of positions, 1 to [`crate::limits::BATCH_RECORDS_MAX`].
-        count: u32,
-        /// Streams of every record in the batch.
-        streams: Vec<StreamId>,
-        /// Bytes of all records in the batch.
-        bytes: u64,
-    },
-    /// Like [`SequencerRequest::TokensFor`]; the reply has the time of the batch.
-    TimedTokens {
-        /// Number of positions, 1 to [`crate::limits::BATCH_RECORDS_MAX`].
-        count: u32,
-        /// Streams of every record in the batch.
-        streams: Vec<StreamId>,
-        /// Bytes of all records in the batch.
-        bytes: u64,
-    },
-    /// Sets a lower bound for the times of new records: an earlier sequencer has used that time.
-    /// Idempotent, and accepted in any term.
-    NotBefore {
-        /// Milliseconds since 1970.
-        time_ms: u64,
-    },
     /// Moves the end of a mirror from `from` to `to`: all replicas hold the records between.
     /// Changes nothing if the end is not within `from..to`.
     Advance {
@@ -94,7 +74,7 @@ pub enum SequencerRequest {
         /// Last positions between the two, of each stream that has some there.
         streams: Vec<StreamTail>,
     },
-    /// Like [`SequencerRequest::TimedTokens`], for records that the client posts to the units of
+    /// Like [`SequencerRequest::Tokens`], for records that the client posts to the units of
     /// the only chain ([`crate::UnitRequest::Post`]): the sequencer sends them the positions, too.
     /// The same stamp gets the same positions again. The request is refused as busy if those may be
     /// forgotten.
@@ -120,17 +100,13 @@ impl SequencerRequest {
     /// Verb for messages and metrics.
     pub fn verb(&self) -> &'static str {
         match self {
-            Self::Tokens { .. }
-            | Self::TokensFor { .. }
-            | Self::TimedTokens { .. }
-            | Self::PlacedTokens { .. } => "take tokens",
+            Self::Tokens { .. } | Self::PlacedTokens { .. } => "take tokens",
             Self::End { .. } => "end",
             Self::Tail { .. } => "tail",
             Self::Seal => "seal",
             Self::Bootstrap(_) => "bootstrap",
             Self::Probe => "probe",
             Self::Issued { .. } => "ask who got a position",
-            Self::NotBefore { .. } => "note the time",
             Self::Advance { .. } => "advance the end of a mirror",
         }
     }
@@ -145,6 +121,9 @@ pub struct Token {
     pub first: Position,
     /// Number of positions.
     pub count: u32,
+    /// Time of the records, in milliseconds since 1970, by the sequencer's clock; never below that
+    /// of a lower position.
+    pub time_ms: u64,
     /// Per requested stream, in order, its last positions before `first`.
     pub streams: Vec<StreamLink>,
 }
@@ -194,16 +173,6 @@ pub enum SequencerReply {
     /// Reply to [`SequencerRequest::Issued`]: none if this sequencer did not issue it, or has
     /// forgotten.
     Issued(Option<TokenHolder>),
-    /// Reply to [`SequencerRequest::TimedTokens`] and [`SequencerRequest::PlacedTokens`].
-    TimedToken {
-        /// The positions.
-        token: Token,
-        /// Time of the records, in milliseconds since 1970, by the sequencer's clock; never below
-        /// that of a lower position.
-        time_ms: u64,
-    },
-    /// Reply to [`SequencerRequest::NotBefore`].
-    Noted,
     /// Reply to [`SequencerRequest::Advance`].
     Advanced {
         /// The end of the mirror now.

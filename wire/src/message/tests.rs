@@ -5,6 +5,7 @@ use crate::{
     Backpointers, BatchSlice, BootstrapPage, ConfirmedEnd, DecidedLayout, FillRequest, Frame,
     HealthReport, Identity, LayoutRequest, Payload, Position, Rank, Request, SequencerRequest,
     ServerKind, Session, Span, Stamp, StreamId, StreamTail, Term, TraceId, UnitRequest, WriteKind,
+    WriteMode,
 };
 
 const POSITION: Position = Position(7);
@@ -60,7 +61,10 @@ fn to_a_unit() -> Vec<UnitRequest> {
             bytes_max: 1,
         },
         UnitRequest::Seal,
-        UnitRequest::Announce { start: POSITION },
+        UnitRequest::Announce {
+            start: POSITION,
+            writes: WriteMode::Chain,
+        },
         UnitRequest::Watermark { stripes },
         UnitRequest::Trim {
             to: POSITION,
@@ -88,7 +92,6 @@ fn to_a_unit() -> Vec<UnitRequest> {
             tails: vec![(stream, Backpointers::Unknown)],
             last: true,
         },
-        UnitRequest::AnnounceParallel { start: POSITION },
         UnitRequest::Fence {
             spans: vec![SPAN],
             end,
@@ -101,7 +104,7 @@ fn to_a_unit() -> Vec<UnitRequest> {
                 first: POSITION,
                 term: Term(1),
                 stamp: STAMP,
-                time_ms: None,
+                time_ms: 0,
                 run: POSITION,
                 streams: vec![],
                 lengths: vec![1],
@@ -121,6 +124,7 @@ fn to_a_sequencer() -> Vec<SequencerRequest> {
     let page = BootstrapPage {
         decided: decided(),
         complete: true,
+        latest_record_ms: 0,
         driver: [3; 16],
         page: 0,
         last: true,
@@ -133,11 +137,7 @@ fn to_a_sequencer() -> Vec<SequencerRequest> {
         SequencerRequest::Tokens {
             count: 1,
             streams: vec![],
-        },
-        SequencerRequest::TokensFor {
-            count: 1,
-            streams: vec![],
-            bytes: 1,
+            bytes: 0,
         },
         SequencerRequest::End { streams: vec![] },
         SequencerRequest::Tail { streams: vec![] },
@@ -145,12 +145,6 @@ fn to_a_sequencer() -> Vec<SequencerRequest> {
         SequencerRequest::Bootstrap(Box::new(page)),
         SequencerRequest::Probe,
         SequencerRequest::Issued { position: POSITION },
-        SequencerRequest::TimedTokens {
-            count: 1,
-            streams: vec![],
-            bytes: 1,
-        },
-        SequencerRequest::NotBefore { time_ms: 1 },
         SequencerRequest::Advance {
             from: POSITION,
             to: POSITION,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Backpointers, BatchSlice, EntryHead, Identity, Incarnation, Position, PositionHolder,
-    ServerName, Span, Stamp, StreamId, Stripes, Term,
+    ServerName, Span, Stamp, StreamId, Stripes, Term, WriteMode,
 };
 
 /// Role of a write in its chain.
@@ -80,6 +80,8 @@ pub enum UnitRequest {
     Announce {
         /// Start of the open segment. From here on, a restarted unit is a full member.
         start: Position,
+        /// Write mode of the open segment.
+        writes: WriteMode,
     },
     /// Asks for the first position of these stripes that the unit lacks. The chain's
     /// watermark is the answer of its tail, or the lowest of all units with parallel writes.
@@ -136,12 +138,6 @@ pub enum UnitRequest {
         /// True for the last page: all of them must be durable.
         last: bool,
     },
-    /// Announces a term like [`UnitRequest::Announce`]; in this one clients write to all units at
-    /// once.
-    AnnounceParallel {
-        /// Start of the open segment.
-        start: Position,
-    },
     /// Asks which of these positions the unit lacks, and makes it refuse them to the holders of
     /// their tokens for the rest of the term. Answered after every write admitted before it.
     Fence {
@@ -182,7 +178,7 @@ impl UnitRequest {
             Self::Fill(_) => "fill",
             Self::Read { .. } => "read",
             Self::Seal => "seal",
-            Self::Announce { .. } | Self::AnnounceParallel { .. } => "announce",
+            Self::Announce { .. } => "announce",
             Self::Watermark { .. } => "watermark",
             Self::Trim { .. } => "trim",
             Self::StreamTails { .. } => "stream-tails",

@@ -27,6 +27,7 @@ use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
+use crate::read::read_first;
 
 /// Positions requested from one unit at a time.
 const INDEX_POSITIONS: u32 = if cfg!(test) { 3 } else { 4_096 };
@@ -70,7 +71,7 @@ pub(super) async fn batch(
             }
         }
     };
-    let entries = log.read_first(&positions, BATCH_BYTES).await?;
+    let entries = read_first(log, &positions, BATCH_BYTES).await?;
     if entries.len() < positions.len() {
         upto = entries.last().map_or(upto, |last| last.position.next());
     }
@@ -387,7 +388,7 @@ mod tests {
                     request: position,
                     record: 0,
                 },
-                time_ms: None,
+                time_ms: 0,
                 streams: vec![StreamLink {
                     stream: STREAM,
                     backpointers: known(before),

@@ -319,7 +319,9 @@ mod tests {
                     expected.push(position.0);
                 }
             }
-            cluster.burn(gap, &[]);
+            if gap > 0 {
+                cluster.burn(gap, &[]);
+            }
             let end = log.end_of(&[stream(2), stream(3)]).await.unwrap();
             let together = reader(&log, &end);
             assert_eq!(matches!(together.plan, MergePlan::Scan { .. }), gap == 0);
@@ -410,7 +412,7 @@ mod tests {
             let log = cluster.block_on(async { Cluster::new(1, 1, 4).client(Role::Writer) });
             let entry = |position: &u64| Entry {
                 position: Position(*position),
-                kind: EntryKind::Data { term: milonga_wire::Term::GENESIS, stamp: milonga_wire::Stamp { session: milonga_wire::Session([0; 16]), request: 0, record: 0 }, time_ms: None, streams: vec![], payload: bytes::Bytes::new() },
+                kind: EntryKind::Data { term: milonga_wire::Term::GENESIS, stamp: milonga_wire::Stamp { session: milonga_wire::Session([0; 16]), request: 0, record: 0 }, time_ms: 0, streams: vec![], payload: bytes::Bytes::new() },
             };
             let mut made: Vec<StreamLane> = (0_u8..).zip(&lanes).map(|(number, positions)| StreamLane {
                 stream: stream(number),

@@ -96,7 +96,7 @@ mod tests {
                     request: 0,
                     record: 0,
                 },
-                time_ms: None,
+                time_ms: 0,
                 streams: vec![StreamLink {
                     stream,
                     backpointers: before,

@@ -234,8 +234,8 @@ enum Event {
     Burn(u32, u8),
     /// A restart of the sequencer, and a new term.
     Term,
-    /// The tail of one chain loses an index entry, as after a restart.
-    ForgetIndex(u64),
+    /// The tail of a chain loses a record, and its index entry with it.
+    LoseAtTail(u64),
     Trim(u64),
     /// A trim that has reached only one chain.
     TrimOneChain(u64),
@@ -246,7 +246,7 @@ fn event() -> impl Strategy<Value = Event> {
         12 => (0_u8..8).prop_map(Event::Append),
         4 => (1_u32..7, 0_u8..8).prop_map(|(count, streams)| Event::Burn(count, streams)),
         1 => Just(Event::Term),
-        3 => (0_u64..60).prop_map(Event::ForgetIndex),
+        3 => (0_u64..60).prop_map(Event::LoseAtTail),
         1 => (0_u64..40).prop_map(Event::Trim),
         1 => (0_u64..40).prop_map(Event::TrimOneChain),
     ]
@@ -278,9 +278,9 @@ async fn make(cluster: &Cluster, log: &Log, events: &[Event]) -> (Vec<u64>, u64)
                 cluster.next_term().await;
                 log.newest_layout().await.unwrap();
             }
-            Event::ForgetIndex(position) => {
+            Event::LoseAtTail(position) => {
                 for unit in ["u-01", "u-11"] {
-                    cluster.forget_index(unit, *position);
+                    cluster.put(unit, *position, None);
                 }
             }
             Event::Trim(to) => {
@@ -295,9 +295,9 @@ async fn make(cluster: &Cluster, log: &Log, events: &[Event]) -> (Vec<u64>, u64)
             Event::TrimOneChain(to) => {
                 let to = log.end().await.unwrap().counter.0.min(*to);
                 for unit in ["u-00", "u-01"] {
-                    cluster.trim(unit, to);
+                    cluster.trim(unit, to).await;
                 }
-                trimmed = trimmed.max(to);
+                trimmed = trimmed.max(cluster.trimmed("u-00").0);
             }
         }
     }
@@ -361,11 +361,12 @@ async fn a_scan_skips_the_trimmed_part_of_the_log() {
     let cluster = Cluster::new(1, 1, 1);
     let log = cluster.client(Role::Control);
     cluster.forget_stream(STREAM);
+    cluster.next_term().await;
     for _ in 0..100 {
         cluster.burn(4_000, &[]);
     }
     let kept = log.append_to("a", &[STREAM]).await.unwrap();
-    cluster.trim("u-00", kept.0);
+    cluster.trim("u-00", kept.0).await;
     cluster.forget();
 
     assert_eq!(positions(&read(&log, 0).await), [0, kept.0]);

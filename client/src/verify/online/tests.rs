@@ -70,7 +70,7 @@ async fn a_unit_that_differs_is_found() {
             Some(Slot::Data(head, payload))
         }),
         ("diverged", |(mut head, payload)| {
-            head.time_ms = Some(1_000);
+            head.time_ms = 1_000;
             Some(Slot::Data(head, payload))
         }),
         ("lacks", |_| None),

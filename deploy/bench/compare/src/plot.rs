@@ -138,6 +138,7 @@ fn color(kind: Kind) -> RGBColor {
     match kind {
         Kind::Milonga => RGBColor(200, 30, 60),
         Kind::MilongaEtcd => RGBColor(230, 110, 130),
+        Kind::MilongaChain => RGBColor(120, 20, 40),
         Kind::Etcd => RGBColor(40, 90, 200),
         Kind::Redis => RGBColor(230, 140, 20),
         Kind::Nats => RGBColor(20, 150, 110),

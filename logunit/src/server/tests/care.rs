@@ -74,7 +74,7 @@ async fn a_reset_unit_refuses_requests_for_its_old_identity() {
     assert_eq!(late[2], Ok(Reply::Unit(UnitReply::Read(vec![unknown]))));
     let described = node.server.describe();
     assert!(described.blank && described.term == Term(0) && described.end == Position(0));
-    assert_eq!(described.state, "blank");
+    assert_eq!(described.state, ServerState::Blank);
 }
 
 /// U12, H14: a reset may rely on another cluster's layout, so the unit asks its own layout servers.
@@ -168,7 +168,15 @@ async fn unknown_positions_are_listed_in_pages() {
     let node = Node::start();
     node.ask(1, UnitRequest::Seal).await.unwrap();
     let start = Position(20);
-    node.ask(1, UnitRequest::Announce { start }).await.unwrap();
+    node.ask(
+        1,
+        UnitRequest::Announce {
+            start,
+            writes: WriteMode::Chain,
+        },
+    )
+    .await
+    .unwrap();
     let stripes = Stripes {
         span: Span::new(Position(0), Position(u64::MAX)),
         width: 4,
@@ -238,10 +246,10 @@ async fn a_client_that_writes_to_unissued_positions_is_refused_from_then_on() {
             matches!(refused, Err(Refusal::Malformed { .. })),
             "{refused:?}"
         );
-        let metrics = node.server.metrics();
-        let named = metrics.keys();
-        let named = named.filter_map(|name| name.strip_prefix(milonga_wire::UNISSUED_WRITES));
-        assert_eq!(named.collect::<Vec<_>>(), ["control"]);
+        assert_eq!(
+            node.server.describe().unissued_writers,
+            ["control".parse().unwrap()]
+        );
         write(Role::Writer, 19).await.unwrap().0.unwrap();
     }
 }

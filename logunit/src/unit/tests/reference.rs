@@ -7,7 +7,7 @@ use milonga_wire::limits::{FILL_POSITIONS_MAX, WINDOW_POSITIONS};
 use milonga_wire::{
     BatchSlice, ConfirmedEnd, FillOutcome, FillRequest, Identity, Incarnation, Payload, Position,
     PositionHolder, ReadAnswer, Refusal, SealReply, Span, Stamp, Stripes, Term, UnitReply,
-    UnitRequest, WriteKind, WriteOutcome,
+    UnitRequest, WriteKind, WriteMode, WriteOutcome,
 };
 
 use crate::storage::FreeSpace;
@@ -128,8 +128,8 @@ impl Reference {
                 self.term = term;
                 Ok(None)
             }
-            UnitRequest::Announce { start } | UnitRequest::AnnounceParallel { start } => {
-                let parallel = matches!(asked.command, UnitRequest::AnnounceParallel { .. });
+            UnitRequest::Announce { start, writes } => {
+                let parallel = *writes == WriteMode::Parallel;
                 self.exact(term)?;
                 if self
                     .announced
@@ -426,7 +426,7 @@ impl Reference {
                         position,
                         term: *term,
                         stamp: *stamp,
-                        time_ms: None,
+                        time_ms: 0,
                         streams: vec![],
                         len: bytes.len() as u32,
                     };

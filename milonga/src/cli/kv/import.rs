@@ -16,7 +16,7 @@ use crate::cli::context::CommandContext;
 use crate::cli::input::open;
 use crate::cli::object::check_not_removed;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::progress;
+use crate::output::{counted, progress};
 
 const CONCURRENT_PUTS: usize = 256;
 /// JSON takes up to six bytes for each of a record.
@@ -45,7 +45,10 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     for (number, text) in (1..).zip(bounded_lines(file)) {
         let put = done.keys;
         let wrong = |why: &dyn std::fmt::Display| {
-            let text = format!("line {number}: {why}; {put} keys were put; a retry is safe");
+            let text = format!(
+                "line {number}: {why}; {put} put so far; a retry is safe",
+                put = counted(put, "key")
+            );
             Failure::file(path, text)
         };
         let text = text.map_err(|why| wrong(&why))?;
@@ -77,10 +80,10 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
     bar.finish_and_clear();
     check_not_removed(map).await?;
     context.output.one(&done, || match done.passed_over {
-        0 => format!("{} keys imported", done.keys),
+        0 => format!("{} imported", counted(done.keys, "key")),
         bound => format!(
-            "{} keys imported, {bound} skipped that were bound to a lease",
-            done.keys
+            "{} imported, {bound} skipped that were bound to a lease",
+            counted(done.keys, "key")
         ),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::ValueEnum;
+use clap::Subcommand;
 use milonga_client::Position;
 use milonga_host::clock::millis;
 use milonga_objects::map::{LeaseError, LeaseState};
@@ -14,33 +14,46 @@ use crate::cli::arguments::parse_position;
 use crate::cli::context::CommandContext;
 use crate::cli::encoding::{ByteEncoding, encode};
 use crate::cli::object::open_user_object;
-use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::printed;
+use crate::failure::{FailureKind, Outcome};
+use crate::output::{counted, printed};
 
-#[derive(Debug, clap::Args)]
-pub(super) struct LeaseCommand {
-    action: LeaseAction,
-    /// Id of the lease, which `grant` prints.
-    #[arg(required_if_eq_any([("action", "keep"), ("action", "revoke"), ("action", "show")]))]
-    #[arg(value_parser = parse_position)]
-    lease: Option<u64>,
-    /// Time to live of a new lease without renewal, 1s or more.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    #[arg(required_if_eq("action", "grant"))]
-    ttl: Option<Duration>,
-}
-
-#[derive(Copy, Clone, Debug, ValueEnum)]
-enum LeaseAction {
-    /// Grants a lease and prints its id, a position.
-    Grant,
+#[derive(Debug, Subcommand)]
+pub(super) enum LeaseCommand {
+    /// Grants a lease and prints its id, which `kv put --lease` takes.
+    #[command(after_help = "Example:
+  milonga kv lease grant --ttl 10s")]
+    Grant {
+        /// Time after which the lease expires unless it is renewed, 1s or more.
+        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        ttl: Duration,
+    },
     /// Renews a lease until Ctrl-C. Exits 4 once the lease is lost.
-    Keep,
+    #[command(after_help = "Example:
+  milonga kv lease keep 4711 &")]
+    Keep {
+        /// Id of the lease, which `grant` has printed.
+        #[arg(value_parser = parse_position)]
+        lease: u64,
+    },
     /// Removes a lease and all its keys at once.
-    Revoke,
+    #[command(after_help = "Example:
+  milonga kv lease revoke 4711")]
+    Revoke {
+        /// Id of the lease, which `grant` has printed.
+        #[arg(value_parser = parse_position)]
+        lease: u64,
+    },
     /// Prints a lease and its keys. Exits 5 if it has ended.
-    Show,
+    #[command(after_help = "Example:
+  milonga kv lease show 4711")]
+    Show {
+        /// Id of the lease, which `grant` has printed.
+        #[arg(value_parser = parse_position)]
+        lease: u64,
+    },
     /// Lists the live leases, oldest first.
+    #[command(after_help = "Example:
+  milonga kv lease list --map workers")]
     List,
 }
 
@@ -58,41 +71,29 @@ impl LeaseCommand {
         objects: &Objects,
         name: &str,
     ) -> Outcome {
-        let is_right = match self.action {
-            LeaseAction::Grant => self.lease.is_none(),
-            LeaseAction::Keep | LeaseAction::Revoke | LeaseAction::Show => self.ttl.is_none(),
-            LeaseAction::List => self.lease.is_none() && self.ttl.is_none(),
-        };
-        if !is_right {
-            return Err(Failure::usage(
-                "expected `grant --ttl TIME`, `keep LEASE`, `revoke LEASE`, `show LEASE` or `list`",
-            ));
-        }
-        let lease = self.lease.unwrap_or_default();
-        match self.action {
-            LeaseAction::Grant => {
-                let ttl = self.ttl.unwrap_or_default();
+        match self {
+            Self::Grant { ttl } => {
                 let map: Map = open_user_object(objects, name).await?;
                 let lease = map.grant(ttl).await?;
                 let granted = printed! { lease: lease.id(), ttl_ms: millis(ttl) };
                 context.output.one(&granted, || lease.id().to_string())
             }
-            LeaseAction::Keep => {
+            Self::Keep { lease } => {
                 let map = find_map(objects, name).await?;
                 keep_lease(context, &map, Position(lease)).await
             }
-            LeaseAction::Revoke => {
+            Self::Revoke { lease } => {
                 let map = find_map(objects, name).await?;
                 match map.revoke(Position(lease)).await {
                     Ok(keys) => {
-                        let text = || format!("{keys} keys removed");
+                        let text = || format!("{keys} removed", keys = counted(keys, "key"));
                         context.output.one(&printed! { lease, keys }, text)
                     }
                     Err(LeaseError::Ended(lease)) => Err(ended_lease(FailureKind::NotFound, lease)),
                     Err(error) => Err(error.into()),
                 }
             }
-            LeaseAction::Show => {
+            Self::Show { lease } => {
                 let lease = Position(lease);
                 let map = find_map(objects, name).await?;
                 match map.lease(lease).await? {
@@ -100,7 +101,7 @@ impl LeaseCommand {
                     None => Err(ended_lease(FailureKind::NotFound, lease)),
                 }
             }
-            LeaseAction::List => {
+            Self::List => {
                 let map = find_map(objects, name).await?;
                 for (lease, found) in map.leases().await? {
                     print_lease(context, lease, &found)?;

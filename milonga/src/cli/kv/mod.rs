@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Subcommand;
 use milonga_client::Position;
+use milonga_frontend_server::entries::check_start;
 use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::map::{ExpectedValue, Keys, MapOutcome, MapUpdate};
 use milonga_objects::{Map, Objects, UpdateOutcome};
@@ -30,10 +31,9 @@ use self::read::{ReadOptions, for_each_pair};
 use super::context::CommandContext;
 use super::input::{given_value, read_value};
 use crate::cli::object::open_user_object;
-use crate::entry::check_start;
 use crate::failure::Outcome;
 use crate::output::{json, line, printed};
-use crate::size::parse_size;
+use crate::serve::size::parse_size;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
@@ -43,8 +43,8 @@ pub(super) struct KvArguments {
     /// Name of the map.
     #[arg(long, global = true, default_value = "default", value_name = "NAME")]
     map: String,
-    /// Maximum memory for values that stay in the log [default: 64MiB].
-    #[arg(long, global = true, hide = true, value_parser = parse_size)]
+    /// Size of the cache for values that `kv values` leaves in the log [default: 64MiB].
+    #[arg(long, value_name = "SIZE", global = true, value_parser = parse_size)]
     memory: Option<u64>,
     #[command(subcommand)]
     verb: KvCommand,
@@ -59,6 +59,7 @@ enum KvCommand {
   milonga kv put worker/7 10.0.0.7:80 --lease 4711
   milonga kv put logo --file logo.png")]
     Put {
+        /// Key to set.
         key: String,
         /// Value of the key; `-` reads it from stdin.
         #[arg(required_unless_present = "file")]
@@ -79,6 +80,7 @@ enum KvCommand {
   milonga kv get colour --at 41 -o json
   milonga kv get logo --raw > logo.png")]
     Get {
+        /// Key to read.
         key: String,
         /// Prints the bytes of the value only.
         #[arg(long)]
@@ -90,13 +92,14 @@ enum KvCommand {
     #[command(after_help = "Example:
   milonga kv delete colour")]
     Delete {
+        /// Key to remove.
         key: String,
         #[command(flatten)]
         retry: IdempotencyOptions,
         #[command(flatten)]
         fenced: FenceOption,
     },
-    /// Compare-and-set of a key. Exits 4 on a mismatch.
+    /// Sets a key only if it has the expected value or version. Exits 4 otherwise.
     #[command(after_help = "Example:
   milonga kv cas colour --expect red --new blue
   milonga kv cas lock --absent --new mine
@@ -112,9 +115,9 @@ enum KvCommand {
         /// Only keys after this one.
         #[arg(long)]
         after: Option<String>,
-        /// Maximum number of keys.
-        #[arg(long, default_value_t = usize::MAX, hide_default_value = true)]
-        limit: usize,
+        /// Maximum number of keys [default: all].
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
         #[command(flatten)]
         when: ReadOptions,
     },
@@ -163,6 +166,7 @@ Bytes that are not text are in base64, with \"key_encoding\" or \"encoding\": \"
   lease=$(milonga kv lease grant --ttl 10s)
   milonga kv put worker/7 10.0.0.7:80 --lease $lease
   milonga kv lease keep $lease &")]
+    #[command(subcommand)]
     Lease(lease::LeaseCommand),
     /// Shows or sets where values are kept: in memory or in the log.
     ///
@@ -171,14 +175,10 @@ Bytes that are not text are in base64, with \"key_encoding\" or \"encoding\": \"
     #[command(after_help = "Example:
   milonga kv values
   milonga kv values --in-log-from 4KiB --map images")]
-    #[command(hide = true)]
     Values(values::ValueStorage),
-    /// Writes a snapshot, from which later readers start.
-    #[command(
-        hide = true,
-        after_help = "Example:
-  milonga kv snapshot"
-    )]
+    /// Writes a snapshot of the map, so that later readers need not replay its history.
+    #[command(after_help = "Example:
+  milonga kv snapshot")]
     Snapshot,
     /// Imports each line of a file: `{"key": …, "value": …}`. Skips keys bound to a lease.
     #[command(after_help = "Example:
@@ -200,6 +200,7 @@ Bytes that are not text are in base64, with \"key_encoding\" or \"encoding\": \"
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("expected").required(true))]
 struct CasArgs {
+    /// Key to compare and set.
     key: String,
     /// Expected value.
     #[arg(long, group = "expected", value_name = "VALUE")]
@@ -300,6 +301,7 @@ impl KvArguments {
                 limit,
                 when,
             } => {
+                let limit = limit.unwrap_or(usize::MAX);
                 let keys = Keys::prefix(prefix);
                 let keys = match after {
                     Some(after) => keys.after(after),

@@ -8,7 +8,7 @@ use crate::cli::lock::{LockFence, parse_fence};
 /// A fence that the write depends on.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct FenceOption {
-    /// Writes only if this fence still holds its lock at the position of the write.
+    /// Writes only if the lock is still held with this fence, which `lock acquire` has printed.
     #[arg(long, value_name = "LOCK@POSITION", value_parser = parse_fence)]
     pub(super) fence: Option<LockFence>,
 }
@@ -29,8 +29,8 @@ pub(super) struct IdempotencyOptions {
     /// outcome, even a conflict. The first map that is written remembers the key.
     #[arg(long, value_name = "K", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     idempotency_key: Option<String>,
-    /// Number of log positions for which the key is remembered.
-    #[arg(long, hide = true, default_value_t = KEY_LIFETIME, requires = "idempotency_key")]
+    /// Forgets the idempotency key once the log has grown by this many positions.
+    #[arg(long, value_name = "N", default_value_t = KEY_LIFETIME, requires = "idempotency_key")]
     idempotency_positions: u64,
 }
 

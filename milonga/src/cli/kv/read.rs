@@ -10,7 +10,7 @@ use milonga_objects::{Map, PlayError};
 use super::pair::KeyValue;
 use crate::cli::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::{notice, raw, stdout_closed};
+use crate::output::{counted, notice, raw, stdout_closed};
 
 const PAGE_KEYS: usize = 1_000;
 /// Bytes of values fetched from the log at a time.
@@ -22,7 +22,7 @@ pub(super) struct ReadOptions {
     /// Reads the map as it was after this position.
     #[arg(long, value_name = "P")]
     at: Option<u64>,
-    /// Reads the map up to the watermark; may be slightly stale.
+    /// Reads only as far as the log has no writes in progress, so the newest writes may be missing.
     #[arg(long, conflicts_with = "at")]
     stale: bool,
 }
@@ -137,8 +137,8 @@ pub(super) async fn for_each_pair(
     match missing.first() {
         None => Ok(()),
         Some(first) => Err(Failure::failed(format!(
-            "{} keys have values that were trimmed by force, the first `{first}`; all others were printed; put them again, or delete them",
-            missing.len()
+            "values were trimmed by force for {}, the first `{first}`; all others were printed; put them again, or delete them",
+            counted(missing.len(), "key")
         ))),
     }
 }

@@ -6,8 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use milonga_client::{Position, Unavailable};
-use milonga_kafka::{SendError, Topic, TopicRecord};
+use milonga_client::Position;
 use milonga_objects::lock::LockState;
 use milonga_objects::map::{StoredEntry, VersionedValue};
 use milonga_objects::{
@@ -25,7 +24,7 @@ use crate::cli::input::open;
 use crate::cli::lock::LockFence;
 use crate::cli::object::open_user_object;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::kafka::TOPICS;
+use crate::serve::front_ends::topics::SendTarget;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -124,7 +123,7 @@ enum DecodedStep {
     /// Sets a key, and binds it to a lease if one is given; without a value, removes it.
     Write(Map, Bytes, Option<Bytes>, Option<Position>),
     Get(Map, Bytes),
-    Send(Arc<Topic>, TopicRecord),
+    Send(Arc<SendTarget>, Bytes, Bytes),
 }
 
 /// Value read or written by a step.
@@ -324,7 +323,7 @@ struct OpenMaps<'a> {
     objects: &'a Objects,
     usual: &'a str,
     open: BTreeMap<String, Map>,
-    topics: BTreeMap<String, Arc<Topic>>,
+    topics: BTreeMap<String, Arc<SendTarget>>,
 }
 
 impl OpenMaps<'_> {
@@ -338,21 +337,11 @@ impl OpenMaps<'_> {
         Ok(map)
     }
 
-    async fn topic(&mut self, name: &str) -> Outcome<Arc<Topic>> {
+    async fn topic(&mut self, name: &str) -> Outcome<Arc<SendTarget>> {
         if let Some(topic) = self.topics.get(name) {
             return Ok(topic.clone());
         }
-        let topic = Topic::open(self.objects, TOPICS, name)
-            .await?
-            .ok_or_else(|| {
-                let text = format!("there is no topic `{name}`; create it with a Kafka client");
-                Failure::not_found(text)
-            })?;
-        if topic.is_change_feed() {
-            let refused = SendError::ChangeFeed(name.to_owned());
-            return Err(Failure::conflict(refused));
-        }
-        let topic = Arc::new(topic);
+        let topic = Arc::new(SendTarget::open(self.objects, name).await?);
         self.topics.insert(name.to_owned(), topic.clone());
         Ok(topic)
     }
@@ -400,7 +389,7 @@ impl OpenMaps<'_> {
                 let topic = self.topic(&send.topic).await?;
                 let key = decode_key(&send.key, send.key_encoding)?;
                 let value = self.decode_value(&send.value, send.encoding)?;
-                DecodedStep::Send(topic, TopicRecord::new(key, value))
+                DecodedStep::Send(topic, key, value)
             }
         })
     }
@@ -448,7 +437,7 @@ impl DecodedStep {
     async fn recall(&self, position: Position, before: &[Self]) -> Option<StepResult> {
         match self {
             Self::Write(_, key, value, _) => Some(StepResult::Wrote(key.clone(), value.clone())),
-            Self::Send(_, record) => Some(StepResult::of(record)),
+            Self::Send(_, key, value) => Some(StepResult::Wrote(key.clone(), Some(value.clone()))),
             Self::Get(map, key) => {
                 let stream = map.stream();
                 let own = before.iter().rev().find_map(|step| match step {
@@ -482,25 +471,11 @@ impl DecodedStep {
                 Some(own) => StepResult::Wrote(key.clone(), own.cloned()),
                 None => StepResult::Found(key.clone(), txn.get_versioned(map, key)?),
             },
-            Self::Send(topic, record) => {
-                topic.send(txn, record).map_err(|error| match error {
-                    SendError::Play(error) => error,
-                    SendError::Deleted(_) | SendError::ChangeFeed(_) => {
-                        let why = error.to_string();
-                        PlayError::Unavailable(Unavailable::Protocol(why))
-                    }
-                })?;
-                StepResult::of(record)
+            Self::Send(topic, key, value) => {
+                topic.send(txn, key.clone(), value.clone())?;
+                StepResult::Wrote(key.clone(), Some(value.clone()))
             }
         })
-    }
-}
-
-impl StepResult {
-    /// The result of a record that was sent.
-    fn of(record: &TopicRecord) -> Self {
-        let key = record.key.clone().unwrap_or_default();
-        Self::Wrote(key, record.value.clone())
     }
 }
 

@@ -9,7 +9,8 @@ use super::failures::find_map;
 use crate::cli::context::CommandContext;
 use crate::cli::object::open_user_object;
 use crate::failure::Outcome;
-use crate::size::parse_size;
+use crate::output::counted;
+use crate::serve::size::parse_size;
 
 /// New storage of values.
 #[derive(Debug, clap::Args)]
@@ -61,10 +62,10 @@ impl PrintedValues {
             None => "all values are in memory".to_owned(),
         };
         format!(
-            "{rule}\n{} keys: {} of values in memory, {} values of {} in the log",
-            self.keys,
+            "{rule}\n{}: {} of values in memory, {} of {} in the log",
+            counted(self.keys, "key"),
             BinaryBytes(self.in_memory_bytes),
-            self.in_log,
+            counted(self.in_log, "value"),
             BinaryBytes(self.in_log_bytes)
         )
     }

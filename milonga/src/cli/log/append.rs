@@ -9,6 +9,7 @@ use milonga_client::{
     AppendError, Log, Position, Producer, RecordOutcome, ResumeError, ResumedInput, SavedAppend,
     control,
 };
+use milonga_frontend_server::entries::check_not_internal;
 use milonga_wire::StreamId;
 use serde::Serialize;
 
@@ -16,9 +17,8 @@ use crate::cli::arguments::StreamArgument;
 use crate::cli::context::CommandContext;
 use crate::cli::input::given_value;
 use crate::cli::lines::{lines_in_log, read_ahead, short_input};
-use crate::entry::check_not_internal;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::output::{notice, progress};
+use crate::output::{counted, notice, progress};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("input").args(["data", "lines"]))]
@@ -31,8 +31,9 @@ pub(crate) struct AppendArguments {
     /// Stream of the records; may be repeated.
     #[arg(long = "stream", value_name = "S")]
     streams: Vec<StreamArgument>,
-    /// Resolves an append with unknown outcome; with the same input and streams, appends the
-    /// missing records. Repeat it until it succeeds, one at a time: no record is appended twice.
+    /// Continues an append that exited with 6 and printed this stamp. Alone, it tells which records
+    /// are in the log. With the same input and streams, it appends the missing ones. Repeating it
+    /// appends no record twice, unless two run at the same time.
     #[arg(long, value_name = "STAMP")]
     resume: Option<SavedAppend>,
 }
@@ -86,7 +87,7 @@ impl AppendArguments {
         }
         crate::output::ignore_closed_stdout();
         let streams: Vec<StreamId> = self.streams.iter().map(|stream| stream.0).collect();
-        check_not_internal(&streams)?;
+        check_not_internal(&streams).map_err(Failure::usage)?;
         let log = context.cluster.connect()?;
         let (lines_done, writer) = match &self.resume {
             None => (0, LineWriter::New(log.producer(&streams))),
@@ -243,7 +244,10 @@ impl InputAppend<'_> {
                 let records = numbered.filter_map(|(record, position)| position.map(|_| record));
                 let lines = lines_in_log(self.lines_done, records);
                 let count = self.summary.appended;
-                Failure::from(error).about(format!("stopped after {count} records ({lines})"))
+                Failure::from(error).about(format!(
+                    "stopped after {count} ({lines})",
+                    count = counted(count, "record")
+                ))
             }
         }
     }

@@ -10,16 +10,15 @@ use clap::Subcommand;
 use indicatif::BinaryBytes;
 use milonga_client::control;
 use milonga_client::control::{ClusterProbe, ProbedServer};
+use milonga_frontend_server::entries::{INTERNAL_STREAMS, kind_name};
 use milonga_objects::Objects;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
 
 use super::arguments::{TimeArgument, parse_time};
 use super::context::CommandContext;
-use crate::entry::INTERNAL_STREAMS;
-use crate::entry::kind_name;
 use crate::failure::Outcome;
-use crate::output::{printed, with_former_keys};
+use crate::output::{counted, printed};
 
 pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
 
@@ -49,12 +48,12 @@ pub(super) enum LogCommand {
     #[command(after_help = "Example:
   milonga log end -o json")]
     End,
-    /// Fills a hole without waiting for its writer.
-    #[command(
-        hide = true,
-        after_help = "Example:
-  milonga log fill 41"
-    )]
+    /// Fills a hole, a position that was issued but not written, without waiting for its writer.
+    ///
+    /// A record that has reached some replicas may be completed instead. Readers do the same by
+    /// themselves, after a short wait.
+    #[command(after_help = "Example:
+  milonga log fill 41")]
     Fill {
         /// Position of the hole.
         position: u64,
@@ -76,9 +75,6 @@ pub(super) enum LogCommand {
         #[arg(long)]
         snapshots: bool,
     },
-    /// Lists what `retention` shows as needed. Accepted for one more version.
-    #[command(hide = true, after_help = "Example: milonga log retention")]
-    Needs,
     /// Shows or sets retention and the snapshot policy, and shows the records that objects, cursors
     /// and readers need.
     #[command(after_help = "Example:
@@ -87,23 +83,21 @@ pub(super) enum LogCommand {
   milonga log retention")]
     Retention(retention::RetentionArguments),
     /// Prints the position of the first record appended at or after a time.
-    #[command(
-        hide = true,
-        after_help = "Example:
+    #[command(after_help = "Example:
   milonga log at 2h
-  milonga log at 2026-11-23T12:00:00"
-    )]
+  milonga log at 2026-11-23T12:00:00")]
     At {
         /// Time in UTC, or a duration before now.
         #[arg(value_parser = parse_time)]
         time: TimeArgument,
     },
-    /// Lists all streams, with the names given to `log append`; pass other names to match them.
+    /// Lists all streams, with the position of their last record.
     #[command(after_help = "Example:
   milonga log streams
   milonga log streams orders invoices")]
     Streams {
-        /// Names to match with the ids, for streams of other programs.
+        /// Names of streams that other programs write. Without its name, such a stream is listed
+        /// by its id alone.
         #[arg(value_name = "NAME")]
         names: Vec<String>,
     },
@@ -146,7 +140,6 @@ impl LogCommand {
                     Box::pin(retention::trim(context, to, snapshots)).await
                 }
             }
-            Self::Needs => Box::pin(retention::needs(context)).await,
             Self::Retention(retain) => Box::pin(retain.run(context)).await,
             Self::At { time } => Box::pin(retention::at(context, time)).await,
             Self::Streams { names } => print_streams(context, names).await,
@@ -220,10 +213,10 @@ async fn print_stat(context: &CommandContext, interval: Duration) -> Outcome {
         units: probe.units.len(),
         records_per_s: end.0.saturating_sub(before.0) as f64 / seconds,
     };
-    context.output.one(&with_former_keys(&stat), || {
+    context.output.one(&stat, || {
         format!(
-            "end        {}\nwatermark  {}\ntrimmed    {}\npositions  {}\nbytes      {} on {} units\ngrows by   {:.0} records/s",
-            stat.end, stat.watermark, stat.trimmed, stat.positions, BinaryBytes(stat.bytes), stat.units, stat.records_per_s
+            "end        {}\nwatermark  {}\ntrimmed    {}\npositions  {}\nbytes      {} on {}\ngrows by   {:.0} records/s",
+            stat.end, stat.watermark, stat.trimmed, stat.positions, BinaryBytes(stat.bytes), counted(stat.units, "unit"), stat.records_per_s
         )
     })
 }

@@ -6,16 +6,18 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, maybe_done};
+use milonga_admin::history::format_millis;
 use milonga_client::{End, Entry, EntryKind, Log, control};
+use milonga_frontend_server::entries::{
+    PrintedEntry, belongs_to, check_start, kind_name, lacks_name,
+};
 use milonga_objects::cursors::{CursorCondition, CursorOutcome as Moved};
 use milonga_objects::{Cursors, Objects, kind_of_record};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
 use crate::cli::arguments::{StreamArgument, TimeArgument, parse_cursor_name, parse_time};
 use crate::cli::context::CommandContext;
-use crate::entry::{PrintedEntry, belongs_to, check_start, kind_name, lacks_name};
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::history::format_millis;
 use crate::output::{ended, json, notice, one_line, sanitize, stdout_closed};
 
 /// After this many trimmed positions in a row, one line stands for the rest.

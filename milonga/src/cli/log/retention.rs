@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use indicatif::BinaryBytes;
+use milonga_admin::mirror::is_mirror_cursor;
 use milonga_client::agreed_time;
 use milonga_host::clock::millis;
 use milonga_objects::cursors::CursorsState;
 use milonga_objects::directory::DirectoryState;
 use milonga_objects::retention::{
-    RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate, SnapshotInterval,
-    TrimResult,
+    RangeOwner, RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate,
+    SnapshotInterval, TrimResult,
 };
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
@@ -18,10 +19,10 @@ use crate::cli::arguments::TimeArgument;
 use crate::cli::context::CommandContext;
 use crate::cli::cursor::is_feed_cursor;
 use crate::failure::{Failure, Outcome};
-use crate::front_ends::with_keyspaces;
-use crate::mirror::is_mirror_cursor;
 use crate::output::{notice, printed};
-use crate::size::{parse_size, parse_size_with_unit};
+use crate::serve::front_ends::topics::namespace_admin;
+use crate::serve::front_ends::with_keyspaces;
+use crate::serve::size::{parse_size, parse_size_with_unit};
 
 /// Lowest needs that the text lists.
 const NEEDS_SHOWN: usize = 20;
@@ -44,9 +45,6 @@ pub(crate) struct RetentionArguments {
     /// Snapshots an object after this many bytes of updates, e.g. `64MiB`.
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     snapshot_bytes: Option<u64>,
-    /// Has no effect; accepted for one more version.
-    #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true")]
-    note_times: Option<bool>,
 }
 
 /// Parses a duration of at least a millisecond.
@@ -128,18 +126,11 @@ fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
     format!("{}, unless something needs them", limits.join(", and "))
 }
 
-pub(super) async fn needs(context: &CommandContext) -> Outcome {
-    let needs = open_retention(context)?.needs().await?;
-    context.output.list(&needs, &["from", "needed by"], |need| {
-        vec![need.from.to_string(), need.what.clone()]
-    })
-}
-
 /// Opens objects with a client that may write to full disks, since its snapshots let the log be
 /// trimmed.
 fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
     let objects = with_keyspaces(&context.cluster.connect()?.with_reserve());
-    milonga_kafka::Frontend::register(&objects);
+    namespace_admin::register(&objects);
     Ok(objects)
 }
 
@@ -174,7 +165,7 @@ pub(super) async fn trim_by_force(
     if with_snapshots {
         // Before any record is deleted.
         objects.log().check_trim(to).await?;
-        let shortened = milonga_kafka::Frontend::delete_records_below(&objects, to);
+        let shortened = namespace_admin::delete_records_below(&objects, to);
         for (name, start) in Box::pin(shortened).await? {
             notice(format_args!(
                 "partition {name} begins at offset {start} now"
@@ -190,7 +181,7 @@ pub(super) async fn trim_by_force(
     for need in forced.lose {
         let (what, from) = (need.what, need.from);
         notice(format_args!("{what} needed positions from {from} on"));
-        if what.strip_prefix("cursor ").is_some_and(is_feed_cursor) {
+        if matches!(&what, RangeOwner::Cursor(name) if is_feed_cursor(name)) {
             notice(format_args!(
                 "that change feed may lose all changes that it lacks, also those above {to}; its consumers must read the map again"
             ));
@@ -233,21 +224,21 @@ pub(crate) fn print_trim(context: &CommandContext, kept: &TrimResult, hint: &str
 
 fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> String {
     let (what, from) = (&need.what, need.from);
-    let hint = match what.strip_prefix("cursor ") {
-        Some(name) if is_mirror_cursor(name) => {
+    let hint = match what {
+        RangeOwner::Cursor(name) if is_mirror_cursor(name) => {
             "let its `milonga cluster mirror` catch up, or give the mirror up with `milonga cursor delete`"
         }
-        Some(name) if is_feed_cursor(name) => {
+        RangeOwner::Cursor(name) if is_feed_cursor(name) => {
             "run `milonga kafka` until that change feed has caught up; with --force it may lose all changes that it lacks, also those above the position"
         }
-        Some(_) => "move it with `milonga cursor set`, or delete it",
-        None => hint,
+        RangeOwner::Cursor(_) => "move it with `milonga cursor set`, or delete it",
+        RangeOwner::Object(_) | RangeOwner::Pin(_) => hint,
     };
     let why = match need.until {
         Some(until) => format!(
             "{what} keeps positions from {from} on for a roll-back, until the log reaches {until}; --snapshots --force passes them, but also deletes the records of Kafka there, and those that cursors have not read"
         ),
-        None if what.starts_with("pin ") => format!(
+        None if matches!(what, RangeOwner::Pin(_)) => format!(
             "{what} keeps positions from {from} on for a roll-back or a reader of a snapshot; if its process has died, it expires within an hour"
         ),
         None => format!("{what} needs positions from {from} on; {hint}"),

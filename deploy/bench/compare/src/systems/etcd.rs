@@ -188,7 +188,7 @@ pub(super) async fn start_front_end(
     value: Bytes,
 ) -> Result<Running> {
     let program = &arguments.milonga;
-    let mut servers = milonga::start_cluster(program, dir).await?;
+    let mut servers = milonga::start_cluster(program, dir, &[]).await?;
     let address = format!("127.0.0.1:{}", port()?);
     let mut command = Command::new(program);
     command

@@ -46,7 +46,7 @@ struct Kafka {
 }
 
 pub(super) async fn start(program: &Path, dir: &Path, value: Bytes) -> Result<Running> {
-    let mut servers = milonga::start_cluster(program, dir).await?;
+    let mut servers = milonga::start_cluster(program, dir, &[]).await?;
     let address = format!("127.0.0.1:{}", port()?);
     let mut command = Command::new(program);
     command

@@ -24,8 +24,8 @@ struct Milonga {
     scanned: AtomicU64,
 }
 
-/// Starts a cluster in `dir`, and waits until it is ready.
-pub(super) async fn start_cluster(program: &Path, dir: &Path) -> Result<Servers> {
+/// Starts a cluster in `dir` with more `flags` for `milonga dev`, and waits until it is ready.
+pub(super) async fn start_cluster(program: &Path, dir: &Path, flags: &[&str]) -> Result<Servers> {
     let mut servers = Servers::default();
     let mut command = Command::new(program);
     command
@@ -40,6 +40,7 @@ pub(super) async fn start_cluster(program: &Path, dir: &Path) -> Result<Servers>
         ])
         .args(["--standbys", "0", "--spares", "0", "--dir"])
         .arg(dir)
+        .args(flags)
         .args(["--parent", &std::process::id().to_string()])
         .env_remove("MILONGA_CLUSTER");
     let log = dir.join("said");
@@ -55,8 +56,13 @@ pub(super) async fn start_cluster(program: &Path, dir: &Path) -> Result<Servers>
     Ok(servers)
 }
 
-pub(super) async fn start(program: &Path, dir: &Path, value: Bytes) -> Result<Running> {
-    let servers = start_cluster(program, dir).await?;
+pub(super) async fn start(
+    program: &Path,
+    dir: &Path,
+    flags: &[&str],
+    value: Bytes,
+) -> Result<Running> {
+    let servers = start_cluster(program, dir, flags).await?;
     let log = ClusterConfig::load(&dir.join("milonga.toml"))?.connect()?;
     let map = Map::open(&Objects::new(&log), "compared").await?;
     let scanned = AtomicU64::new(0);

@@ -51,6 +51,8 @@ pub enum Kind {
     MilongaEtcd,
     /// The same, through a front end for Kafka's clients.
     MilongaKafka,
+    /// Like `milonga`, with head-to-tail writes instead of parallel ones.
+    MilongaChain,
     /// Three members.
     Etcd,
     /// One process, `appendfsync always`.
@@ -87,7 +89,7 @@ impl Kind {
     /// Returns the reason why the system is skipped, or `None` if it can run.
     pub async fn missing(self, arguments: &Arguments) -> Option<String> {
         match self {
-            Self::Milonga | Self::MilongaEtcd | Self::MilongaKafka => {
+            Self::Milonga | Self::MilongaChain | Self::MilongaEtcd | Self::MilongaKafka => {
                 servers::missing(&arguments.milonga, "--version").await
             }
             Self::Etcd => servers::missing("etcd".as_ref(), "--version").await,
@@ -104,7 +106,10 @@ impl Kind {
     pub async fn start(self, arguments: &Arguments, dir: &Path) -> Result<Running> {
         let value = Bytes::from(vec![b'x'; arguments.size]);
         match self {
-            Self::Milonga => milonga::start(&arguments.milonga, dir, value).await,
+            Self::Milonga => milonga::start(&arguments.milonga, dir, &[], value).await,
+            Self::MilongaChain => {
+                milonga::start(&arguments.milonga, dir, &["--writes", "chain"], value).await
+            }
             Self::MilongaEtcd => etcd::start_front_end(arguments, dir, value).await,
             Self::MilongaKafka => kafka::start(&arguments.milonga, dir, value).await,
             Self::Etcd => etcd::start(arguments, dir, value).await,

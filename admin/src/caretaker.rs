@@ -1,0 +1,259 @@
+//! The caretaker: a control client that keeps the cluster healthy. It runs beside a layout server,
+//! in the binary and in the simulator alike.
+//!
+//! It checks the cluster twice a second, and at once when a client suspects a server. It starts a
+//! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
+//! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
+//! the sequencer to the region of most clients. It exports the cluster's status as metrics. Several
+//! caretakers may act at once: each step is idempotent, and random pauses usually let one be first.
+
+mod placement;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use metrics::{describe_gauge, gauge};
+use milonga_client::control::{CheckOutcome, ClusterWatchdog, replace_slow_units};
+use milonga_client::{Log, Options};
+use milonga_host::{BoxFuture, Clock, Credentials, Moment};
+use milonga_layout::{LayoutService, ReceivedReport, ReportList};
+use milonga_objects::Objects;
+use milonga_objects::retention::RetentionTask;
+use milonga_wire::{CaretakerStatus, HealthReport, Position, Role, ServerName, Span};
+use tokio::sync::watch;
+
+use self::placement::SequencerPlacement;
+use crate::status::{ClusterHealth, ClusterStatus};
+
+/// Pause before the work of a caretaker that panicked begins again.
+const RESTART_PAUSE: Duration = Duration::from_secs(15);
+/// Time without a read of the layout after which `cluster status` names the caretaker.
+const REPORTED_AFTER: Duration = Duration::from_secs(5);
+/// Interval between two updates of the metrics of the cluster's status.
+const STATUS_INTERVAL: Duration = Duration::from_secs(10);
+/// Most positions resolved per report; readers report the rest again.
+const RESOLVED_MAX: u64 = 65_536;
+
+/// Tells `cluster status` of a caretaker's own problems.
+pub struct CaretakerHealth {
+    /// Receives the problems after each check. The layout server passes them on.
+    pub status: watch::Sender<CaretakerStatus>,
+    /// Its layout server. While that does not vote, as before `cluster init`, no layout is
+    /// expected.
+    pub server: Weak<LayoutService>,
+    /// The caretaker's certificate, if its network uses one.
+    pub credentials: Option<Credentials>,
+}
+
+/// A client with this role may not change layouts, so it cannot be a caretaker.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "`caretaker-cert` is a {0} certificate; issue one with `milonga certs issue --role control`"
+)]
+pub struct CaretakerRoleError(pub Role);
+
+/// Keeps a cluster healthy for as long as [`Caretaker::run`] is polled.
+pub struct Caretaker {
+    log: Log,
+    reports: Arc<ReportList>,
+    watchdog: ClusterWatchdog,
+    placement: SequencerPlacement,
+    health: CaretakerHealth,
+    /// Time of the last read of the layout, or of the last excuse.
+    last_read: Moment,
+}
+
+impl Caretaker {
+    /// Creates a caretaker that acts through `log`, on the `reports` of its layout server.
+    ///
+    /// # Errors
+    /// [`CaretakerRoleError`] unless `log` has the control role, or a higher one.
+    pub fn new(
+        log: &Log,
+        reports: Arc<ReportList>,
+        health: CaretakerHealth,
+    ) -> Result<Self, CaretakerRoleError> {
+        let role = log.caller().role;
+        if role.is_server() || role < Role::Control {
+            return Err(CaretakerRoleError(role));
+        }
+        // Terms are started by the periodic check, not by errors while holes are filled.
+        let log = log.with_options(Options {
+            reconfigure: false,
+            ..log.options().clone()
+        });
+        Ok(Self {
+            watchdog: ClusterWatchdog::new(&log),
+            last_read: log.host().clock.now(),
+            log,
+            reports,
+            placement: SequencerPlacement::default(),
+            health,
+        })
+    }
+
+    /// Supervises the cluster and trims the log until the future is dropped.
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        self.run_while(&|| true)
+    }
+
+    /// Like [`Caretaker::run`], but asks `goes_on` before each check, and returns once that is
+    /// false. So it abandons no term that a check has begun. Copies go on in the client's tasks.
+    pub fn run_while(self, goes_on: &(dyn Fn() -> bool + Sync)) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let log = self.log.clone();
+            let clock = &log.host().clock;
+            let checks = restart_after_panic(clock, (self, goes_on), |(caretaker, goes_on)| {
+                Box::pin(caretaker.supervise(*goes_on))
+            });
+            // Only the checks ever end.
+            tokio::select! {
+                biased;
+                () = checks => {}
+                () = restart_after_panic(clock, &log, |log| Box::pin(replace_slow_units(log))) => {}
+                () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
+                () = restart_after_panic(clock, &log, |log| Box::pin(export_status(log))) => {}
+            }
+        })
+    }
+
+    async fn supervise(&mut self, goes_on: &(dyn Fn() -> bool + Sync)) {
+        while goes_on() {
+            let pause = self.log.host().random.jittered(ClusterWatchdog::INTERVAL);
+            let clock = &self.log.host().clock;
+            let reports = clock.within(pause, self.reports.next()).await;
+            let (suspects, holes) = split_reports(reports.into_iter().flatten());
+            for suspect in suspects {
+                self.watchdog.check_suspect(&suspect).await;
+            }
+            let outcome = self.watchdog.check().await;
+            self.publish_health(outcome);
+            if outcome == CheckOutcome::Serving {
+                self.placement.check(&self.log).await;
+            }
+            for span in holes {
+                if let Err(error) = self.resolve_holes(span).await {
+                    tracing::debug!(%error, %span, "reported holes were not filled");
+                }
+            }
+        }
+    }
+
+    /// Tells `cluster status` if this caretaker cannot read the layout, now or soon.
+    fn publish_health(&mut self, outcome: CheckOutcome) {
+        let now = self.log.host().clock.now();
+        // Not held across an await: it would keep the directory of a stopped server locked.
+        let server = || self.health.server.upgrade();
+        if outcome != CheckOutcome::NoLayout
+            || server().is_none_or(|server| server.ready().is_err())
+        {
+            self.last_read = now;
+        }
+        let failing = Some(now.since(self.last_read));
+        let credentials = self.health.credentials.as_ref();
+        self.health.status.send_replace(CaretakerStatus {
+            certificate_ends_in: credentials.and_then(Credentials::expires_soon),
+            failing_for: failing.filter(|it| *it >= REPORTED_AFTER),
+        });
+    }
+
+    /// Reading a hole fills it.
+    async fn resolve_holes(&self, span: Span) -> Result<(), milonga_client::Unavailable> {
+        let end = Position(span.end.0.min(span.start.0.saturating_add(RESOLVED_MAX)));
+        let mut rest = Span::new(span.start, end);
+        while !rest.is_empty() {
+            let entries = self.log.read_some(rest).await?;
+            let Some(last) = entries.last() else { break };
+            rest.start = last.position.next();
+        }
+        Ok(())
+    }
+}
+
+/// Separates the suspected servers, each once, from the holes.
+fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerName>, Vec<Span>) {
+    let (mut suspects, mut holes) = (BTreeSet::new(), vec![]);
+    for received in all {
+        match received.report {
+            HealthReport::Suspect { server, .. } => {
+                suspects.insert(server);
+            }
+            HealthReport::Holes { spans, .. } => holes.extend(spans),
+            // The unit remembers the damage and reports it to the next check.
+            HealthReport::Damaged { .. }
+            | HealthReport::Restarting { .. }
+            | HealthReport::Progress(_) => {}
+        }
+    }
+    (suspects, holes)
+}
+
+/// Writes due snapshots, ends leases that are not renewed, and trims.
+async fn run_retention(log: &Log) {
+    RetentionTask::new(&Objects::new(log)).run().await;
+}
+
+/// Exports what `cluster status` prints, so that alerts and the command agree.
+async fn export_status(log: &Log) {
+    const AVAILABLE: &str = "milonga_cluster_available";
+    const ISSUES: &str = "milonga_cluster_issues";
+    describe_gauge!(AVAILABLE, "0 if `cluster status` says `unavailable`.");
+    describe_gauge!(ISSUES, "Issues in `cluster status`, by code.");
+    // A code stays, with 0, once its issues have ended.
+    let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+    let quick = log.with_deadline(REPORTED_AFTER);
+    loop {
+        let status = ClusterStatus::of(&quick).await;
+        let status = status.unwrap_or_else(|error| ClusterStatus::unreadable(error.to_string()));
+        counts.values_mut().for_each(|count| *count = 0);
+        for issue in &status.issues {
+            *counts.entry(issue.code).or_default() += 1;
+        }
+        for (code, count) in &counts {
+            gauge!(ISSUES, "code" => *code).set(*count);
+        }
+        gauge!(AVAILABLE).set(u8::from(status.health != ClusterHealth::Unavailable));
+        log.host().clock.sleep(STATUS_INTERVAL).await;
+    }
+}
+
+/// Runs `work` again after each panic. Ending the process instead would cost the quorum of the
+/// layout servers if all caretakers met the same bug.
+async fn restart_after_panic<S>(
+    clock: &Clock,
+    mut state: S,
+    work: fn(&mut S) -> BoxFuture<'_, ()>,
+) {
+    while AssertUnwindSafe(work(&mut state))
+        .catch_unwind()
+        .await
+        .is_err()
+    {
+        tracing::error!(again_in = ?RESTART_PAUSE, "the caretaker panicked; please report this bug");
+        clock.sleep(RESTART_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the layout server went on without healing or trims until its next start.
+    #[tokio::test(start_paused = true)]
+    async fn work_that_panics_is_restarted() {
+        let mut starts = 0;
+
+        restart_after_panic(&Clock::real(), &mut starts, |starts| {
+            Box::pin(async {
+                **starts += 1;
+                assert!(**starts > 2, "a bug");
+            })
+        })
+        .await;
+
+        assert_eq!(starts, 3);
+    }
+}

@@ -1,0 +1,151 @@
+//! Restores: a new cluster that begins with a backup, and what it does not take over from the
+//! original.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use milonga_client::control::{self, Genesis, RestoreError, SavedLog};
+use milonga_client::{AppendError, Log, Position};
+use milonga_objects::retention::{
+    Retention, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
+};
+use milonga_objects::{Objects, UpdateError};
+use milonga_wire::DecidedLayout;
+
+use crate::Observer;
+use crate::backup::OpenBackupError;
+use crate::backup::stored::StoredBackup;
+use crate::mirror::remove_mirror_cursors;
+
+/// A restore did not finish. Repeating it continues the copy.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreBackupError {
+    /// The new cluster has the id of the original. No server was changed.
+    #[error(
+        "these are the certificates of the cluster that was backed up, whose running clients would mix up both logs; expected new ones: run `milonga certs init` in another directory, and start the servers with those, on empty directories"
+    )]
+    SameCluster,
+    /// The servers were not initialised, or not all records were copied.
+    #[error(transparent)]
+    Copy(#[from] RestoreError),
+    /// The record that lifts the retention limit could not be encoded.
+    #[error(transparent)]
+    Update(#[from] UpdateError),
+    /// The record that lifts the retention limit may not have been appended.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+/// A finding about the objects of a restored log.
+#[derive(Debug)]
+pub enum RestoreNotice {
+    /// The backup has no state of the object of this name, so the name was removed.
+    MissingObject(String),
+    /// The search for such objects failed. Repeating the restore repeats it.
+    ObjectsUnchecked(RetentionError),
+}
+
+impl fmt::Display for RestoreNotice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::MissingObject(name) => {
+                write!(f, "`{name}` is not in the backup, and begins empty")
+            }
+            Self::ObjectsUnchecked(why) => write!(f, "the objects could not be checked: {why}"),
+        }
+    }
+}
+
+/// The result of a restore.
+#[derive(Clone, Debug)]
+pub struct RestoredLog {
+    /// The layout of the new cluster; `None` if an earlier run had copied all records.
+    pub layout: Option<Arc<DecidedLayout>>,
+    /// The log has a retention limit, by which caretakers may trim old records within seconds.
+    pub has_retention_limit: bool,
+}
+
+/// A checked backup, and the options of its restore.
+pub struct PendingRestore {
+    saved: StoredBackup,
+    end: Position,
+    keeps_all: bool,
+}
+
+impl PendingRestore {
+    /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`,
+    /// the new log has no retention limit.
+    ///
+    /// # Errors
+    /// [`OpenBackupError`], after all records up to the end have been read and checked.
+    pub fn open(dir: &Path, to: Option<u64>, keeps_all: bool) -> Result<Self, OpenBackupError> {
+        let mut saved = StoredBackup::open(dir)?;
+        let end = saved.end(to)?;
+        Ok(Self {
+            saved,
+            end,
+            keeps_all,
+        })
+    }
+
+    /// True if the restored log is to keep all its records.
+    pub fn keeps_all(&self) -> bool {
+        self.keeps_all
+    }
+
+    /// Initialises the blank servers of `genesis`, or continues an interrupted restore.
+    ///
+    /// # Errors
+    /// [`RestoreBackupError`].
+    pub async fn run(
+        &mut self,
+        log: &Log,
+        genesis: &Genesis,
+        observer: &Observer<'_, RestoreNotice>,
+    ) -> Result<RestoredLog, RestoreBackupError> {
+        let (saved, end) = (&mut self.saved, self.end);
+        // Only the cluster's id tells clients and front ends that their state is of another
+        // history.
+        if saved.summary.cluster == log.caller().cluster {
+            return Err(RestoreBackupError::SameCluster);
+        }
+        if control::is_restored(log, saved.identity(), end).await {
+            return Ok(self.finish(log, None, observer).await);
+        }
+        if self.keeps_all && end > Position::FIRST {
+            // This comes first, so that no caretaker reads the restored policy without it.
+            control::begin_restore(log, genesis, saved.identity(), end).await?;
+            let policy = RetentionPolicy::of(&Objects::new(log));
+            let record = policy.record(&RetentionUpdate::Retain(Retention::default()))?;
+            log.append_batch(&[record], &[policy.stream()]).await?;
+        }
+        let restored =
+            control::init_from_backup(log, genesis, saved, end, observer.progress).await?;
+        Ok(self.finish(log, Some(restored), observer).await)
+    }
+
+    /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
+    async fn finish(
+        &mut self,
+        log: &Log,
+        layout: Option<Arc<DecidedLayout>>,
+        observer: &Observer<'_, RestoreNotice>,
+    ) -> RestoredLog {
+        let policy = RetentionPolicy::of(&Objects::new(log));
+        // A stream that begins above `end` seems to have had records below the trim point.
+        match policy.remove_lost().await {
+            Ok(lost) => lost
+                .into_iter()
+                .map(RestoreNotice::MissingObject)
+                .for_each(observer.notice),
+            Err(why) => observer.notify(RestoreNotice::ObjectsUnchecked(why)),
+        }
+        remove_mirror_cursors(log, self.end).await;
+        let retention = policy.read(RetentionState::retention).await;
+        RestoredLog {
+            layout,
+            has_retention_limit: retention.is_ok_and(Retention::has_limit),
+        }
+    }
+}

@@ -1,0 +1,451 @@
+//! Cluster status: the newest layout, the state of each server, and a fix for each issue.
+
+mod issues;
+
+use std::fmt;
+use std::time::Duration;
+
+use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
+use milonga_client::{Log, Position, Unavailable, control};
+use milonga_objects::{Objects, RetentionPolicy};
+use milonga_wire::{
+    Address, Chain, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
+};
+use serde::Serialize;
+
+pub use self::issues::{ClusterIssue, crowded_chains, missing_copies};
+use self::issues::{
+    chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
+    shared_places, stale_layouts, unemptied_unit, unissued_writes, wrong_clocks,
+};
+use crate::probe::{self, ServerMetrics};
+
+/// Timeout of a server's description, and of the confirmation of the end.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Codes of the issues that stop the log until a server is back, or is given up.
+const OUTAGES: [&str; 5] = [
+    "handed-over",
+    "no-end",
+    "chain-down",
+    "waits",
+    "too-few-units",
+];
+
+/// The summary of all issues.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ClusterHealth {
+    /// There is no issue.
+    Ok,
+    /// There are issues, but the log is in service.
+    Degraded,
+    /// Appends or current reads fail.
+    #[default]
+    Unavailable,
+}
+
+impl fmt::Display for ClusterHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The state of a cluster at one moment. A value is `None` if it could not be read.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ClusterStatus {
+    /// The summary of `issues`.
+    pub health: ClusterHealth,
+    /// The term of the newest layout.
+    pub term: Option<u64>,
+    /// The confirmed end of the log.
+    pub end: Option<u64>,
+    /// Everything below this position is on every replica of its chain.
+    pub watermark: Option<u64>,
+    /// The first position that is not trimmed.
+    pub trimmed: Option<u64>,
+    /// Wanted units per chain.
+    pub replicas: Option<u16>,
+    /// Units that a chain needs to acknowledge appends.
+    pub min_replicas: Option<u16>,
+    /// Order in which clients write new records to the units of a chain.
+    pub writes: Option<WriteMode>,
+    /// The regions and zones that each chain must cover, if more than one.
+    pub spread: Option<String>,
+    /// The cluster copies another one, and takes no appends.
+    pub mirror: bool,
+    /// The servers that vote on layouts.
+    pub layout_servers: Vec<ServerRow>,
+    /// The sequencer of this term.
+    pub sequencer: Option<ServerRow>,
+    /// The sequencers that can take over.
+    pub standbys: Vec<ServerRow>,
+    /// The ranges of the log with their chains, oldest first.
+    pub segments: Vec<SegmentRow>,
+    /// The log units that are in a chain.
+    pub units: Vec<ServerRow>,
+    /// The log units that can replace a failed one.
+    pub spares: Vec<ServerRow>,
+    /// The log units that were taken out of their chains.
+    pub removed: Vec<RemovedUnit>,
+    /// Start and end of each range that was declared lost.
+    pub lost: Vec<[u64; 2]>,
+    /// Everything that is wrong, with its fix.
+    pub issues: Vec<ClusterIssue>,
+    /// Possible improvements; nothing is wrong.
+    pub advice: Vec<ClusterIssue>,
+    /// The counters of all servers that answered.
+    #[serde(skip)]
+    pub metrics: ServerMetrics,
+}
+
+/// A server of the layout, as it describes itself.
+#[derive(Clone, Debug, Serialize)]
+pub struct ServerRow {
+    /// Its name in the layout.
+    pub name: String,
+    /// Its address in the layout.
+    pub address: String,
+    /// Its state, such as `serving`, or `silent` if it does not answer.
+    pub state: String,
+    /// The highest term that it knows.
+    pub term: Option<u64>,
+    /// The highest position that it holds or has issued.
+    pub highest: Option<u64>,
+    /// The size of a log unit's data.
+    pub bytes: Option<u64>,
+    /// The share of the last ten seconds in which a log unit's disk was busy.
+    pub busy_per_mille: Option<u32>,
+}
+
+/// A removed unit that may come back. The cluster works without it, so it is not an issue.
+#[derive(Clone, Debug, Serialize)]
+pub struct RemovedUnit {
+    /// Its name in the layout.
+    pub name: String,
+    /// Its last known address.
+    pub address: String,
+    /// Its state, or `silent` if it does not answer.
+    pub state: String,
+    /// Its condition, as a sentence that continues its name.
+    pub text: String,
+    /// The steps that bring it back.
+    pub fix: String,
+}
+
+/// A range of the log, and the chains that store it.
+#[derive(Clone, Debug, Serialize)]
+pub struct SegmentRow {
+    /// Its first position.
+    pub start: u64,
+    /// The first position above it; `None` for the open segment, which takes appends.
+    pub end: Option<u64>,
+    /// Consecutive positions that go to one chain.
+    pub stripe_width: u32,
+    /// The names of each chain's units, head first.
+    pub chains: Vec<Vec<String>>,
+}
+
+impl SegmentRow {
+    /// The units of each chain, head first.
+    pub fn chain_names(&self) -> String {
+        let chains: Vec<String> = self.chains.iter().map(|chain| chain.join(" > ")).collect();
+        chains.join("   ")
+    }
+
+    /// The positions as `start..end`, or `start..` for the open segment.
+    pub fn range(&self) -> String {
+        let end = self.end.map_or(String::new(), |end| end.to_string());
+        format!("{}..{end}", self.start)
+    }
+}
+
+impl fmt::Display for SegmentRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}  {}", self.range(), self.chain_names())
+    }
+}
+
+impl ClusterStatus {
+    /// Reads the newest layout, and asks all its servers. Silent servers are issues, not errors.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if the layout servers refuse this client, or contradict each other.
+    pub async fn of(log: &Log) -> Result<Self, Unavailable> {
+        let decided = match log.newest_layout().await {
+            Ok(decided) => decided,
+            Err(Unavailable::Deadline(_, last)) => {
+                return Ok(match control::moved_layout_servers(log).await {
+                    Some(addresses) => Self::moved(&addresses),
+                    None => Self::unreadable(last),
+                });
+            }
+            Err(error) => return Err(error),
+        };
+        let layout = &decided.layout;
+        let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
+        let (probe, removed, metrics, end, watermark, alone) = tokio::join!(
+            biased;
+            ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
+            probe_all(log, &layout.removed, ServerKind::LogUnit, ANSWER_TIMEOUT),
+            probe::metrics(log, layout, ANSWER_TIMEOUT),
+            quick.end(),
+            quick.watermark(),
+            control::find_sole_copies(&quick, ANSWER_TIMEOUT)
+        );
+        let mut issues = find_issues(layout, &probe);
+        // Terms may have passed between the first read of the layout and the probe.
+        if stale_layouts(&probe, layout.term).is_some()
+            && let Ok(again) = quick.newest_layout().await
+            && let Some(stale) = stale_layouts(&probe, again.layout.term)
+        {
+            issues.retain(|issue| !["half-done", "restarted"].contains(&issue.code));
+            issues.push(stale);
+        }
+        // No term can begin while servers are awaited, so none is advised.
+        let waits = issues
+            .iter()
+            .any(|issue| ["waits", "too-few-units"].contains(&issue.code));
+        issues.retain(|issue| !waits || !["half-done", "restarted"].contains(&issue.code));
+        if let Err(error) = &end {
+            let fix = if probe.lacks_sequencer() {
+                "start one of the sequencers"
+            } else if probe.needs_new_term() && !waits {
+                "wait for a caretaker, or run `milonga cluster rebuild-sequencer`"
+            } else {
+                "start the servers named here"
+            };
+            issues.push(issue(
+                "no-end",
+                "the log",
+                format!("has no confirmed end: {error}"),
+                fix,
+            ));
+        }
+        issues.extend(wrong_clocks(layout, &probe));
+        issues.extend(lost_positions(&layout.found_lost, &probe));
+        issues.extend(
+            alone
+                .iter()
+                .map(|(unit, holds)| unemptied_unit(unit, holds)),
+        );
+        Ok(Self {
+            health: health(layout, &probe, &issues),
+            term: Some(layout.term.0),
+            end: end.ok().map(|end| end.position.0),
+            watermark: watermark.ok().map(|watermark| watermark.0),
+            trimmed: probe.trimmed().map(|trimmed| trimmed.0),
+            replicas: Some(layout.settings.replicas),
+            min_replicas: Some(layout.settings.needed()),
+            writes: Some(layout.writes()),
+            spread: Some(layout.settings.spread)
+                .filter(|rule| *rule != Spread::default())
+                .map(|rule| rule.to_string()),
+            mirror: layout.settings.is_mirror(),
+            layout_servers: rows(&probe.layout_servers),
+            sequencer: Some(ServerRow::of(&probe.sequencer)),
+            standbys: rows(&probe.standbys),
+            segments: segments(layout),
+            units: rows(&probe.units),
+            spares: probe.spares.iter().map(ServerRow::of_spare).collect(),
+            removed: removed
+                .iter()
+                .map(|probed| {
+                    RemovedUnit::of(probed, alone.iter().any(|(unit, _)| *unit == probed.listed))
+                })
+                .collect(),
+            lost: layout
+                .lost
+                .iter()
+                .map(|lost| [lost.start.0, lost.end.0])
+                .collect(),
+            issues,
+            advice: chain_limit(layout, &probe)
+                .into_iter()
+                .chain(shared_places(layout))
+                .chain(expiring_certificates(&probe))
+                .chain(failing_caretakers(&probe))
+                .chain(unissued_writes(&probe))
+                .collect(),
+            metrics,
+        })
+    }
+
+    /// Advice if trims are far behind the retention; a mirror follows those of its source.
+    /// It replays objects, so [`ClusterStatus::of`] leaves it out.
+    pub async fn blocked_trim(&self, objects: &Objects) -> Option<ClusterIssue> {
+        let trimmed = Position(self.trimmed.filter(|_| !self.mirror)?);
+        let due = RetentionPolicy::of(objects)
+            .find_overdue(trimmed)
+            .await
+            .ok()??;
+        Some(ClusterIssue {
+            code: "trim-blocked",
+            subject: "the log".to_owned(),
+            text: format!("is trimmed to {trimmed}, but its retention releases all below {due}"),
+            fix: "`milonga log retention` shows what needs those records".to_owned(),
+        })
+    }
+
+    /// The status without a readable layout.
+    pub fn unreadable(why: String) -> Self {
+        Self::without_layout(
+            format!("are too few: {why}"),
+            "start a majority of the layout servers; compare `layout` and `ca` in the cluster file with theirs; if most of their directories are lost, see `milonga cluster backup --help`",
+        )
+    }
+
+    /// The status while the layout servers answer at `addresses` that the layout does not list.
+    fn moved(addresses: &[Address]) -> Self {
+        let at = addresses
+            .iter()
+            .map(Address::as_str)
+            .collect::<Vec<_>>()
+            .join(" ");
+        Self::without_layout(
+            format!(
+                "answer at {at}, but the layout lists other addresses; if servers were moved, run `milonga cluster relocate {at} …` with the new address of each server"
+            ),
+            "update `layout` in the configuration of servers and in the cluster files of clients",
+        )
+    }
+
+    fn without_layout(text: String, fix: &str) -> Self {
+        Self {
+            health: ClusterHealth::Unavailable,
+            issues: vec![issue("no-majority", "the layout servers", text, fix)],
+            ..Self::default()
+        }
+    }
+}
+
+impl ServerRow {
+    fn of(probed: &ProbedServer) -> Self {
+        let description = probed.answer();
+        let unit = description.filter(|_| probed.kind == ServerKind::LogUnit);
+        Self {
+            name: probed.listed.name.to_string(),
+            address: probed.listed.address.to_string(),
+            state: state(probed),
+            term: description.map(|description| description.term.0),
+            highest: description.and_then(|description| description.end.0.checked_sub(1)),
+            bytes: unit.map(|unit| unit.bytes),
+            busy_per_mille: unit.map(|unit| unit.busy_per_mille),
+        }
+    }
+
+    /// A spare takes part in no term, so sealed means ready.
+    fn of_spare(probed: &ProbedServer) -> Self {
+        let row = Self::of(probed);
+        let is_ready = matches!(
+            listed_state(probed),
+            Some(ServerState::Restarted | ServerState::Sealed)
+        );
+        Self {
+            state: if is_ready {
+                "ready".to_owned()
+            } else {
+                row.state
+            },
+            ..row
+        }
+    }
+}
+
+impl RemovedUnit {
+    fn of(probed: &ProbedServer, is_set_aside: bool) -> Self {
+        let state = probed
+            .description
+            .as_ref()
+            .map(|description| description.state);
+        let has_other_data =
+            probed.is_replaced() && !probed.answer().is_some_and(control::is_empty);
+        let (text, fix) = match state {
+            Err(why) => (
+                format!("does not answer: {why}"),
+                "start it, or check its log; after answering for a while it is emptied and becomes a spare",
+            ),
+            Ok(ServerState::Failed) => (
+                "takes no writes: its disk failed".to_owned(),
+                "check or replace its disk, then restart it; it is then emptied and becomes a spare",
+            ),
+            Ok(ServerState::Full) => (
+                "takes no new records: its disk is full".to_owned(),
+                "add space, and it is emptied and becomes a spare; or run `milonga cluster reset-unit ADDRESS`",
+            ),
+            Ok(_) if has_other_data => (
+                "answers with another directory than it had last".to_owned(),
+                "it is not emptied automatically; check its mount, or run `milonga cluster reset-unit ADDRESS`, then `milonga cluster add spare ADDRESS`",
+            ),
+            Ok(_) if is_set_aside => (
+                "answers again".to_owned(),
+                "it is not emptied while it may hold records that the log lacks",
+            ),
+            Ok(_) => (
+                "answers again".to_owned(),
+                "after answering and writing for a while it is emptied and becomes a spare, unless it may hold missing records",
+            ),
+        };
+        let ServerEntry { name, address, .. } = &probed.listed;
+        Self {
+            name: name.to_string(),
+            address: address.to_string(),
+            state: state.map_or_else(|_| "silent".to_owned(), |state| state.to_string()),
+            text,
+            fix: fix.replace("ADDRESS", address.as_str()),
+        }
+    }
+}
+
+fn health(layout: &Layout, probe: &ClusterProbe, issues: &[ClusterIssue]) -> ClusterHealth {
+    let open = &layout.open_segment().chains;
+    let is_too_short = |chain: &Chain| chain.units.len() < layout.settings.needed().into();
+    let is_full = |unit| probe.unit(unit).and_then(listed_state) == Some(ServerState::Full);
+    if issues.is_empty() {
+        ClusterHealth::Ok
+    } else if issues.iter().any(|issue| OUTAGES.contains(&issue.code))
+        || open.iter().any(is_too_short)
+        || open.iter().all(|chain| layout.units_of(chain).any(is_full))
+    {
+        ClusterHealth::Unavailable
+    } else {
+        ClusterHealth::Degraded
+    }
+}
+
+/// Sorts by name, with `unit-10` after `unit-9`.
+fn rows(probed: &[ProbedServer]) -> Vec<ServerRow> {
+    let mut rows: Vec<ServerRow> = probed.iter().map(ServerRow::of).collect();
+    rows.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
+    rows
+}
+
+/// The state of a server, if it answers with the directory that the layout lists.
+fn listed_state(probed: &ProbedServer) -> Option<ServerState> {
+    probed
+        .answer()
+        .filter(|_| !probed.is_replaced())
+        .map(|answer| answer.state)
+}
+
+fn state(probed: &ProbedServer) -> String {
+    match &probed.description {
+        Err(_) => "silent".to_owned(),
+        Ok(_) if probed.is_replaced() => "replaced".to_owned(),
+        Ok(description) => description.state.to_string(),
+    }
+}
+
+/// The segments of `layout`, oldest first.
+pub fn segments(layout: &Layout) -> Vec<SegmentRow> {
+    let names = |chain| {
+        let units = layout.units_of(chain);
+        units.map(|unit| unit.name.to_string()).collect()
+    };
+    let segments = layout.segments.iter().map(|segment| SegmentRow {
+        start: segment.start.0,
+        end: segment.end.map(|end| end.0),
+        stripe_width: segment.stripe_width,
+        chains: segment.chains.iter().map(names).collect(),
+    });
+    segments.collect()
+}

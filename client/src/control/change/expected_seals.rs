@@ -1,0 +1,67 @@
+//! The answers that seals would get, judged by the servers' descriptions. Pure.
+//!
+//! Seals stop service, so changes are planned with these first. They assume the best of what only a
+//! seal can tell: that a unit of a chain holds what the chain acknowledged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_wire::{Identity, Layout, Position, SealReply, ServerDescription};
+
+use crate::control::change::plan::{LayoutEdit, SealAnswers, closed_chains, lists};
+
+/// Descriptions of the servers that answer with their listed identity, by identity.
+pub(crate) type ServerDescriptions = BTreeMap<Identity, ServerDescription>;
+
+/// The expected answers to the seals.
+pub(crate) fn expected_seals(
+    layout: &Layout,
+    descriptions: &ServerDescriptions,
+    change: &LayoutEdit,
+) -> SealAnswers {
+    let units = layout
+        .units
+        .iter()
+        .chain(&layout.spares)
+        .chain(change.arrivals());
+    let units = units.filter_map(|unit| {
+        let description = descriptions.get(&unit.identity)?;
+        let segments = layout.segments.iter();
+        let mut listing = segments.filter(|segment| lists(segment, &unit.identity));
+        let sealed = SealReply {
+            identity: unit.identity,
+            incarnation: description.incarnation,
+            end: description.end,
+            trimmed: description.trimmed,
+            member_from: listing.next().map(|segment| segment.start),
+            synced: true,
+            watermark: Position::FIRST,
+            held: vec![],
+            announced: None,
+        };
+        Some((unit.identity, sealed))
+    });
+    let units: BTreeMap<Identity, SealReply> = units.collect();
+    let is_damaged = |unit: &&Identity| {
+        let description = descriptions.get(*unit);
+        description.is_some_and(|description| description.damaged > 0)
+    };
+    let damaged: BTreeSet<Identity> = units.keys().filter(is_damaged).copied().collect();
+    let mut full_copies: BTreeSet<(Position, usize, Identity)> =
+        change.list.iter().copied().collect();
+    for ((start, number), chain, _) in closed_chains(layout) {
+        let answering = chain.units.iter().filter(|unit| units.contains_key(unit));
+        let answering = answering.filter(|unit| !damaged.contains(unit));
+        full_copies.extend(answering.map(|unit| (start, number, *unit)));
+    }
+    // A restarted sequencer has no counter.
+    let counter = descriptions.get(&layout.sequencer.identity);
+    let counter =
+        counter.filter(|description| description.incarnation == layout.sequencer.incarnation);
+    SealAnswers {
+        units,
+        counter: counter.map(|description| description.end),
+        full_copies,
+        damaged,
+        ..SealAnswers::default()
+    }
+}

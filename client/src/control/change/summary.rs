@@ -1,0 +1,177 @@
+//! Summary of a layout change, as `cluster layouts` shows it.
+
+use std::collections::BTreeSet;
+
+use milonga_wire::{ClusterMode, Identity, Layout, ServerEntry, truncate};
+
+use crate::control::request::lookup::names;
+
+/// Summarizes the differences between two layouts.
+pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
+    let mut words = vec![];
+    if old.found_lost != new.found_lost {
+        words.push("records were lost by every unit that had held them".to_owned());
+    }
+    words.extend(units(old, new));
+    words.extend(chains(old, new));
+    words.extend(copies(old, new));
+    words.extend(servers(old, new));
+    words.extend(settings(old, new));
+    if words.is_empty() {
+        words.push("same servers".to_owned());
+    }
+    words.push(format!("{} issues positions", new.sequencer.name));
+    truncate(words.join("; "))
+}
+
+/// The names of the servers in `of` that are not in `not`.
+fn names_missing(of: &[ServerEntry], not: &[ServerEntry]) -> Vec<String> {
+    let is_missing = |one: &&ServerEntry| not.iter().all(|other| other.identity != one.identity);
+    let only = of.iter().filter(is_missing);
+    only.map(|server| server.name.to_string()).collect()
+}
+
+fn phrase(names: &[String], verb: &str) -> Option<String> {
+    (!names.is_empty()).then(|| format!("{} {verb}", names.join(", ")))
+}
+
+fn units(old: &Layout, new: &Layout) -> Vec<String> {
+    let open = |layout: &Layout| -> BTreeSet<Identity> {
+        let chains = layout.open_segment().chains.iter();
+        chains
+            .flat_map(|chain| chain.units.iter().copied())
+            .collect()
+    };
+    let (before, after) = (open(old), open(new));
+    let closed_only = before.difference(&after).filter_map(|unit| new.unit(*unit));
+    let closed_only: Vec<String> = closed_only.map(|unit| unit.name.to_string()).collect();
+    let all = |layout: &Layout| [layout.units.clone(), layout.spares.clone()].concat();
+    let ready = names_missing(&new.spares, &all(old));
+    // A unit that returns has a new identity.
+    let is_known = |unit: &&ServerEntry| {
+        let mut known = new.all_servers().chain(&new.removed);
+        known.any(|known| known.address == unit.address || known.identity == unit.identity)
+    };
+    let dismissed = old.removed.iter().filter(|unit| !is_known(unit));
+    let dismissed: Vec<String> = dismissed.map(|unit| unit.name.to_string()).collect();
+    [
+        phrase(&names_missing(&new.units, &old.units), "added"),
+        phrase(&names_missing(&old.units, &all(new)), "removed"),
+        phrase(&ready, "stands ready"),
+        phrase(&names_missing(&old.spares, &all(new)), "removed"),
+        phrase(&dismissed, "stays out"),
+        phrase(
+            &closed_only,
+            if closed_only.len() == 1 {
+                "keeps only older records"
+            } else {
+                "keep only older records"
+            },
+        ),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+fn chains(old: &Layout, new: &Layout) -> Vec<String> {
+    let (before, after) = (old.open_segment(), new.open_segment());
+    let mut words = vec![];
+    if before.chains.len() != after.chains.len() {
+        let (from, to) = (before.chains.len(), after.chains.len());
+        let chains = if to == 1 { "chain" } else { "chains" };
+        words.push(format!("{to} {chains} instead of {from}"));
+    }
+    if before.stripe_width != after.stripe_width {
+        words.push(format!("stripes of {}", after.stripe_width));
+    }
+    words
+}
+
+/// The units that are new in closed chains.
+fn copies(old: &Layout, new: &Layout) -> Option<String> {
+    let mut listed = BTreeSet::new();
+    for segment in new.segments.iter().filter(|segment| segment.end.is_some()) {
+        let before = old.segment_of(segment.start);
+        if before.chains.len() != segment.chains.len() || before.end.is_none() {
+            continue;
+        }
+        for (chain, before) in segment.chains.iter().zip(&before.chains) {
+            let is_new = |unit: &&Identity| !before.units.contains(unit);
+            listed.extend(chain.units.iter().filter(is_new));
+        }
+    }
+    let names: Vec<String> = listed
+        .iter()
+        .filter_map(|unit: &&Identity| new.unit(**unit))
+        .map(|unit| unit.name.to_string())
+        .collect();
+    let has = if names.len() == 1 { "has" } else { "have" };
+    phrase(&names, &format!("{has} copied the older records"))
+}
+
+fn servers(old: &Layout, new: &Layout) -> Vec<String> {
+    let mut words = vec![];
+    let identities = |layout: &Layout| -> Vec<Identity> {
+        let servers = layout.layout_servers.iter();
+        servers.map(|server| server.identity).collect()
+    };
+    if identities(old) != identities(new) {
+        let names = names(&new.layout_servers).join(", ");
+        words.push(format!("layout servers {names}"));
+    }
+    let sequencers =
+        |layout: &Layout| [vec![layout.sequencer.clone()], layout.standbys.clone()].concat();
+    let (before, after) = (sequencers(old), sequencers(new));
+    words.extend(phrase(&names_missing(&after, &before), "stands by"));
+    words.extend(phrase(
+        &names_missing(&before, &after),
+        "no longer stands by",
+    ));
+    let was = |new: &ServerEntry| {
+        let mut all = old.all_servers().chain(&old.removed);
+        all.find(|old| old.identity == new.identity)
+    };
+    let moved = new.all_servers().chain(&new.removed);
+    let moved = moved.filter(|new| was(new).is_some_and(|old| old.address != new.address));
+    words.extend(moved.map(|new| format!("{} is at {}", new.name, new.address)));
+    words
+}
+
+fn settings(old: &Layout, new: &Layout) -> Vec<String> {
+    let (before, after) = (&old.settings, &new.settings);
+    let mut words = vec![];
+    if old.writes() != new.writes() {
+        words.push(format!("writes {}", new.writes()));
+    }
+    if before.replicas != after.replicas {
+        words.push(format!("replicas {}", after.replicas));
+    }
+    if before.min_replicas != after.min_replicas {
+        words.push(format!("min-replicas {}", after.needed()));
+    }
+    if before.trust_restarted != after.trust_restarted {
+        let trusted = if after.trust_restarted {
+            "always"
+        } else {
+            "never"
+        };
+        words.push(format!("trust-restarted {trusted}"));
+    }
+    if before.spread != after.spread {
+        words.push(format!("spread {}", after.spread));
+    }
+    if before.mode != after.mode {
+        words.push(match after.mode {
+            ClusterMode::Primary => "no longer a mirror".to_owned(),
+            ClusterMode::Mirror => "a mirror from now on".to_owned(),
+            ClusterMode::HandedOver { to, .. } => format!("handed over to cluster {to}"),
+        });
+    }
+    if old.lost != new.lost {
+        let lost = new.lost.iter().filter(|span| !old.lost.contains(span));
+        let lost: Vec<String> = lost.map(ToString::to_string).collect();
+        words.push(format!("declared lost: {}", lost.join(", ")));
+    }
+    words
+}

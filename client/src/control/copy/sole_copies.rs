@@ -1,0 +1,617 @@
+//! Records that only a removed unit holds. Such a unit is not emptied automatically, and its
+//! records can be appended again.
+//!
+//! There are three causes. The units that stayed are dead or damaged, perhaps unnoticed. Positions
+//! were given up while the unit was down, maybe with too low an end. Or all other units of a chain
+//! have restarted: if they had older directories, which may go undetected, the removed unit has the
+//! only copy. An older directory lacks the newest records, so the unit's last records of that chain
+//! are looked for in the log. In all other cases a unit that kept running proves that what it lacks
+//! was never acknowledged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_host::{BoxFuture, join_all};
+use milonga_wire::{
+    Address, Chain, DecidedLayout, Identity, Layout, Position, ServerDescription, ServerEntry,
+    ServerKind, ServerState, Span, Stamp, StreamId, Term,
+};
+
+use crate::append::append_as;
+use crate::append::outcome::AppendError;
+use crate::chain::{UnitContent, spans};
+use crate::cluster::retry::{Interruption, Unavailable};
+use crate::control::change::plan::{closed_chains, is_closed_only};
+use crate::control::copy::heal::gaps;
+use crate::control::health::describe::{described_server, is_empty};
+use crate::log::Log;
+use crate::read::entry::EntryKind;
+use crate::read::read_first;
+
+/// Positions that are compared at a time.
+const WINDOW: u64 = 1_024;
+/// The first window of a comparison for the status, which must reach the newest records soon.
+const STATUS_WINDOW: u64 = 8;
+/// Terms that are searched for the one in which a unit was removed.
+const TERMS: u64 = 32;
+/// A client whose append failed with its chain has repeated it within so many positions.
+const REAPPENDED_WITHIN: u64 = 1 << 16;
+/// Missing records after which a quick comparison stops.
+const MISSING_MAX: usize = 1 << 14;
+/// Payload bytes after which a comparison for the status stops: caretakers repeat it all the time.
+const STATUS_BYTES_MAX: usize = 32 << 20;
+/// Spans that a message lists.
+const PLACES_MAX: usize = 8;
+const MAY_HOLD: &str = "may hold records that the log lacks (a quick comparison did not finish)";
+/// Payload bytes per call.
+const READ_BYTES: u32 = 1 << 20;
+
+/// The error of [`reappend_records`].
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ReappendError {
+    /// The unit or the log could not be read.
+    #[error(
+        "{0}; records that were appended again stay; repeat the command once the log can be read: `milonga cluster status` says how to start or give up units"
+    )]
+    Unread(String),
+    /// A record could not be appended.
+    #[error("{0}; records that were appended again stay; repeat the command")]
+    Append(#[from] AppendError),
+}
+
+impl From<Interruption> for ReappendError {
+    fn from(trouble: Interruption) -> Self {
+        Self::Unread(trouble.to_string())
+    }
+}
+
+/// Appends the records that only the unit at `address` holds, in their order and with their
+/// original stamps: each is in the log once, however often this is repeated. They get new positions
+/// at the end of the log. Returns their number. Some may never have been acknowledged, and their
+/// writers may have appended the same data again. Leaves out those whose streams and payload
+/// `wanted` refuses.
+///
+/// # Errors
+/// [`ReappendError`].
+pub fn reappend_records<'a>(
+    log: &'a Log,
+    address: &'a Address,
+    mut wanted: impl FnMut(&[StreamId], &[u8]) -> bool + Send + 'a,
+) -> BoxFuture<'a, Result<u64, ReappendError>> {
+    Box::pin(async move {
+        let held = SoleCopies::find(log, address, SearchDepth::Whole).await?;
+        if let Some(position) = held.unreadable.filter(|_| !held.missing.is_empty()) {
+            return Err(ReappendError::Unread(format!(
+                "position {position} may hold one of the records, and no log unit can read it; try `milonga cluster repair`, or `milonga cluster declare-lost`"
+            )));
+        }
+        let mut count = 0;
+        for mut rest in held.spans() {
+            while !rest.is_empty() {
+                for found in held.read(log, &mut rest).await? {
+                    if let UnitContent::Data(head, payload) = found {
+                        let streams: Vec<_> = head.streams.iter().map(|link| link.stream).collect();
+                        let payload = payload.into_bytes();
+                        if wanted(&streams, &payload) {
+                            append_as(log, head.stamp, &[payload], &streams).await?;
+                            count += 1;
+                        }
+                    }
+                }
+            }
+        }
+        Ok(count)
+    })
+}
+
+/// The effort of a search for sole copies.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum SearchDepth {
+    /// Until a missing record is certain, or much was read; damage is not looked for.
+    Status,
+    /// Until a missing record is certain, for a unit that is to return by itself.
+    Return,
+    /// Finds all missing records.
+    Whole,
+}
+
+/// The records that a comparison looks for.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum ComparisonScope {
+    /// All that the log lacks.
+    All,
+    /// Those above the last window that the log has completely.
+    Newest,
+    /// Those at positions that no listed unit can read.
+    Unreadable,
+}
+
+/// The records of a unit that the log lacks.
+pub(crate) struct SoleCopies {
+    unit: ServerEntry,
+    /// A layout with this unit alone, in the term that the unit is in.
+    layout: Layout,
+    /// The end of the log.
+    end: Position,
+    /// The log may have continued without the unit from here on, even below the missing records.
+    diverged: Position,
+    /// The missing records, by stamp.
+    pub(crate) missing: BTreeMap<Stamp, Position>,
+    /// A position at which the log may have one of them, but cannot be read.
+    unreadable: Option<Position>,
+    /// The proof that some of its last records were never acknowledged.
+    removal: Option<WitnessedRemoval>,
+    depth: SearchDepth,
+    /// Payload bytes that were read from the unit, and in the search for its records.
+    read_bytes: usize,
+    /// True if the comparison stopped at its limit of bytes.
+    is_cut: bool,
+}
+
+impl SoleCopies {
+    /// Compares the unit at `address` with the log.
+    pub(crate) async fn find(
+        log: &Log,
+        address: &Address,
+        depth: SearchDepth,
+    ) -> Result<Self, Interruption> {
+        let (mut held, newest, description) = Self::begin(log, address, depth).await?;
+        held.search(log, &newest.layout, &description).await?;
+        Ok(held)
+    }
+
+    /// An empty result, the newest layout and the unit's description.
+    async fn begin(
+        log: &Log,
+        address: &Address,
+        depth: SearchDepth,
+    ) -> Result<(Self, Arc<DecidedLayout>, ServerDescription), Interruption> {
+        let newest = log.newest_layout().await?;
+        let description = log
+            .calls
+            .describe_at(address, Some(ServerKind::LogUnit))
+            .await?;
+        let unit = described_server(&description, address);
+        let held = Self {
+            layout: Layout {
+                term: description.term,
+                units: vec![unit.clone()],
+                ..newest.layout.clone()
+            },
+            unit,
+            end: Position::FIRST,
+            diverged: description.end,
+            missing: BTreeMap::new(),
+            unreadable: None,
+            removal: None,
+            depth,
+            read_bytes: 0,
+            is_cut: false,
+        };
+        Ok((held, newest, description))
+    }
+
+    async fn search(
+        &mut self,
+        log: &Log,
+        newest: &Layout,
+        description: &ServerDescription,
+    ) -> Result<(), Interruption> {
+        let all = self.depth == SearchDepth::Whole;
+        if is_empty(description) {
+            return Ok(());
+        }
+        self.end = log.with_outdated_reads().end().await?.counter;
+        let stored = Span::new(description.trimmed, description.end);
+        let limit = if all { usize::MAX } else { MISSING_MAX };
+        for lost in newest.lost.iter().map(|lost| lost.intersect(stored)) {
+            self.compare(log, lost, limit, ComparisonScope::All).await?;
+        }
+        let history = recent_layouts(log, newest).await?;
+        self.removal = WitnessedRemoval::find(&history, description.identity);
+        let ends = ends_without_witness(log, &history, description.identity).await;
+        let mut rest = stored;
+        for end in ends.into_iter().rev().map(|end| end.min(stored.end)) {
+            if end > rest.end {
+                continue;
+            }
+            rest.end = end;
+            rest.end = self
+                .compare(log, rest, limit, ComparisonScope::Newest)
+                .await?;
+            if end == stored.end {
+                self.diverged = rest.end;
+            }
+        }
+        // The log may even have continued below the unit's trim point.
+        if all && self.diverged == stored.start {
+            self.diverged = log.trimmed().await?;
+        }
+        if self.depth != SearchDepth::Status && may_be_unreadable(log, newest, stored, !all).await?
+        {
+            // This may read all of the unit.
+            self.compare(log, stored, limit, ComparisonScope::Unreadable)
+                .await?;
+        }
+        if self.has_read_enough() {
+            // A writer's retry lies close to its first attempt.
+            (self.is_cut, self.read_bytes, self.diverged) = (true, 0, description.end);
+        }
+        if self.unreadable.is_none() {
+            let within = if all { u64::MAX } else { REAPPENDED_WITHIN };
+            self.drop_reappended(log, within).await?;
+        }
+        self.is_cut |= self.has_read_enough();
+        Ok(())
+    }
+
+    fn has_read_enough(&self) -> bool {
+        self.depth == SearchDepth::Status && self.read_bytes > STATUS_BYTES_MAX
+    }
+
+    /// Compares `span` backwards until `limit` records are missing. Returns the lowest position
+    /// compared.
+    fn compare<'a>(
+        &'a mut self,
+        log: &'a Log,
+        span: Span,
+        limit: usize,
+        scope: ComparisonScope,
+    ) -> BoxFuture<'a, Result<Position, Interruption>> {
+        Box::pin(async move {
+            let mut above = span.end;
+            let mut window = match self.depth {
+                SearchDepth::Status => STATUS_WINDOW,
+                SearchDepth::Return | SearchDepth::Whole => WINDOW,
+            };
+            while above > span.start && self.missing.len() < limit && !self.has_read_enough() {
+                let start = Position(above.0.saturating_sub(window)).max(span.start);
+                let mut records = self.records(log, Span::new(start, above)).await?;
+                let removal = self.removal.filter(|_| scope == ComparisonScope::Newest);
+                records
+                    .retain(|at, (_, term)| !removal.is_some_and(|it| it.lies_beyond(*at, *term)));
+                let has_records = !records.is_empty();
+                let mut below_end: Vec<Position> = records.keys().copied().collect();
+                below_end.retain(|position| *position < self.end);
+                if scope == ComparisonScope::Unreadable {
+                    records.retain(|position, _| *position < self.end);
+                }
+                let mut rest = &below_end[..];
+                while !rest.is_empty() {
+                    let entries = read_first(log, rest, READ_BYTES as usize).await?;
+                    rest = &rest[entries.len().clamp(1, rest.len())..];
+                    for entry in &entries {
+                        let is_accounted_for = match &entry.kind {
+                            kind if scope == ComparisonScope::Unreadable => {
+                                *kind != EntryKind::Unknown
+                            }
+                            EntryKind::Data { stamp, .. } => records
+                                .get(&entry.position)
+                                .is_some_and(|(own, _)| own == stamp),
+                            EntryKind::Trimmed => true,
+                            EntryKind::Junk { term } => removal
+                                .zip(records.get(&entry.position))
+                                .is_some_and(|(removal, (_, own))| removal.saw_fill(*own, *term)),
+                            EntryKind::Unwritten | EntryKind::Unknown => false,
+                        };
+                        if is_accounted_for {
+                            records.remove(&entry.position);
+                        }
+                    }
+                }
+                above = start;
+                let is_complete = has_records && records.is_empty() && window == WINDOW;
+                if scope == ComparisonScope::Newest && is_complete {
+                    break;
+                }
+                if scope == ComparisonScope::Unreadable {
+                    self.unreadable = records.keys().next().copied();
+                }
+                let missing = records.into_iter();
+                self.missing
+                    .extend(missing.map(|(position, (stamp, _))| (stamp, position)));
+                // Each unreadable stripe takes a deadline, and one is enough to keep the unit.
+                if self.unreadable.is_some() {
+                    break;
+                }
+                window = WINDOW.min(window * 2);
+            }
+            Ok(above)
+        })
+    }
+
+    /// Drops the records that their writers appended again, under the same stamp.
+    async fn drop_reappended(&mut self, log: &Log, within: u64) -> Result<(), Interruption> {
+        let Some(first) = self.missing.values().min().copied() else {
+            return Ok(());
+        };
+        let mut rest = Span::new(first.min(self.diverged), first.plus(within).min(self.end));
+        while !self.missing.is_empty() && !self.has_read_enough() {
+            let entries = log.read_some(rest).await?;
+            let Some(last) = entries.last() else { break };
+            rest.start = last.position.next();
+            for entry in &entries {
+                self.read_bytes += entry.payload().map_or(0, bytes::Bytes::len);
+                if let EntryKind::Data { stamp, .. } = &entry.kind {
+                    self.missing.remove(stamp);
+                } else if entry.kind == EntryKind::Unknown {
+                    self.unreadable = Some(entry.position);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The records that the unit holds in `span`.
+    async fn records(
+        &mut self,
+        log: &Log,
+        span: Span,
+    ) -> Result<BTreeMap<Position, (Stamp, Term)>, Interruption> {
+        let (mut records, mut rest) = (BTreeMap::new(), span);
+        while !rest.is_empty() && !self.has_read_enough() {
+            for found in self.read(log, &mut rest).await? {
+                if let UnitContent::Data(head, payload) = found {
+                    self.read_bytes += payload.len();
+                    records.insert(head.position, (head.stamp, head.term));
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    async fn read(&self, log: &Log, rest: &mut Span) -> Result<Vec<UnitContent>, Interruption> {
+        read_front(log, &self.layout, &self.unit, rest).await
+    }
+
+    /// Lists the positions of the missing records for a message.
+    pub(crate) fn describe_positions(&self) -> String {
+        let spans = self.spans();
+        let first = spans.iter().take(PLACES_MAX).map(ToString::to_string);
+        let more = spans.len().saturating_sub(PLACES_MAX);
+        let more = (more > 0).then(|| format!("{more} more spans"));
+        first.chain(more).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The positions of the missing records on the unit.
+    fn spans(&self) -> Vec<Span> {
+        let mut positions: Vec<Position> = self.missing.values().copied().collect();
+        positions.sort_unstable();
+        spans::of_positions(&positions)
+    }
+}
+
+/// Reads as much of the front of `rest` from `unit` as one answer brings, and removes it from
+/// `rest`.
+async fn read_front(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerEntry,
+    rest: &mut Span,
+) -> Result<Vec<UnitContent>, Interruption> {
+    let chain = Chain::new(vec![unit.identity]);
+    let chain = log.chain(layout, &chain);
+    let found = chain.read(unit, vec![*rest], READ_BYTES).await?;
+    let last = found.last().map(|found| found.span().end);
+    rest.start = last.unwrap_or(rest.end);
+    Ok(found)
+}
+
+/// True if a chain has no sound unit, or its only one has damage in `stored`. That unit is read,
+/// since a scrub may take days to notice. Appends that need the returning unit wait for this.
+///
+/// With `yields`, fails while these positions can get a second copy without the returning unit.
+async fn may_be_unreadable(
+    log: &Log,
+    layout: &Layout,
+    stored: Span,
+    yields: bool,
+) -> Result<bool, Interruption> {
+    let sound = sound_units(log, layout).await;
+    let is_sound = |unit: &&ServerEntry| sound.contains(&unit.identity);
+    let count_sound = |chain| layout.units_of(chain).filter(is_sound).count();
+    if layout
+        .chains()
+        .any(|(chain, _)| chain.unreachable || count_sound(chain) == 0)
+    {
+        return Ok(true);
+    }
+    let mut unfit = BTreeSet::new();
+    if yields {
+        check_no_copy_waits(log, stored, &mut unfit).await?;
+    }
+    for (_, chain, stripes) in closed_chains(layout) {
+        if count_sound(chain) > 1 {
+            continue;
+        }
+        for unit in layout.units_of(chain).filter(is_sound) {
+            let mut rest = stripes.span.intersect(stored);
+            tracing::info!(unit = %unit.name, span = %rest, "reading the last listed copy before a removed unit is emptied");
+            while !rest.is_empty() {
+                let found = read_front(log, layout, unit, &mut rest).await?;
+                if found.iter().any(|it| matches!(it, UnitContent::Damaged(_))) {
+                    return Ok(true);
+                }
+                if yields {
+                    check_no_copy_waits(log, stored, &mut unfit).await?;
+                }
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Fails if appends need no further unit, and one is ready to copy a last copy in `stored`. Those
+/// that are `unfit` for it are asked once.
+async fn check_no_copy_waits(
+    log: &Log,
+    stored: Span,
+    unfit: &mut BTreeSet<Identity>,
+) -> Result<(), Unavailable> {
+    let Some(known) = log.shared.layouts.known() else {
+        return Ok(());
+    };
+    let layout = &known.layout;
+    let mut open = layout.open_segment().chains.iter();
+    if open.any(|chain| chain.units.len() < layout.settings.needed().into()) {
+        return Ok(());
+    }
+    for gap in gaps(layout) {
+        let is_last = layout.segment_of(gap.segment).chains[gap.chain].units.len() == 1;
+        let is_stored = !gap.stripes.span.intersect(stored).is_empty();
+        if is_last && is_stored && unfit.insert(gap.unit.identity) {
+            let description = log
+                .calls
+                .describe_listed(&gap.unit, ServerKind::LogUnit)
+                .await;
+            if description
+                .is_some_and(|now| ![ServerState::Full, ServerState::Failed].contains(&now.state))
+            {
+                let why = format!("{} gets a second copy first", gap.unit.name);
+                return Err(Unavailable::Protocol(why));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The description of a listed unit, if it answers and knows of no damage. One that has restarted
+/// may have an older directory, which only the next term finds out.
+pub(crate) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<ServerDescription> {
+    let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
+    let description = description.filter(|now| now.incarnation == unit.incarnation);
+    description.filter(|now| now.damaged == 0 && now.state != ServerState::Failed)
+}
+
+/// The listed units for which [`describe_sound`] has an answer.
+pub(crate) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
+    let all = join_all(layout.units.iter().map(|unit| describe_sound(log, unit))).await;
+    all.iter().flatten().map(|it| it.identity).collect()
+}
+
+/// `newest` and the layouts before it, newest first.
+async fn recent_layouts(log: &Log, newest: &Layout) -> Result<Vec<Layout>, Interruption> {
+    let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
+    let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
+    let mut history = vec![newest.clone()];
+    for then in join_all(past).await.into_iter().rev() {
+        let Some(then) = then? else { break };
+        history.push(then.layout);
+    }
+    Ok(history)
+}
+
+/// The removal of a unit while another unit of its chain kept running. The records of that term
+/// which this witness lacked were never acknowledged, and that stays true when it restarts later.
+#[derive(Clone, Copy)]
+struct WitnessedRemoval {
+    /// The last term in which the removed unit took new records.
+    term: Term,
+    /// The start of the next term, above everything that the witness held.
+    end: Position,
+    /// The last term that listed the same incarnation of the witness for those positions.
+    witnessed_until: Term,
+}
+
+impl WitnessedRemoval {
+    /// Looks for the removal of `unit` in `history`, which begins with the newest layout.
+    fn find(history: &[Layout], unit: Identity) -> Option<Self> {
+        let (age, number) = history.iter().enumerate().find_map(|(age, layout)| {
+            let chains = &layout.open_segment().chains;
+            Some((age, chains.iter().position(|it| it.units.contains(&unit))?))
+        })?;
+        let then = &history[age];
+        let open = then.open_segment();
+        let later = &history[..age];
+        let last_term_with = |witness: &ServerEntry| {
+            let has_it = |layout: &&Layout| {
+                let chain = layout.segment_of(open.start).chains.get(number);
+                chain.is_some_and(|chain| layout.units_of(chain).any(|it| it == witness))
+            };
+            later
+                .iter()
+                .rev()
+                .take_while(has_it)
+                .map(|it| it.term)
+                .last()
+        };
+        let others = then
+            .units_of(&open.chains[number])
+            .filter(|it| it.identity != unit);
+        // A mirror's next term may start below what its units hold (P1).
+        (!then.settings.is_mirror()).then_some(Self {
+            term: then.term,
+            end: later.last()?.open_segment().start,
+            witnessed_until: others.filter_map(last_term_with).max()?,
+        })
+    }
+
+    /// True if a record of `term` at `position` lies above everything that the witness held.
+    fn lies_beyond(self, position: Position, term: Term) -> bool {
+        term == self.term && position >= self.end
+    }
+
+    /// True if the witness was asked before junk of `filled` took the place of a record of `term`.
+    fn saw_fill(self, term: Term, filled: Term) -> bool {
+        term == self.term && filled <= self.witnessed_until
+    }
+}
+
+/// The ends of the last chains of `unit` that have no witness: a sound unit that has run since
+/// then. A witness has all that its chain acknowledged, so records that only `unit` holds there
+/// were not acknowledged. One that joined later knows nothing of earlier segments.
+async fn ends_without_witness(log: &Log, history: &[Layout], unit: Identity) -> BTreeSet<Position> {
+    let newest = &history[0];
+    let sound = sound_units(log, newest).await;
+    let is_witness = |then: &ServerEntry| {
+        let now = newest
+            .unit(then.identity)
+            .filter(|now| now.identity != unit);
+        now.is_some_and(|now| now.incarnation == then.incarnation && sound.contains(&now.identity))
+    };
+    let mut ends = BTreeSet::new();
+    for then in &history[1..] {
+        for (chain, stripes) in then.chains() {
+            if chain.units.contains(&unit) && !then.units_of(chain).any(is_witness) {
+                ends.insert(stripes.span.end);
+            }
+        }
+        if then.unit(unit).is_some_and(|it| !is_closed_only(then, it)) {
+            return ends;
+        }
+    }
+    // It was removed in an earlier term, or has another log: one that was initialised with the same
+    // certificates.
+    ends.insert(Position(u64::MAX));
+    ends
+}
+
+/// The removed units that hold records which the log lacks, each with a phrase that says where.
+/// A unit whose comparison does not end `within` this time is listed if that has found missing
+/// records so far, or if it may hold lost positions.
+pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(ServerEntry, String)>> {
+    Box::pin(async move {
+        let Some(newest) = log.shared.layouts.known() else {
+            return vec![];
+        };
+        let clock = &log.host().clock;
+        let all = newest.layout.removed.iter().map(|unit| async move {
+            let begun = SoleCopies::begin(log, &unit.address, SearchDepth::Status);
+            let (mut held, newest, description) = clock.within(within, begun).await.ok()?.ok()?;
+            let searched = held.search(log, &newest.layout, &description);
+            let has_ended = matches!(clock.within(within, searched).await, Ok(Ok(())));
+            let phrase = if has_ended && !held.is_cut {
+                let at = held.describe_positions();
+                (!at.is_empty()).then(|| format!("holds records that the log lacks, at {at}"))
+            } else {
+                let stored = Span::new(description.trimmed, description.end);
+                let mut lost = newest.layout.lost.iter();
+                let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
+                (has_lost || !held.missing.is_empty()).then(|| MAY_HOLD.to_owned())
+            };
+            Some((unit.clone(), phrase?))
+        });
+        join_all(all).await.into_iter().flatten().collect()
+    })
+}

@@ -1,0 +1,291 @@
+//! Background maintenance of a cluster that is not fully replicated.
+//!
+//! Spares join chains and get copies (`heal.rs`). A unit that was removed because it did not answer
+//! returns once it has answered for a while. It is reset first, so that it holds nothing that was
+//! decided otherwise since (H7, H14), and returns as a spare; unless it holds records that the log
+//! lacks (`sole_copies.rs`). A flapping link costs one such return in that time
+//! ([`crate::Options::return_after`]) at most. While any data of the cluster is missing, no unit is
+//! emptied automatically: it may hold the last copy.
+//!
+//! While a chain is below `min-replicas`, as many units as appends need return without waiting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use milonga_host::{Host, Moment, join_all};
+use milonga_wire::{Identity, Layout, ServerEntry, ServerKind, Span, Term, TermCause};
+
+use crate::control::change::drive;
+use crate::control::change::plan::LayoutEdit;
+use crate::control::copy::heal::{CopyScope, heal_scope, needs_healing};
+use crate::control::copy::reset::{ResetError, reset_unit};
+use crate::control::copy::sole_copies::describe_sound;
+use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
+use crate::log::Log;
+
+/// The first pause.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The longest pause between two attempts. After it, another client or a later call continues.
+const PAUSE_MAX: Duration = Duration::from_secs(64);
+/// Time limit, in addition to twice the longest time that a unit must answer. A later call
+/// continues.
+const TIME_MAX: Duration = Duration::from_secs(300);
+/// Terms that are searched for earlier returns of a unit, and the most returns that double its
+/// waiting time.
+const TERMS: u64 = 32;
+const RETURNS_MAX: u32 = 5;
+/// A return counts as a flap if the unit stayed for less than this many times the shortest waiting
+/// time.
+const STAYS: u32 = 2;
+/// The longest pause between two checks of a removed unit that answers.
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Interval at which a pause looks at the newest known layout.
+const WAKE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// True if [`maintain`] has something to do.
+pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
+    needs_healing(layout) || !layout.removed.is_empty()
+}
+
+/// Heals until nothing more can be done.
+pub(crate) async fn maintain(log: &Log) {
+    // Appends must not wait for a copy, which may take hours.
+    tokio::select! {
+        biased;
+        () = heal_and_return(log) => {}
+        () = refill_stopped_chains(log) => {}
+    }
+}
+
+/// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
+async fn refill_stopped_chains(log: &Log) {
+    loop {
+        if let Some(known) = log.shared.layouts.known()
+            && known.layout.replica_shortfall() > 0
+        {
+            let began = log.host().clock.now();
+            relist_spares(log, &known.layout).await;
+            if !return_removed_while(log, |layout| layout.replica_shortfall() > 0).await {
+                // A comparison with the log may have been long, and is not repeated at once.
+                log.pause(log.host().clock.now().since(began)).await;
+            }
+        }
+        log.pause(WAKE_INTERVAL).await;
+    }
+}
+
+/// Waits for about `time`, or until a later term than `term` is known: that may have other needs.
+async fn pause_in_term(log: &Log, term: Term, time: Duration) {
+    let Host { clock, random, .. } = log.host();
+    let until = clock.now().plus(random.jittered(time));
+    loop {
+        log.pause(WAKE_INTERVAL).await;
+        if clock.now() >= until || log.is_newer_than(term) {
+            return;
+        }
+    }
+}
+
+async fn heal_and_return(log: &Log) {
+    let known_term = || {
+        log.shared
+            .layouts
+            .known()
+            .map_or(Term::GENESIS, |it| it.layout.term)
+    };
+    let mut term = known_term();
+    let clock = &log.host().clock;
+    let mut pause = PAUSE_MIN;
+    let mut answering_since = BTreeMap::new();
+    let began = clock.now();
+    let longest = log.options.return_after.saturating_mul(1 << RETURNS_MAX);
+    let limit = longest.saturating_mul(2).saturating_add(TIME_MAX);
+    while pause <= PAUSE_MAX && clock.now().since(began) < limit {
+        pause_in_term(log, term, pause).await;
+        if log.is_newer_than(term) {
+            term = known_term();
+            pause = PAUSE_MIN;
+        }
+        let healed = heal_scope(
+            log,
+            "the cluster was under-replicated",
+            CopyScope::Unclaimed,
+        )
+        .await;
+        let returns = return_removed(log, &mut answering_since).await;
+        let known = log.shared.layouts.known();
+        if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
+            return;
+        }
+        pause = match healed {
+            _ if returns => log.options.return_after.clamp(PAUSE_MIN, CHECK_PAUSE_MAX),
+            Ok(Some(_)) => PAUSE_MIN,
+            Ok(None) => pause * 2,
+            Err(error) => {
+                tracing::info!(%error, "the cluster is still under-replicated");
+                pause * 2
+            }
+        };
+    }
+}
+
+/// Checks the removed units, and returns those to the cluster that have answered for long enough.
+/// True if any answers.
+async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Moment>) -> bool {
+    let Some(known) = log.shared.layouts.known() else {
+        return false;
+    };
+    let now = log.host().clock.now();
+    let layout = &known.layout;
+    relist_spares(log, layout).await;
+    let answering = removed_that_answer(log, layout).await;
+    answering_since.retain(|identity, _| answering.iter().any(|unit| unit.identity == *identity));
+    for unit in &answering {
+        let since = *answering_since.entry(unit.identity).or_insert(now);
+        if now.since(since) < log.options.return_after {
+            continue;
+        }
+        // A unit that soon was removed again, as behind a flapping link, has to answer for longer
+        // each time.
+        let flaps = count_flaps(log, layout, unit).await;
+        let needed = log.options.return_after * (1 << flaps.min(RETURNS_MAX));
+        if now.since(since) < needed {
+            continue;
+        }
+        if may_hold_missed_data(log, layout, unit).await {
+            tracing::warn!(unit = %unit.name, "a removed unit is not emptied while the cluster misses data that it may hold");
+        } else if let Err(error) = reset_and_list(log, unit).await {
+            tracing::info!(%error, unit = %unit.name, "a removed unit cannot return yet");
+            if let Some(ResetError::HasSoleCopies { .. }) = error.downcast_ref() {
+                // The comparison with the log is expensive, and not repeated at once.
+                answering_since.insert(unit.identity, log.host().clock.now());
+            }
+        }
+    }
+    !answering.is_empty()
+}
+
+/// The removed units that can write. An empty directory is accepted as well; any other unit at that
+/// address is not ours to empty.
+async fn removed_that_answer<'a>(log: &Log, layout: &'a Layout) -> Vec<&'a ServerEntry> {
+    let answers = join_all(layout.removed.iter().map(|unit| async move {
+        describe_soon(log, unit, ServerKind::LogUnit).await?;
+        let description = describe_writable(log, unit, layout.term).await?;
+        (description.identity == unit.identity || is_empty(&description)).then_some(unit)
+    }));
+    answers.await.into_iter().flatten().collect()
+}
+
+/// Lists spares whose directories were replaced by empty ones, as the new units that they are.
+async fn relist_spares(log: &Log, layout: &Layout) {
+    for spare in &layout.spares {
+        let description = describe_soon(log, spare, ServerKind::LogUnit).await;
+        if description.is_some_and(|now| now.identity != spare.identity && is_empty(&now))
+            && let Err(error) = reset_and_list(log, spare).await
+        {
+            tracing::info!(%error, unit = %spare.name, "a spare has a new identity, and could not be listed yet");
+        }
+    }
+}
+
+/// Counts the last returns of this server after which it was soon removed again.
+async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
+    let its_return = TermCause::UnitReturned(unit.name.clone());
+    let newest = layout.term.0;
+    let terms = newest.saturating_sub(TERMS)..=newest;
+    let terms = join_all(terms.map(|term| log.shared.layouts.decided_at(Term(term)))).await;
+    let stay = (log.options.return_after * STAYS).as_millis();
+    let (mut returned, mut count) = (None, 0);
+    for decided in terms.into_iter().flatten().flatten() {
+        let Layout {
+            origin, removed, ..
+        } = &decided.layout;
+        if origin.cause == its_return {
+            returned = Some(origin.at_ms);
+        } else if removed.iter().any(|it| it.name == unit.name)
+            && let Some(returned) = returned.take()
+        {
+            let stayed = origin.at_ms.saturating_sub(returned);
+            count = if u128::from(stayed) < stay {
+                count + 1
+            } else {
+                count / 2
+            };
+        }
+    }
+    count
+}
+
+/// Returns all removed units that answer now, without waiting. True if any returned.
+pub(crate) async fn return_removed_now(log: &Log) -> bool {
+    return_removed_while(log, |_| true).await
+}
+
+/// Returns removed units that answer now, for as long as the newest layout `needs_more`. True if
+/// any returned.
+async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> bool {
+    let Ok(known) = log.shared.layouts.read().await else {
+        return false;
+    };
+    let layout = &known.decided.layout;
+    let mut any = false;
+    for unit in removed_that_answer(log, layout).await {
+        if !log
+            .shared
+            .layouts
+            .known()
+            .is_some_and(|now| needs_more(&now.layout))
+        {
+            break;
+        }
+        if may_hold_missed_data(log, layout, unit).await {
+            continue;
+        }
+        match reset_and_list(log, unit).await {
+            Ok(()) => any = true,
+            Err(error) => tracing::info!(%error, unit = %unit.name, "a removed unit cannot return"),
+        }
+    }
+    any
+}
+
+/// True if the removed `unit` is not empty, and data is unreachable, damaged or lost, as far as the
+/// layout and its units report.
+async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
+    let description = describe_writable(log, unit, layout.term).await;
+    if description.is_some_and(|now| now.identity == unit.identity && is_empty(&now)) {
+        return false;
+    }
+    let units = layout.units.iter();
+    let descriptions = join_all(units.map(|unit| describe_sound(log, unit))).await;
+    let trimmed = descriptions.iter().flatten().map(|now| now.trimmed).max();
+    let is_missed = |lost: &Span| Some(lost.end) > trimmed;
+    let mut chains = layout.chains();
+    layout.lost.iter().any(is_missed)
+        || chains.any(|(chain, _)| chain.unreachable)
+        || descriptions.contains(&None)
+}
+
+async fn reset_and_list(
+    log: &Log,
+    unit: &ServerEntry,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let reset = reset_unit(log, &unit.address, Some(unit.identity), false).await?;
+    let newest = log.shared.layouts.read().await?.decided.layout;
+    let mut waiting = newest.removed.iter().chain(&newest.spares);
+    if !waiting.any(|it| it.identity == unit.identity) {
+        // Another client has listed it, or an operator has dismissed it.
+        return Ok(());
+    }
+    let change = LayoutEdit {
+        spares: vec![reset.unit],
+        // The layout may still list it as a spare, under its old identity.
+        leave: BTreeSet::from([unit.identity]),
+        heal: true,
+        cause: TermCause::UnitReturned(unit.name.clone()),
+        ..LayoutEdit::default()
+    };
+    let why = format!("{} answers again", unit.name);
+    drive::make_layout(log, newest.term, &change, &why).await?;
+    Ok(())
+}

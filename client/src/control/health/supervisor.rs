@@ -1,0 +1,116 @@
+//! Reactions of a client to a failed server: it looks for a newer layout and, if it may, makes one.
+
+use std::time::Duration;
+
+use milonga_host::BoxFuture;
+use milonga_wire::{HealthReport, Refusal, Role, Term};
+
+use crate::cluster::calls::ServerFailure;
+use crate::cluster::phases::ChangeTimings;
+use crate::control::change::drive::{make_layout, reconfigure};
+use crate::control::change::error::ChangeError;
+use crate::control::change::plan::LayoutEdit;
+use crate::control::copy::repair::repair;
+use crate::control::health::maintenance;
+use crate::log::{ClusterTrouble, Log};
+
+/// First pause while a sealed term is about to be decided. It doubles `DECISION_STEPS` times before
+/// the term counts as unfinished.
+const DECISION_PAUSE: Duration = Duration::from_millis(8);
+const DECISION_STEPS: u32 = 5;
+
+/// Handles `trouble`. A client without the control role, or that may not change layouts, reports it
+/// instead.
+pub(crate) fn supervise(log: Log, trouble: ClusterTrouble) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        match trouble {
+            ClusterTrouble::Failure { term, failure } => {
+                if let Err(error) = update_layout(&log, term, &failure).await {
+                    tracing::debug!(%error, "no newer layout could be made");
+                }
+            }
+            ClusterTrouble::DamagedEnd { term, span } => {
+                let why = "an entry of the open segment is damaged";
+                let changed = make_layout(&log, term, &LayoutEdit::default(), why).await;
+                tracing::debug!(?changed, %span, "recovering damaged entries in a later term");
+                return;
+            }
+            ClusterTrouble::DamagedUnit { unit, spans } => {
+                if log.caller().may(Role::Control) && log.options.reconfigure {
+                    match repair(&log, &unit).await {
+                        Ok(repaired) => tracing::info!(%unit, ?repaired, "repaired"),
+                        Err(error) => tracing::info!(%unit, %error, "not repaired"),
+                    }
+                } else {
+                    let server = unit;
+                    log.report(HealthReport::Damaged { server, spans }).await;
+                }
+                return;
+            }
+            ClusterTrouble::NewLayout => {}
+        }
+        if log.options.reconfigure && log.options.maintain {
+            maintain(&log);
+        }
+    })
+}
+
+/// Finds or makes a layout newer than `term`. A client that may not change layouts only reports the
+/// server that returned `failure`.
+async fn update_layout(log: &Log, term: Term, failure: &ServerFailure) -> Result<(), ChangeError> {
+    log.shared.layouts.read().await?;
+    if log.is_newer_than(term) {
+        return Ok(());
+    }
+    if !log.options.reconfigure || !log.caller().may(Role::Control) {
+        log.suspect(failure).await;
+        return Ok(());
+    }
+    if let Some(Refusal::StaleTerm { .. }) = failure.refusal() {
+        // A client that seals a term is about to decide it, which takes a moment.
+        for step in 0..DECISION_STEPS {
+            log.pause(DECISION_PAUSE * (1 << step)).await;
+            log.shared.layouts.read().await?;
+            if log.is_newer_than(term) {
+                return Ok(());
+            }
+        }
+    }
+    let suspect = failure.server().filter(|_| {
+        let refusal = failure.refusal();
+        refusal.is_none_or(|refusal| matches!(refusal, Refusal::DiskFailed { .. }))
+    });
+    let changed = reconfigure(log, &failure.to_string(), suspect.as_ref()).await;
+    if let Err(ChangeError::Unconfirmed(_)) = &changed {
+        // A caretaker may reach the servers that this client does not.
+        log.suspect(failure).await;
+    }
+    changed.map(drop)
+}
+
+/// The last layout changes made by this client, oldest first.
+pub fn changes(log: &Log) -> Vec<ChangeTimings> {
+    log.shared.changes.all()
+}
+
+/// Restores full replication in the background, as far as units are available: spares replace
+/// removed units and get copies of closed segments, and removed units that answer again return.
+/// Only for control clients; one such task runs at a time.
+pub fn maintain(log: &Log) {
+    let known = log.shared.layouts.known();
+    if known.is_some_and(|known| maintenance::needs_maintenance(&known.layout)) {
+        replace_failed_units(log);
+    }
+}
+
+/// [`maintain`], although the layout lists every unit: for callers that found a unit down
+/// which only closed segments need, or trimmed segments. Neither starts a term by itself.
+pub fn replace_failed_units(log: &Log) {
+    if !log.caller().may(Role::Control) || !log.shared.supervision.begin_maintenance() {
+        return;
+    }
+    log.background(|log| async move {
+        maintenance::maintain(&log).await;
+        log.shared.supervision.end_maintenance();
+    });
+}

@@ -1,0 +1,328 @@
+//! A survey of all servers of a layout: their health, confirmed by the layout servers.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+
+use futures_util::future::{Either, join, select};
+use milonga_host::join_all;
+use milonga_wire::{
+    DecidedLayout, Identity, Layout, LayoutOrigin, ServerDescription, ServerEntry, ServerKind,
+    ServerName, ServerState,
+};
+
+use crate::cluster::calls::ServerFailure;
+use crate::control::change::error::ChangeError;
+use crate::control::change::expected_seals::{ServerDescriptions, expected_seals};
+use crate::control::change::layout_servers::LayoutDoubt;
+use crate::control::change::plan::{LayoutEdit, PlanError, is_closed_only, next};
+use crate::control::change::seal::can_be_sealed;
+use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
+use crate::control::health::describe::{
+    describe_soon, describe_writable, is_empty, within_short_timeout,
+};
+use crate::log::Log;
+
+/// Health of the servers of a layout.
+#[derive(Debug, Default)]
+pub(crate) struct HealthSurvey {
+    /// A layout of the next term was accepted, or a unit or the sequencer is sealed for it: another
+    /// client is making that term, or died while it did.
+    pub unfinished_term: bool,
+    /// A unit or the sequencer restarted since it was listed, or a unit of a closed segment that
+    /// could not be sealed in this term can be sealed now.
+    pub servers_returned: bool,
+    /// Servers whose failure a majority of the layout servers confirmed, and standbys and spares
+    /// that do not answer soon: once service has stopped, nothing waits for them.
+    pub down: BTreeSet<Identity>,
+    /// The number of these servers that the open segment or the sequencer role needs.
+    needed_down: usize,
+    /// Needed servers that do not answer this client, and whose failure the layout servers do not
+    /// confirm. None is removed for that, and no term begins for it (H29).
+    unconfirmed: Vec<ServerName>,
+    /// Descriptions of the units, spares and sequencer that a seal is expected to reach.
+    descriptions: ServerDescriptions,
+}
+
+/// True if `unit`, listed for closed segments only, took no part in the term of `layout` and might
+/// in the next.
+fn has_returned(layout: &Layout, unit: &ServerEntry, description: &ServerDescription) -> bool {
+    let mut chains = layout.chains().map(|(chain, _)| chain);
+    description.incarnation != unit.incarnation
+        || description.term < layout.term
+        || chains.any(|chain| chain.unreachable && chain.units.contains(&unit.identity))
+}
+
+/// Health of one server.
+enum ServerHealth {
+    Reachable(Box<ServerDescription>),
+    /// A majority of the layout servers confirmed its failure.
+    Failed,
+    /// It does not answer this client, and the layout servers do not confirm that it failed.
+    Unconfirmed,
+}
+
+impl HealthSurvey {
+    /// Asks every server of the newest layout, and has the layout servers check `suspect` and those
+    /// that do not answer.
+    pub(crate) async fn collect(
+        log: &Log,
+        known: &DecidedLayout,
+        suspect: Option<&ServerName>,
+    ) -> Self {
+        let layout = &known.layout;
+        let units = layout.units.iter().map(|unit| (unit, ServerKind::LogUnit));
+        let servers = units.chain([(&layout.sequencer, ServerKind::Sequencer)]);
+        let found = join_all(servers.map(|(server, kind)| async move {
+            let is_suspect = suspect == Some(&server.name);
+            (
+                server,
+                kind,
+                check_server(log, layout, server, kind, is_suspect).await,
+            )
+        }));
+        let standbys = layout
+            .standbys
+            .iter()
+            .map(|one| (one, ServerKind::Sequencer));
+        let spares = layout.spares.iter().map(|one| (one, ServerKind::LogUnit));
+        let ready =
+            join_all(standbys.chain(spares).map(|(server, kind)| async move {
+                (server, describe_soon(log, server, kind).await)
+            }));
+        let (found, ready) = join(found, ready).await;
+        let mut survey = Self::default();
+        let mut back = vec![];
+        for (server, kind, found) in found {
+            let is_needed = kind == ServerKind::Sequencer || !is_closed_only(layout, server);
+            let description = match found {
+                ServerHealth::Reachable(description) => description,
+                ServerHealth::Failed => {
+                    survey.down.insert(server.identity);
+                    survey.needed_down += usize::from(is_needed);
+                    continue;
+                }
+                ServerHealth::Unconfirmed => {
+                    survey
+                        .unconfirmed
+                        .extend(is_needed.then(|| server.name.clone()));
+                    continue;
+                }
+            };
+            survey.unfinished_term |= description.term > layout.term;
+            survey.servers_returned |= is_needed && description.incarnation != server.incarnation;
+            if !is_needed && has_returned(layout, server, &description) {
+                back.push((server, kind));
+            }
+            survey.descriptions.insert(server.identity, *description);
+        }
+        // Only units that a later term can seal: others would seem to return in every term.
+        let back = join_all(back.into_iter().map(|(server, kind)| async move {
+            let verdict = decide_if_dead(log, layout, server, kind).await;
+            verdict == DeathVerdict::Alive && can_be_sealed(log, server, layout.term).await
+        }));
+        survey.servers_returned |= back.await.contains(&true);
+        for (server, description) in ready {
+            match description {
+                Some(now)
+                    if now.identity == server.identity && now.state != ServerState::Failed =>
+                {
+                    survey.descriptions.insert(server.identity, now);
+                }
+                Some(_) | None => {
+                    survey.down.insert(server.identity);
+                }
+            }
+        }
+        survey
+    }
+
+    /// The reason to doubt that `layout` is the newest, though a majority says so (6.2b).
+    pub(crate) fn doubt(&self, layout: &Layout, change: &LayoutEdit) -> Option<LayoutDoubt> {
+        let described = |server: &ServerEntry| self.descriptions.get(&server.identity);
+        let running = |server: &ServerEntry| {
+            described(server).filter(|now| now.incarnation == server.incarnation)
+        };
+        let mut open = layout.units.iter().filter(|it| !is_closed_only(layout, it));
+        let has_witness = open.any(|unit| running(unit).is_some())
+            || running(&layout.sequencer).is_some_and(|now| now.term == layout.term);
+        let is_trusted = change
+            .trust_restarted
+            .unwrap_or(layout.settings.trust_restarted);
+        let mut serving = layout
+            .units
+            .iter()
+            .chain([&layout.sequencer])
+            .filter_map(described);
+        if change.trusts_once || change.gives_data_up() {
+            Some(LayoutDoubt::RiskAccepted)
+        } else if !has_witness && !is_trusted {
+            Some(LayoutDoubt::FullRestart)
+        } else {
+            serving
+                .any(|now| now.term > layout.term)
+                .then_some(LayoutDoubt::ServerAhead)
+        }
+    }
+
+    /// Adds the new units of `change` that answer, and counts those that it does not seal as down.
+    pub(crate) async fn adapt_to(&mut self, log: &Log, change: &LayoutEdit) {
+        self.down.extend(&change.unsealed);
+        self.descriptions
+            .retain(|unit, _| !change.unsealed.contains(unit));
+        let describe = |unit| log.calls.describe_listed(unit, ServerKind::LogUnit);
+        let arrivals: Vec<_> = change.arrivals().map(describe).collect();
+        for description in join_all(arrivals).await.into_iter().flatten() {
+            self.descriptions.insert(description.identity, description);
+        }
+    }
+
+    /// The reason why too few units answer for `change`, if that is so (P3, P11).
+    pub(crate) fn missing_units(&self, layout: &Layout, change: &LayoutEdit) -> Option<PlanError> {
+        let seals = expected_seals(layout, &self.descriptions, change);
+        let planned = next(
+            layout,
+            change,
+            &seals,
+            &layout.sequencer,
+            LayoutOrigin::default(),
+        );
+        planned.err().filter(|error| {
+            matches!(
+                error,
+                PlanError::NoCompleteUnit { .. } | PlanError::TooFewReplicas { .. }
+            )
+        })
+    }
+
+    /// Counts the units outside the open chains that answer, and can join them only after a reset
+    /// (P8): removed ones, those of closed segments, used spares, and those with a new, empty disk.
+    pub(crate) async fn count_returning(&self, log: &Log, layout: &Layout) -> usize {
+        // No unit is emptied while it may hold what the log has lost.
+        let trimmed = self.descriptions.values().map(|now| now.trimmed).max();
+        if layout.lost.iter().any(|lost| Some(lost.end) > trimmed) {
+            return 0;
+        }
+        let all = layout
+            .units
+            .iter()
+            .chain(&layout.spares)
+            .chain(&layout.removed);
+        let returning = all.map(|unit| async move {
+            let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
+            let needs_reset = if now.identity != unit.identity {
+                is_empty(&now)
+            } else if layout.spares.contains(unit) {
+                !is_empty(&now)
+            } else {
+                is_closed_only(layout, unit)
+            };
+            if !needs_reset {
+                return None;
+            }
+            describe_writable(log, unit, layout.term).await
+        });
+        join_all(returning).await.into_iter().flatten().count()
+    }
+
+    /// True if something is wrong that only a new term resolves.
+    pub(crate) fn needs_new_term(&self) -> bool {
+        self.unfinished_term || self.servers_returned || self.lacks_needed_servers()
+    }
+
+    /// True if a server that the layout needs does not answer.
+    pub(crate) fn lacks_needed_servers(&self) -> bool {
+        self.missing_servers() > 0
+    }
+
+    /// The number of servers that the layout needs and that do not answer.
+    pub(crate) fn missing_servers(&self) -> usize {
+        self.needed_down + self.unconfirmed.len()
+    }
+
+    /// Checks that `change` can succeed at all, before anything is sealed for it.
+    ///
+    /// # Errors
+    /// [`ChangeError`]: nothing may be sealed.
+    pub(crate) fn check_change(
+        &self,
+        layout: &Layout,
+        change: &LayoutEdit,
+    ) -> Result<(), ChangeError> {
+        let leaves = |name: &&ServerName| {
+            let unit = layout.units.iter().find(|unit| unit.name == **name);
+            unit.is_some_and(|unit| change.leaves(&unit.identity))
+        };
+        if let Some(name) = self.unconfirmed.iter().find(|name| !leaves(name)) {
+            return Err(ChangeError::Unconfirmed(name.to_string()));
+        }
+        for chain in &layout.open_segment().chains {
+            // Units that are removed or given up need not come back.
+            let is_leaving = |unit: &Identity| change.leaves(unit) || change.force.contains(unit);
+            let is_down = |unit: &Identity| self.down.contains(unit) && !is_leaving(unit);
+            if chain.units.iter().all(is_down) {
+                let units = layout.units_of(chain).map(|unit| unit.name.to_string());
+                let chain: Vec<String> = units.collect();
+                let missing = chain.clone();
+                return Err(PlanError::NoCompleteUnit { chain, missing }.into());
+            }
+        }
+        let mut sequencers = change.sequencers_after(layout);
+        if sequencers
+            .clone()
+            .all(|server| self.down.contains(&server.identity))
+        {
+            let names = sequencers
+                .by_ref()
+                .map(|server| format!("{} is down", server.name));
+            return Err(ChangeError::NoSequencer(names.collect()));
+        }
+        self.missing_units(layout, change)
+            .map_or(Ok(()), |error| Err(error.into()))
+    }
+}
+
+/// Finds out the health of one server. The layout servers are asked about a server only if it is
+/// the suspect, does not answer soon, or reports a failed disk. A server that they confirm as
+/// failed is not waited for.
+async fn check_server(
+    log: &Log,
+    layout: &Layout,
+    server: &ServerEntry,
+    kind: ServerKind,
+    is_suspect: bool,
+) -> ServerHealth {
+    let mut description = pin!(log.calls.describe(server, kind));
+    let mut asked = pin!(decide_if_dead(log, layout, server, kind));
+    let answers = |description: Result<ServerDescription, ServerFailure>| {
+        let description = description
+            .ok()
+            .filter(|description| description.identity == server.identity);
+        description.map(Box::new)
+    };
+    let soon = if is_suspect {
+        None
+    } else {
+        within_short_timeout(log, server, kind, &mut description).await
+    };
+    let (found, verdict) = match soon.map(answers) {
+        // A unit that reports a failed disk is checked by the layout servers as well.
+        Some(Some(description)) if description.state != ServerState::Failed => {
+            return ServerHealth::Reachable(description);
+        }
+        Some(found) => (found, asked.await),
+        None => match select(&mut description, &mut asked).await {
+            Either::Left((description, asked)) => (answers(description), asked.await),
+            Either::Right((DeathVerdict::Dead, _)) => return ServerHealth::Failed,
+            // Another layout is known, so this survey is of no use.
+            Either::Right((DeathVerdict::Undecided, _)) if log.is_newer_than(layout.term) => {
+                return ServerHealth::Unconfirmed;
+            }
+            Either::Right((asked, description)) => (answers(description.await), asked),
+        },
+    };
+    match (found, verdict) {
+        (_, DeathVerdict::Dead) => ServerHealth::Failed,
+        (Some(description), _) => ServerHealth::Reachable(description),
+        (None, _) => ServerHealth::Unconfirmed,
+    }
+}

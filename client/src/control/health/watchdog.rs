@@ -1,0 +1,213 @@
+//! The periodic check of a caretaker: it starts a term after a failure, a restart or an unfinished
+//! term, has under-replicated ranges healed and damage repaired, and updates layout servers.
+//!
+//! Several caretakers may act at once: each step is idempotent, and random pauses usually let one
+//! be first.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use milonga_host::{BoxFuture, Host, Moment};
+use milonga_wire::ServerName;
+
+use crate::control::change::drive::reconfigure;
+use crate::control::change::layout_servers::catch_up;
+use crate::control::copy::repair::repair;
+use crate::control::health::probe::{ClusterFingerprint, ClusterProbe};
+use crate::control::health::supervisor::{maintain, replace_failed_units};
+use crate::log::Log;
+
+/// Longest random pause before a new term, so that one of several caretakers is first.
+const JITTER_MAX: Duration = Duration::from_millis(400);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// First pause before a repeated attempt; it doubles while nothing changes.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Longest such pause before copies. Before a term it does not grow, since appends wait for that.
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+
+/// A failed attempt, or one that may have had no effect.
+struct FailedAttempt {
+    view: ClusterFingerprint,
+    until: Moment,
+    pause: Duration,
+}
+
+/// The state in which a check found the cluster.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CheckOutcome {
+    /// The cluster is not initialised, or too few layout servers answer.
+    NoLayout,
+    /// A new term was needed. The next check shows whether it has begun.
+    NeededTerm,
+    /// All servers that the present term needs serve it.
+    Serving,
+}
+
+/// Keeps a cluster serving and fully replicated, if [`ClusterWatchdog::check`] is called every
+/// [`ClusterWatchdog::INTERVAL`]. Failures are logged, and a later check tries again.
+pub struct ClusterWatchdog {
+    log: Log,
+    failed: Option<FailedAttempt>,
+    /// Number of damaged positions per unit that no other unit could replace.
+    lost: BTreeMap<ServerName, u64>,
+}
+
+impl ClusterWatchdog {
+    /// Interval between two checks, before jitter.
+    pub const INTERVAL: Duration = Duration::from_millis(500);
+
+    /// A watchdog that acts through `log`, which needs the control role.
+    pub fn new(log: &Log) -> Self {
+        Self {
+            log: log.clone(),
+            failed: None,
+            lost: BTreeMap::new(),
+        }
+    }
+
+    /// Asks all servers for their state, and does what is missing. Copies go on in the background.
+    pub fn check(&mut self) -> BoxFuture<'_, CheckOutcome> {
+        Box::pin(self.check_cluster())
+    }
+
+    /// Has the layout servers probe a server that a client suspects, and replaces it if it failed.
+    pub async fn check_suspect(&mut self, suspect: &ServerName) {
+        let why = format!("{suspect} was reported as failed");
+        self.start_term(&why, None, Some(suspect)).await;
+    }
+
+    async fn check_cluster(&mut self) -> CheckOutcome {
+        let Some(probe) = self.probe().await else {
+            return CheckOutcome::NoLayout;
+        };
+        maintain(&self.log);
+        let now = self.log.host().clock.now();
+        let waits =
+            |failed: &FailedAttempt| failed.view == probe.fingerprint() && now < failed.until;
+        if !probe.needs_new_term() {
+            if !probe.lacks_copy() && !probe.has_trimmed_segments {
+                self.failed = None;
+            } else if !self.failed.as_ref().is_some_and(waits) {
+                replace_failed_units(&self.log);
+                self.back_off(probe.fingerprint(), BACKOFF_MAX);
+            }
+            if probe.has_lagging_server()
+                && let Err(error) = catch_up(&self.log).await
+            {
+                tracing::info!(%error, "layout servers still lack the newest layout");
+            }
+            self.repair(probe.damaged()).await;
+            return CheckOutcome::Serving;
+        }
+        if !self.failed.as_ref().is_some_and(waits) {
+            self.start_term_unless_begun(&probe).await;
+        }
+        CheckOutcome::NeededTerm
+    }
+
+    /// Repairs, from replicas, the damaged records that a scrub or a reader found.
+    async fn repair(&mut self, damaged: Vec<(ServerName, u64)>) {
+        for (name, count) in damaged {
+            if self.lost.get(&name) == Some(&count) {
+                continue;
+            }
+            match repair(&self.log, &name).await {
+                Ok(repaired) => {
+                    let lost: u64 = repaired.lost.iter().map(|span| span.len()).sum();
+                    tracing::info!(%name, restored = repaired.restored, lost, "repaired");
+                    self.lost.insert(name, lost);
+                }
+                Err(error) => tracing::info!(%error, %name, "repair failed"),
+            }
+        }
+    }
+
+    /// Pauses for other caretakers, then starts a term unless one of them has.
+    async fn start_term_unless_begun(&mut self, probe: &ClusterProbe) {
+        let Host { clock, random, .. } = self.log.host();
+        let pause = Duration::from_millis(random.below(JITTER_MAX.as_millis() as u64));
+        clock.sleep(pause).await;
+        if self.log.shared.layouts.read().await.is_ok() && !self.log.is_newer_than(probe.term) {
+            let suspect = probe.failed_unit();
+            let reasons: Vec<String> = probe.reasons_for_term().map(|it| it.to_string()).collect();
+            self.start_term(
+                &reasons.join("; "),
+                Some(probe.fingerprint()),
+                suspect.as_ref(),
+            )
+            .await;
+        }
+    }
+
+    /// Probes all servers; `None` if the cluster is not initialised or has no quorum, which a
+    /// caretaker cannot repair.
+    async fn probe(&self) -> Option<ClusterProbe> {
+        let quick = self.log.with_deadline(Self::INTERVAL);
+        let decided = quick.newest_layout().await.ok()?;
+        Some(ClusterProbe::of(&self.log, &decided.layout, ANSWER_TIMEOUT).await)
+    }
+
+    /// Starts a new term because of `view`, or checks a server that a client suspects.
+    async fn start_term(
+        &mut self,
+        why: &str,
+        view: Option<ClusterFingerprint>,
+        suspect: Option<&ServerName>,
+    ) {
+        match reconfigure(&self.log, why, suspect).await {
+            Ok(decided) => {
+                tracing::info!(term = %decided.layout.term, why, "the term is in effect");
+                maintain(&self.log);
+                self.failed = None;
+            }
+            Err(error) => {
+                let Some(view) = view else {
+                    return tracing::info!(%error, why, "no new term was started");
+                };
+                let pause = self.back_off(view, BACKOFF_MIN);
+                tracing::info!(%error, again_in = ?pause, "the new term failed");
+            }
+        }
+    }
+
+    /// Doubles the pause while the cluster looks the same.
+    fn back_off(&mut self, view: ClusterFingerprint, longest: Duration) -> Duration {
+        let before = self.failed.take().filter(|failed| failed.view == view);
+        let pause = before.map_or(BACKOFF_MIN, |failed| (failed.pause * 2).min(longest));
+        let until = self.log.host().clock.now().plus(pause);
+        self.failed = Some(FailedAttempt { view, until, pause });
+        pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::Role;
+
+    use super::*;
+    use crate::testing::{Cluster, Fault};
+
+    /// Operators read the reason in `cluster layouts`, often days later.
+    #[tokio::test(start_paused = true)]
+    async fn the_reason_for_a_term_names_the_server_and_what_happened_to_it() {
+        type Trouble = (&'static str, fn(&Cluster));
+        let troubles: [Trouble; 3] = [
+            ("u-01 restarted", |cluster| cluster.restart_unit("u-01")),
+            ("the disk of u-01 failed", |cluster| {
+                cluster.fail_disk("u-01");
+            }),
+            ("u-01 does not answer", |cluster| {
+                cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));
+            }),
+        ];
+        for (why, happen) in troubles {
+            let cluster = Cluster::new(1, 3, 1);
+            let log = cluster.client(Role::Control);
+            happen(&cluster);
+
+            ClusterWatchdog::new(&log).check().await;
+
+            assert_eq!(cluster.layout().origin.why, why);
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The services of etcd's API: thin shells between the messages and the keyspace.
+//!
+//! Each type owns its state, and uses only types in the rows below it:
+//!
+//! ```text
+//! Frontend                                  puts them together, and lists the methods
+//! Locks      Maintenance
+//! Keys       Leases      Health
+//! Quota      Members     Compactor   Snapshots   watches
+//! Replica                                   follows the log, reads, appends
+//! ```
+
+pub(crate) mod change_feed;
+mod compaction;
+pub(crate) mod config;
+pub(crate) mod frontend;
+mod health;
+mod kv;
+mod leases;
+mod locks;
+mod maintenance;
+mod members;
+mod quota;
+mod replica;
+pub(crate) mod routes;
+mod snapshots;
+mod streams;
+#[cfg(test)]
+mod testing;
+mod unary;
+mod waiters;
+mod watch;

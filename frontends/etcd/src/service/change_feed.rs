@@ -1,0 +1,277 @@
+//! Changes of keys, for programs that pass them on to another object.
+//!
+//! - ETCD-10 Compactions spare the changes that such an object has not got, for as long as it
+//!   exists.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_host::BoxFuture;
+use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
+
+use crate::protocol::EventType;
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
+
+/// Bytes of events that are read at a time.
+const BYTES: usize = 256 << 10;
+/// Pause between two looks: from the first to the second, doubling.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+
+/// A change of one key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct EtcdChange {
+    /// The revision that it made.
+    pub revision: i64,
+    /// The key.
+    pub key: Bytes,
+    /// Its new value; `None` if it was deleted.
+    pub value: Option<Bytes>,
+}
+
+/// Reason why changes cannot be followed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum KeyChangesError {
+    /// The keyspace could not be opened. Try again.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The keyspace could not be replayed. Nothing is missed by trying again.
+    #[error(transparent)]
+    Play(#[from] PlayError),
+    /// The keyspace was removed. The revisions of another one would begin again.
+    #[error(
+        "the keyspace was removed, and a new one would repeat its revisions; delete the topic and create it again"
+    )]
+    Removed,
+}
+
+/// Follows the changes of all keys with a prefix, in order.
+pub struct KeyChanges {
+    view: View<Keyspace>,
+    object: String,
+    prefix: Bytes,
+    next: i64,
+}
+
+impl KeyChanges {
+    /// Opens the keyspace `name` for the changes that go to `object`. They begin at revision
+    /// `from`. Of the revisions that are compacted, only the last put of each remaining key comes.
+    ///
+    /// # Errors
+    /// [`KeyChangesError`].
+    pub fn open<'a>(
+        objects: &'a Objects,
+        name: &'a str,
+        object: String,
+        prefix: Bytes,
+        from: i64,
+    ) -> BoxFuture<'a, Result<Self, KeyChangesError>> {
+        Box::pin(async move {
+            let view: View<Keyspace> = if from == 0 {
+                objects.open(name).await?
+            } else {
+                objects.find(name).await?.ok_or(KeyChangesError::Removed)?
+            };
+            if from == 0 {
+                // First, since loading the keys may take seconds.
+                let object = object.clone();
+                let retained = view.append(&KeyspaceUpdate::Retain { object, from }).await;
+                retained.map_err(|error| OpenError::Decide(error.into()))?;
+            }
+            view.sync().await?;
+            // The object has all changes below what is retained for it.
+            let retained = view.read_stale(|keyspace| keyspace.retained.get(&object).copied());
+            // Without an entry, `from` is a revision of an earlier keyspace.
+            let retained = retained.ok_or(KeyChangesError::Removed)?;
+            let opened = Self {
+                view,
+                object,
+                prefix,
+                next: retained.max(from),
+            };
+            opened.retain().await.map_err(OpenError::from)?;
+            Ok(opened)
+        })
+    }
+
+    /// Has the history kept from the next revision on.
+    async fn retain(&self) -> Result<(), DecideError> {
+        let retain = KeyspaceUpdate::Retain {
+            object: self.object.clone(),
+            from: self.next,
+        };
+        self.view.update(&retain).await.map(drop)
+    }
+
+    /// Waits for changes, once those returned before are in the object. Returns those of whole
+    /// revisions.
+    ///
+    /// # Errors
+    /// [`KeyChangesError`].
+    pub fn wait(&mut self) -> BoxFuture<'_, Result<Vec<EtcdChange>, KeyChangesError>> {
+        Box::pin(async move {
+            let mut pause = PAUSES.0;
+            loop {
+                self.view.sync().await?;
+                if self.view.is_removed() {
+                    return Err(KeyChangesError::Removed);
+                }
+                let is_compacted = self.view.read_stale(|keyspace| {
+                    let retained = keyspace.retained.get(&self.object);
+                    retained.is_some_and(|from| *from < self.next.min(keyspace.readable_from()))
+                });
+                if is_compacted && let Err(error) = self.retain().await {
+                    tracing::debug!(%error, "history is kept for longer");
+                }
+                let from = self.next;
+                let (events, revision) = self.view.read_stale(|keyspace| {
+                    let mut events = keyspace.puts_before_history(&self.prefix, from);
+                    events.extend(keyspace.events(from.max(keyspace.dropped), BYTES));
+                    (events, keyspace.revision())
+                });
+                let last = events.last().and_then(|event| event.kv.as_ref());
+                let last = last.map_or(revision, |kv| kv.mod_revision);
+                self.next = self.next.max(last + 1);
+                let wanted = events.into_iter().filter_map(|event| {
+                    let is_put = event.r#type() == EventType::Put;
+                    let kv = event.kv.filter(|kv| kv.key.starts_with(&self.prefix))?;
+                    Some(EtcdChange {
+                        revision: kv.mod_revision,
+                        key: kv.key,
+                        value: is_put.then_some(kv.value),
+                    })
+                });
+                let wanted: Vec<EtcdChange> = wanted.collect();
+                if !wanted.is_empty() {
+                    return Ok(wanted);
+                }
+                if last >= revision {
+                    self.view.log().host().clock.sleep(pause).await;
+                    pause = (pause * 2).min(PAUSES.1);
+                }
+            }
+        })
+    }
+}
+
+/// Releases the history that is kept for objects that exist no more.
+pub(super) async fn release_history(view: &View<Keyspace>) {
+    let retained = view.read_stale(|keyspace| keyspace.retained.clone());
+    for object in retained.into_keys() {
+        if let Ok(None) = view.objects().look_up(&object).await {
+            // The next compaction tries again.
+            let _ = view.update(&KeyspaceUpdate::Release { object }).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_objects::Map;
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::protocol::{CompactionRequest, PutRequest};
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+
+    /// ETCD-10.
+    #[tokio::test(start_paused = true)]
+    async fn changes_outlast_compactions_until_their_object_has_them() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        let objects = front.replica.view().objects();
+        Map::open(objects, "topic").await.unwrap();
+        let open = || KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), 0);
+        let write = async || {
+            let put = PutRequest {
+                key: "k".into(),
+                ..PutRequest::default()
+            };
+            let written = front.keys.clone().put(Full, put).await.unwrap();
+            let revision = written.header.unwrap().revision;
+            let compact = CompactionRequest {
+                revision,
+                ..CompactionRequest::default()
+            };
+            front
+                .compactor
+                .clone()
+                .compact(Full, compact)
+                .await
+                .unwrap();
+            front.replica.view().read_stale(|keyspace| keyspace.dropped)
+        };
+        // The program that passes them on stops at once.
+        open().await.unwrap();
+        for _ in 2..5 {
+            assert!(write().await < 2);
+        }
+        let mut changes = open().await.unwrap();
+        let found = changes.wait().await.unwrap().into_iter();
+        assert_eq!(found.map(|it| it.revision).collect::<Vec<_>>(), [2, 3, 4]);
+
+        let next = objects.log().host().clock.within(PAUSES.1, changes.wait());
+        assert!(next.await.is_err());
+        assert_eq!(write().await, 4);
+        assert_eq!(write().await, 5);
+        objects.remove("topic").await.unwrap();
+        write().await;
+        assert_eq!(write().await, 7);
+    }
+
+    /// Regression: keys that had not changed since the last compaction but one were missing.
+    #[tokio::test(start_paused = true)]
+    async fn changes_begin_with_the_keys_whose_history_is_compacted() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        for (revision, key) in (2..).zip(["b", "a", "c", "d"]) {
+            let put = PutRequest {
+                key: key.into(),
+                ..PutRequest::default()
+            };
+            front.keys.clone().put(Full, put).await.unwrap();
+            if revision >= 4 {
+                let compact = CompactionRequest {
+                    revision,
+                    ..CompactionRequest::default()
+                };
+                front
+                    .compactor
+                    .clone()
+                    .compact(Full, compact)
+                    .await
+                    .unwrap();
+            }
+        }
+        let keys_from = async |from| {
+            let objects = front.replica.view().objects();
+            let changes = KeyChanges::open(objects, "etcd", "topic".to_owned(), "".into(), from);
+            let found = changes.await.unwrap().wait().await.unwrap();
+            found.into_iter().map(|it| it.key).collect::<Vec<_>>()
+        };
+
+        assert_eq!(keys_from(0).await, ["b", "a", "c", "d"]);
+        assert_eq!(keys_from(3).await, ["a", "c", "d"], "after an interruption");
+    }
+
+    /// Regression: it waited at the old keyspace, and then skipped as many revisions of the new
+    /// one.
+    #[tokio::test(start_paused = true)]
+    async fn changes_of_a_removed_keyspace_do_not_go_on_in_the_next_one() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        let objects = front.replica.view().objects();
+        let open = |from| KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), from);
+        let mut changes = open(0).await.unwrap();
+
+        objects.remove("etcd").await.unwrap();
+
+        let waited = objects.log().host().clock.within(PAUSES.1, changes.wait());
+        assert!(matches!(waited.await, Ok(Err(KeyChangesError::Removed))));
+        assert!(matches!(open(5).await, Err(KeyChangesError::Removed)));
+        assert_eq!(objects.look_up("etcd").await.unwrap(), None);
+        frontend(&cluster).await;
+        assert!(matches!(open(5).await, Err(KeyChangesError::Removed)));
+        assert!(open(0).await.is_ok());
+    }
+}

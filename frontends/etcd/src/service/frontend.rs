@@ -1,0 +1,215 @@
+//! A front end: puts the services together, and lists the methods that they serve.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::Router;
+use milonga_client::Log;
+use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_host::{Host, Moment};
+use milonga_objects::retention::RetentionTask;
+use milonga_objects::{Objects, OpenError};
+use tokio_util::sync::CancellationToken;
+
+use super::compaction::Compactor;
+use super::config::FrontendInfo;
+use super::health::Health;
+use super::kv::Keys;
+use super::leases::Leases;
+use super::locks::Locks;
+use super::maintenance::Maintenance;
+use super::members::{MEMBER_TTL, Members};
+use super::quota::Quota;
+use super::replica::{PAUSE, Replica};
+use super::routes::{CallContext, EtcdRoutes, Methods};
+use super::snapshots::Snapshots;
+use super::watch::serve_watches;
+use crate::protocol::limits::DecodeLimits;
+use crate::state::keyspace::Keyspace;
+use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
+
+/// Pause between two renewals in the list of members.
+const JOIN_EVERY: Duration = Duration::from_secs(MEMBER_TTL as u64 / 3);
+
+/// Serves etcd's API. Clones share everything. Any number of front ends serve the same keys.
+#[derive(Clone)]
+pub struct Frontend {
+    pub(super) replica: Arc<Replica>,
+    pub(super) quota: Arc<Quota>,
+    pub(super) keys: Arc<Keys>,
+    pub(super) compactor: Arc<Compactor>,
+    pub(super) members: Arc<Members>,
+    pub(super) leases: Arc<Leases>,
+    pub(super) locks: Arc<Locks>,
+    pub(super) health: Arc<Health>,
+    pub(super) maintenance: Arc<Maintenance>,
+    pub(super) snapshots: Arc<Snapshots>,
+    request_memory: RequestMemory,
+    limits: DecodeLimits,
+    /// Cancelled by [`Frontend::end_waiting_calls`].
+    stopping: CancellationToken,
+}
+
+impl Frontend {
+    /// Opens the keyspace `name`, and creates it if there is none. Follows it in the background
+    /// until the last clone is dropped.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn open(log: &Log, name: &str, info: FrontendInfo) -> Result<Self, OpenError> {
+        let replica = Replica::open(log, name, &info).await?;
+        let quota = Quota::new(&replica, info.limits.quota_bytes);
+        let keys = Keys::new(&replica, &quota, info.limits.operations_max);
+        let members = Members::new(&replica, &info);
+        let leases = Leases::new(&replica, &quota, &members);
+        let health = Health::new(&replica, &quota);
+        let stopping = CancellationToken::new();
+        let front = Self {
+            compactor: Compactor::new(&replica),
+            locks: Locks::new(&replica, &keys, &leases, &stopping),
+            maintenance: Maintenance::new(&replica, &quota, &health),
+            snapshots: Snapshots::new(&replica),
+            request_memory: RequestMemory::new(&log.host().clock),
+            limits: DecodeLimits::new(info.limits.operations_max),
+            replica,
+            quota,
+            keys,
+            members,
+            leases,
+            health,
+            stopping,
+        };
+        log.host().tasks.spawn(run_periodic_checks(
+            log.host().clone(),
+            Arc::downgrade(&front.leases),
+            Arc::downgrade(&front.quota),
+        ));
+        if let Some(age) = info.history_max {
+            front.compactor.compact_at_age(age);
+        }
+        Ok(front)
+    }
+
+    /// All methods that this front end offers, for HTTP/1.1 and HTTP/2. A listener that knows a
+    /// client's certificate adds it to each request as an `Arc<Caller>`; without it, a client may
+    /// do what the front end may.
+    ///
+    /// `others` are served beside them, to the same clients.
+    pub fn routes(&self, others: Router) -> EtcdRoutes {
+        let mut methods = Methods::new(CallContext {
+            replica: Arc::clone(&self.replica),
+            memory: self.request_memory.clone(),
+            limits: self.limits,
+            stopping: self.stopping.clone(),
+        });
+        self.add_methods(&mut methods);
+        methods.into_routes(others.merge(self.health.routes()))
+    }
+
+    /// One line for each method: its name in gRPC, its paths for JSON, its service and its handler.
+    #[rustfmt::skip]
+    fn add_methods(&self, add: &mut Methods) {
+        add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range);
+        add.unary("etcdserverpb.KV/Put", &["kv/put"], &self.keys, Keys::put);
+        add.unary("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], &self.keys, Keys::delete_range);
+        add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn);
+        add.unary("etcdserverpb.KV/Compact", &["kv/compaction"], &self.compactor, Compactor::compact);
+        add.streaming("etcdserverpb.Watch/Watch", &["watch"], &self.replica, serve_watches);
+        add.unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], &self.leases, Leases::grant_lease);
+        add.unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], &self.leases, Leases::revoke_lease);
+        add.streaming("etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], &self.leases, Leases::keep_leases);
+        add.unary("etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"], &self.leases, Leases::show_lease);
+        add.unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], &self.leases, Leases::list_leases);
+        add.unary("etcdserverpb.Cluster/MemberList", &["cluster/member/list"], &self.members, Members::list_members);
+        add.unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], &self.maintenance, Maintenance::status);
+        add.unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], &self.maintenance, Maintenance::alarms);
+        add.unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hash", "maintenance/hashkv"], &self.maintenance, Maintenance::checksum);
+        add.unary("etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], &self.maintenance, Maintenance::do_nothing);
+        add.streaming("etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"], &self.snapshots, Snapshots::snapshot);
+        add.unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], &self.maintenance, Maintenance::do_nothing);
+        add.unary("etcdserverpb.Auth/UserList", &["auth/user/list"], &self.maintenance, Maintenance::do_nothing);
+        add.unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], &self.maintenance, Maintenance::do_nothing);
+        add.unary("grpc.health.v1.Health/Check", &[], &self.health, Health::check_health);
+        add.unary("v3lockpb.Lock/Lock", &["lock/lock"], &self.locks, Locks::lock);
+        add.unary("v3lockpb.Lock/Unlock", &["lock/unlock"], &self.locks, Locks::unlock);
+        add.unary("v3electionpb.Election/Campaign", &["election/campaign"], &self.locks, Locks::campaign);
+        add.unary("v3electionpb.Election/Proclaim", &["election/proclaim"], &self.locks, Locks::proclaim);
+        add.unary("v3electionpb.Election/Leader", &["election/leader"], &self.locks, Locks::leader);
+        add.unary("v3electionpb.Election/Resign", &["election/resign"], &self.locks, Locks::resign);
+        add.streaming("v3electionpb.Election/Observe", &["election/observe"], &self.locks, Locks::observe);
+    }
+
+    /// The memory for its requests, which other routes on its listener should share.
+    pub fn request_memory(&self) -> &RequestMemory {
+        &self.request_memory
+    }
+
+    /// The background work that writes snapshots of the keyspace `name`, so that the log can be
+    /// trimmed and the next front end starts soon. It has its own copy of the keys, and is busy for
+    /// seconds if they are many: run it on another thread, with a client of its own.
+    pub fn retention(log: &Log, name: &str) -> RetentionTask {
+        let task = RetentionTask::new(&Objects::new(log)).named(name);
+        // With a limit, one large snapshot would be the last, and block all trims.
+        task.only::<Keyspace>().memory(u64::MAX)
+    }
+
+    /// Makes the type of keyspaces known to `objects`, for snapshots without a front end.
+    pub fn register(objects: &Objects) {
+        objects.register::<Keyspace>();
+    }
+
+    /// Waits until the keyspace is removed, or lost by a forced trim. Front ends that start later
+    /// serve another one, so this one must stop.
+    pub async fn removed(&self) {
+        self.replica.view().removed().await;
+    }
+
+    /// Ends gRPC streams and waits for locks with `UNAVAILABLE`, also later ones, so that their
+    /// clients go to another front end. Call it before a graceful shutdown: etcd's client for Go
+    /// gives up a watch whose connection is closed after a `GOAWAY`.
+    pub fn end_waiting_calls(&self) {
+        self.stopping.cancel();
+    }
+
+    /// True if this front end has not followed the log for five seconds, like a member of etcd
+    /// without a leader, or if its cluster has handed over.
+    pub fn is_cut_off(&self) -> bool {
+        self.replica.is_cut_off()
+    }
+
+    /// Fills the keyspace with a snapshot of etcd: keys with their history, revisions and leases.
+    /// It must be new. Until this ends, clients get an error.
+    ///
+    /// # Errors
+    /// [`ImportError::Refused`]. Import again: that starts over.
+    pub async fn import(&self, snapshot: EtcdSnapshot) -> Result<ImportedKeys, ImportError> {
+        self.snapshots.import(snapshot).await
+    }
+
+    /// Raises the revision to `revision`, and compacts all below it. For a log that has lost its
+    /// last records, as after a restore: clients that know their revisions then read all keys
+    /// again. Returns false, and writes nothing, if that revision has been reached.
+    ///
+    /// # Errors
+    /// The reason why the log could not be read or written. Call it again.
+    pub async fn raise_revision(&self, revision: i64) -> Result<bool, String> {
+        self.compactor
+            .raise_revision(revision)
+            .await
+            .map_err(|error| error.to_string())
+    }
+}
+
+/// Renews the membership, reports the quota and ends leases, until the services are dropped.
+async fn run_periodic_checks(host: Host, leases: Weak<Leases>, quota: Weak<Quota>) {
+    let mut joined: Option<Moment> = None;
+    while let Some((leases, quota)) = leases.upgrade().zip(quota.upgrade()) {
+        if joined.is_none_or(|at| host.clock.now().since(at) >= JOIN_EVERY) {
+            joined = leases.renew_membership().await.then(|| host.clock.now());
+        }
+        quota.report_usage().await;
+        leases.expire_leases().await;
+        drop((leases, quota));
+        host.clock.sleep(host.random.jittered(PAUSE)).await;
+    }
+}

@@ -1,0 +1,174 @@
+//! Health checks, over gRPC and HTTP.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, options};
+use milonga_client::control::{AppendObstacle, check_appendable};
+use serde_json::json;
+
+use super::quota::Quota;
+use super::replica::{Access, Answer, LOST_AFTER, Replica};
+use super::routes::not_offered;
+use crate::protocol::error::EtcdError;
+use crate::protocol::{EmptyRequest, HealthCheckResponse, ServingStatus};
+
+/// The requests that must work for a health check to pass.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum HealthScope {
+    /// Reads of this front end's copy, which need no log.
+    SerializableReads,
+    LinearizableReads,
+    /// Writes too, unless only space is missing.
+    WritesGivenSpace,
+    /// Writes too, but for the quota: clients must get through to delete and compact.
+    Writes,
+    /// Puts too, which the quota may refuse.
+    Puts,
+}
+
+/// Serves health checks.
+pub(super) struct Health {
+    replica: Arc<Replica>,
+    quota: Arc<Quota>,
+}
+
+impl Health {
+    pub(super) fn new(replica: &Arc<Replica>, quota: &Arc<Quota>) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            quota: Arc::clone(quota),
+        })
+    }
+
+    /// The paths of the checks over HTTP.
+    pub(super) fn routes(self: &Arc<Self>) -> Router {
+        let this = self.clone();
+        let health = |uri: Uri| async move { this.health(uri.query().unwrap_or_default()).await };
+        let check = |scope| {
+            let this = self.clone();
+            move || this.health_of(scope)
+        };
+        // HAProxy checks with `OPTIONS`, by default for `/`.
+        let by_proxy = options(check(HealthScope::Writes));
+        Router::new()
+            .route("/", by_proxy.clone().fallback(not_offered))
+            .route("/health", by_proxy.clone().get(health))
+            .route("/readyz", by_proxy.get(check(HealthScope::Writes)))
+            .route(
+                "/readyz/linearizable_read",
+                get(check(HealthScope::LinearizableReads)),
+            )
+            .route(
+                "/readyz/serializable_read",
+                get(check(HealthScope::SerializableReads)),
+            )
+            .route("/livez", get(|| async { "ok\n" }))
+            .route("/livez/serializable_read", get(|| async { "ok\n" }))
+    }
+
+    /// The health check of gRPC, whatever service it names.
+    pub(super) async fn check_health(
+        self: Arc<Self>,
+        _: Access,
+        _: EmptyRequest,
+    ) -> Answer<HealthCheckResponse> {
+        self.check_scope(HealthScope::Writes).await?;
+        Ok(HealthCheckResponse {
+            status: ServingStatus::Serving.into(),
+        })
+    }
+
+    /// Answers `/health`, with the parameters that etcd knows.
+    pub(super) async fn health(self: Arc<Self>, query: &str) -> Response {
+        let has = |parameter| query.split('&').any(|it| it == parameter);
+        let scope = if has("serializable=true") {
+            HealthScope::SerializableReads
+        } else if has("exclude=NOSPACE") {
+            HealthScope::WritesGivenSpace
+        } else {
+            HealthScope::Puts
+        };
+        self.health_of(scope).await
+    }
+
+    async fn health_of(self: Arc<Self>, scope: HealthScope) -> Response {
+        let Err(error) = self.check_scope(scope).await else {
+            return axum::Json(json!({"health": "true", "reason": ""})).into_response();
+        };
+        let answer = json!({"health": "false", "reason": error.to_string()});
+        (StatusCode::SERVICE_UNAVAILABLE, axum::Json(answer)).into_response()
+    }
+
+    async fn check_scope(&self, scope: HealthScope) -> Answer<()> {
+        let view = self.replica.view();
+        if scope == HealthScope::SerializableReads {
+            view.log().check_current().map_err(unhealthy)?;
+            return view.read_local(|_| ()).map_err(unhealthy);
+        }
+        let read = self.replica.read(|keyspace| keyspace.check_revision(0));
+        let read = self.replica.host().clock.within(LOST_AFTER, read).await;
+        read.map_err(|_| EtcdError::LogLost)???;
+        if scope == HealthScope::LinearizableReads {
+            return Ok(());
+        }
+        match check_appendable(view.log()).await {
+            Err(AppendObstacle::DiskFull(_)) if scope == HealthScope::WritesGivenSpace => Ok(()),
+            Err(obstacle) => Err(unhealthy(obstacle)),
+            Ok(()) if scope == HealthScope::Puts && self.quota.has_alarm() => {
+                Err(unhealthy("ALARM NOSPACE"))
+            }
+            Ok(()) => Ok(()),
+        }
+    }
+
+    /// True if the quota is exceeded or a disk is full: etcd's alarm `NOSPACE`. Fails if writes
+    /// fail for another reason, which is how `etcdctl endpoint health` learns of that.
+    pub(super) async fn lacks_space(&self) -> Answer<bool> {
+        match check_appendable(self.replica.view().log()).await {
+            Ok(()) => Ok(self.quota.has_alarm()),
+            Err(AppendObstacle::DiskFull(_)) => Ok(true),
+            Err(obstacle) => Err(unhealthy(obstacle)),
+        }
+    }
+}
+
+fn unhealthy(why: impl ToString) -> EtcdError {
+    EtcdError::Unavailable(why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use miniature::{Cluster, Fault};
+
+    use super::*;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+
+    /// A read takes up to two deadlines to fail.
+    #[tokio::test(start_paused = true)]
+    async fn a_health_check_fails_soon_without_the_log() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        assert!(
+            front
+                .health
+                .clone()
+                .check_health(Full, EmptyRequest {})
+                .await
+                .is_ok()
+        );
+        cluster.rule(|_, _| Some(Fault::LoseRequest));
+
+        assert_eq!(
+            front
+                .health
+                .clone()
+                .check_health(Full, EmptyRequest {})
+                .await,
+            Err(EtcdError::LogLost)
+        );
+    }
+}

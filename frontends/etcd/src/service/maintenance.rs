@@ -1,0 +1,155 @@
+//! Status, alarms and checksums, as tools request them.
+
+use std::sync::Arc;
+
+use super::health::Health;
+use super::quota::Quota;
+use super::replica::{Access, Answer, Replica};
+use crate::API_VERSION;
+use crate::protocol::error::EtcdError;
+use crate::protocol::{
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, EmptyRequest, HashKvRequest,
+    HashKvResponse, HeaderResponse, StatusResponse,
+};
+use crate::state::keyspace::Keyspace;
+
+/// Serves etcd's `Maintenance`, except snapshots.
+pub(super) struct Maintenance {
+    replica: Arc<Replica>,
+    quota: Arc<Quota>,
+    health: Arc<Health>,
+}
+
+impl Maintenance {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        quota: &Arc<Quota>,
+        health: &Arc<Health>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            quota: Arc::clone(quota),
+            health: Arc::clone(health),
+        })
+    }
+
+    /// There is no leader among front ends; each does all that etcd's leader does, unless it is cut
+    /// off.
+    pub(super) async fn status(
+        self: Arc<Self>,
+        _: Access,
+        _: EmptyRequest,
+    ) -> Answer<StatusResponse> {
+        let read = |keys: &Keyspace| {
+            (
+                keys.revision(),
+                keys.bytes as u64,
+                self.quota.bytes_in_use(keys),
+            )
+        };
+        let lost = self
+            .replica
+            .is_cut_off()
+            .then(|| EtcdError::LogLost.to_string());
+        let (revision, bytes, in_use) = match lost {
+            Some(_) => self.replica.view().read_stale(read),
+            None => self.replica.read(read).await?,
+        };
+        let (header, member) = (self.replica.header(revision), self.replica.member_id());
+        let lacks_space = match lost {
+            Some(_) => Ok(self.quota.has_alarm()),
+            None => self.health.lacks_space().await,
+        };
+        let alarm = match lacks_space {
+            Ok(lacks) => lacks.then(|| format!("memberID:{member} alarm:NOSPACE ")),
+            Err(error) => Some(error.to_string()),
+        };
+        let applied = self.replica.view().played().0;
+        // etcdctl 3.6 divides by it.
+        let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
+        Ok(StatusResponse {
+            version: API_VERSION.to_owned(),
+            db_size: size(bytes),
+            db_size_in_use: size(in_use),
+            leader: if lost.is_some() { 0 } else { member },
+            errors: lost.into_iter().chain(alarm).collect(),
+            raft_index: applied,
+            raft_applied_index: applied,
+            raft_term: header.raft_term,
+            header: Some(header),
+        })
+    }
+
+    /// Lists `NOSPACE` while space is lacking. No request raises or ends an alarm.
+    pub(super) async fn alarms(
+        self: Arc<Self>,
+        _: Access,
+        request: AlarmRequest,
+    ) -> Answer<AlarmResponse> {
+        let revision = self.replica.read(Keyspace::revision).await?;
+        let is_asked = AlarmAction::try_from(request.action) == Ok(AlarmAction::Get)
+            && request.alarm() != AlarmType::Corrupt;
+        let alarm = (is_asked && self.health.lacks_space().await?).then_some(AlarmMember {
+            member_id: self.replica.member_id(),
+            alarm: AlarmType::Nospace as i32,
+        });
+        Ok(AlarmResponse {
+            header: Some(self.replica.header(revision)),
+            alarms: alarm.into_iter().collect(),
+        })
+    }
+
+    pub(super) async fn checksum(
+        self: Arc<Self>,
+        _: Access,
+        request: HashKvRequest,
+    ) -> Answer<HashKvResponse> {
+        let read = |keyspace: &Keyspace| {
+            let sum = keyspace.checksum(request.revision)?;
+            Ok((keyspace.revision(), keyspace.compacted, sum))
+        };
+        let (revision, compacted, hash) = self.replica.read(read).await??;
+        Ok(HashKvResponse {
+            header: Some(self.replica.header(revision)),
+            hash,
+            // etcd's number for none.
+            compact_revision: compacted.unwrap_or(-1),
+        })
+    }
+
+    /// Answers with a header alone: there is nothing to defragment, and there are no users to
+    /// authenticate.
+    pub(super) async fn do_nothing(
+        self: Arc<Self>,
+        _: Access,
+        _: EmptyRequest,
+    ) -> Answer<HeaderResponse> {
+        Ok(self
+            .replica
+            .done(self.replica.read(Keyspace::revision).await?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_empty_keyspace_has_a_size() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        assert!(
+            front
+                .maintenance
+                .clone()
+                .status(Full, EmptyRequest::default())
+                .await
+                .unwrap()
+                .db_size
+                > 0
+        );
+    }
+}

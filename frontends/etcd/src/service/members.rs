@@ -1,0 +1,123 @@
+//! The list of members: the front ends of a keyspace, each for as long as it renews a lease.
+
+use std::sync::Arc;
+
+use super::config::FrontendInfo;
+use super::replica::{Access, Answer, Replica};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{Member, MemberListRequest, MemberListResponse};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
+
+/// Seconds after which a front end that has died is no longer in the list of members.
+pub(super) const MEMBER_TTL: i64 = 30;
+
+/// Serves `MemberList`, and enters this front end there.
+pub(super) struct Members {
+    replica: Arc<Replica>,
+    own: MemberInfo,
+}
+
+impl Members {
+    pub(super) fn new(replica: &Arc<Replica>, info: &FrontendInfo) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            own: MemberInfo {
+                id: replica.member_id(),
+                cluster_id: replica.cluster_id(),
+                name: info.name.clone(),
+                client_urls: info.client_urls.clone(),
+            },
+        })
+    }
+
+    /// Renews this front end's place in the list. Returns false if that could not be written.
+    pub(super) async fn join(&self) -> bool {
+        let update = KeyspaceUpdate::Join {
+            lease: self.own.id.cast_signed(),
+            ttl: MEMBER_TTL,
+            member: self.own.clone(),
+        };
+        let joined = self.replica.update(Access::Full, &update).await;
+        // A client may have chosen the same number for a lease.
+        matches!(joined, Ok(_) | Err(EtcdError::LeaseExists))
+    }
+
+    pub(super) async fn list_members(
+        self: Arc<Self>,
+        _: Access,
+        _: MemberListRequest,
+    ) -> Answer<MemberListResponse> {
+        let read = |keyspace: &Keyspace| {
+            let members: Vec<MemberInfo> = keyspace.members().cloned().collect();
+            (keyspace.revision(), members)
+        };
+        let (revision, mut members) = self.replica.read(read).await?;
+        let this = self.own.clone();
+        // Clients that follow the list would go on to write at the source of a copied log.
+        members.retain(|it| it.client_urls != this.client_urls && it.cluster_id == this.cluster_id);
+        // Some clients take the first one.
+        members.insert(0, this);
+        Ok(MemberListResponse {
+            header: Some(self.replica.header(revision)),
+            members: members.into_iter().map(to_message).collect(),
+        })
+    }
+}
+
+fn to_message(member: MemberInfo) -> Member {
+    Member {
+        id: member.id,
+        name: member.name,
+        peer_urls: member.client_urls.clone(),
+        client_urls: member.client_urls,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_client::control::{MirrorCopier, promote};
+    use milonga_client::{Log, Options};
+    use milonga_wire::Role;
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::Frontend;
+    use crate::FrontendLimits;
+    use crate::service::replica::Access::Full;
+
+    /// Regression: clients that follow the list left a promoted mirror for its source.
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_of_the_log_lists_no_members_of_the_original() {
+        let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+        let connect = |cluster: &Cluster| {
+            let (host, caller) = cluster.connect(Role::Control);
+            Log::new(host, caller, vec![cluster.address()], Options::default())
+        };
+        let join = async |log: &Log, name: &str| {
+            let info = FrontendInfo {
+                name: name.to_owned(),
+                client_urls: vec![name.to_owned()],
+                stale_max: None,
+                history_max: None,
+                limits: FrontendLimits::default(),
+            };
+            let front = Frontend::open(log, "etcd", info).await.unwrap();
+            assert!(front.leases.renew_membership().await);
+            front
+        };
+        let (source, mirror) = (connect(&original), connect(&copy));
+        join(&source, "theirs").await;
+        MirrorCopier::begin(&source, &mirror, false).await.unwrap();
+        promote(&mirror, Some(&source)).await.unwrap();
+        let (_other, own) = (join(&mirror, "other").await, join(&mirror, "own").await);
+
+        let listed = own
+            .members
+            .clone()
+            .list_members(Full, MemberListRequest::default())
+            .await;
+
+        let names = listed.unwrap().members.into_iter().map(|it| it.name);
+        assert_eq!(names.collect::<Vec<_>>(), ["own", "other"]);
+    }
+}

@@ -1,0 +1,289 @@
+//! The quota: a front end refuses puts and new leases while the keys and their history are too
+//! large.
+//!
+//! It decides before it appends, so front ends with different quotas still have the same keys.
+//! Requests in flight may exceed it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use milonga_host::sync::Mutex;
+
+use super::change_feed::release_history;
+use super::replica::Replica;
+use crate::protocol::error::EtcdError;
+use crate::state::keyspace::{CompactedBytes, Keyspace};
+
+/// The size of the keyspace, and its limit.
+pub(super) struct Quota {
+    replica: Arc<Replica>,
+    bytes_max: u64,
+    compacted_bytes: Mutex<CompactedBytes>,
+    is_nearly_full: AtomicBool,
+}
+
+impl Quota {
+    pub(super) fn new(replica: &Arc<Replica>, bytes_max: u64) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            bytes_max,
+            compacted_bytes: Mutex::default(),
+            is_nearly_full: AtomicBool::new(false),
+        })
+    }
+
+    /// Bytes that count for the quota.
+    pub(super) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
+        self.compacted_bytes.lock().bytes_in_use(keyspace)
+    }
+
+    /// True while this front end's copy exceeds the quota: etcd's alarm `NOSPACE`.
+    pub(super) fn has_alarm(&self) -> bool {
+        self.replica
+            .view()
+            .read_stale(|keyspace| self.is_over_quota(keyspace))
+    }
+
+    fn is_over_quota(&self, keyspace: &Keyspace) -> bool {
+        let quota = self.bytes_max;
+        keyspace.bytes as u64 > quota && self.bytes_in_use(keyspace) > quota
+    }
+
+    /// Checks that the keyspace may grow.
+    pub(super) async fn check(&self) -> Result<(), EtcdError> {
+        let is_over = |keyspace: &Keyspace| self.is_over_quota(keyspace);
+        // Another front end may just have compacted.
+        if self.has_alarm() && Box::pin(self.replica.read(is_over)).await? {
+            return Err(EtcdError::NoSpace);
+        }
+        Ok(())
+    }
+
+    /// Updates the gauge, and warns when the keyspace passes four fifths of the quota.
+    pub(super) async fn report_usage(&self) {
+        let view = self.replica.view();
+        let quota_bytes = self.bytes_max;
+        let bytes = view.read_stale(|keyspace| self.bytes_in_use(keyspace));
+        #[allow(clippy::cast_precision_loss, reason = "a ratio")]
+        let used = bytes as f64 / quota_bytes as f64;
+        metrics::gauge!("milonga_etcd_quota_used_ratio").set(used);
+        let is_nearly_full = used > 0.8;
+        if !self.is_nearly_full.swap(is_nearly_full, Ordering::Relaxed) && is_nearly_full {
+            let feeds = view.read_stale(|keyspace| keyspace.retained.clone());
+            tracing::warn!(
+                bytes,
+                quota_bytes,
+                feeds = (!feeds.is_empty()).then(|| tracing::field::debug(feeds)),
+                "puts are refused above the quota; compact (`etcdctl compact`, or --keep-history), or raise --quota"
+            );
+        }
+        // A compaction would do that, but a full keyspace gets no new revision to compact to.
+        if is_nearly_full {
+            release_history(view).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use milonga_objects::Map;
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::Frontend;
+    use crate::FrontendLimits;
+    use crate::protocol::{
+        AlarmRequest, CompactionRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest,
+        LeaseRequest, Operation, PutRequest, RequestOp, TxnRequest,
+    };
+    use crate::service::kv::revision_of;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+    use crate::state::keyspace::KeyspaceUpdate;
+
+    async fn limited(cluster: &Cluster, limits: FrontendLimits) -> Frontend {
+        let plain = frontend(cluster).await;
+        let mut info = crate::service::testing::info();
+        info.limits = limits;
+        let opened = Frontend::open(plain.replica.view().log(), "etcd", info).await;
+        opened.unwrap()
+    }
+
+    fn put(key: u16) -> PutRequest {
+        PutRequest {
+            key: key.to_be_bytes().to_vec().into(),
+            value: vec![0; 1_000].into(),
+            ..PutRequest::default()
+        }
+    }
+
+    fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
+        let operations = operations.into_iter().map(Some);
+        TxnRequest {
+            failure: operations.map(|request| RequestOp { request }).collect(),
+            ..TxnRequest::default()
+        }
+    }
+
+    /// etcd's recipe: delete, and compact to the present revision.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_keyspace_refuses_growth_until_it_is_compacted() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let limits = FrontendLimits {
+            quota_bytes: 10_000,
+            ..FrontendLimits::default()
+        };
+        let front = limited(&cluster, limits).await;
+        let other = frontend(&cluster).await;
+        let grant = |id| {
+            front
+                .leases
+                .clone()
+                .grant_lease(Full, LeaseGrantRequest { ttl: 60, id })
+        };
+        let alarms = async || {
+            let listed = front
+                .maintenance
+                .clone()
+                .alarms(Full, AlarmRequest::default())
+                .await;
+            let (listed, status) = (
+                listed.unwrap().alarms.len(),
+                front.maintenance.clone().status(Full, EmptyRequest {}),
+            );
+            assert_eq!(status.await.unwrap().errors.len(), listed);
+            assert_eq!(
+                front.health.clone().health("").await.status().is_success(),
+                listed == 0
+            );
+            assert!(
+                front
+                    .health
+                    .clone()
+                    .health("exclude=NOSPACE")
+                    .await
+                    .status()
+                    .is_success()
+            );
+            listed
+        };
+        for _ in 0..3 {
+            grant(7).await.unwrap();
+            for key in 0..10 {
+                assert_eq!(alarms().await, 0);
+                front.keys.clone().put(Full, put(key)).await.unwrap();
+            }
+
+            let nested = Operation::Txn(txn([Operation::Put(put(0))]));
+            let full = Some(EtcdError::NoSpace);
+            assert_eq!(front.keys.clone().put(Full, put(0)).await.err(), full);
+            assert_eq!(
+                front.keys.clone().txn(Full, txn([nested])).await.err(),
+                full
+            );
+            assert_eq!(grant(8).await.err(), full);
+            front
+                .leases
+                .clone()
+                .revoke_lease(Full, LeaseRequest { id: 7 })
+                .await
+                .unwrap();
+            let all = DeleteRangeRequest {
+                key: vec![0].into(),
+                range_end: vec![0].into(),
+                ..DeleteRangeRequest::default()
+            };
+            let revision = revision_of(
+                front
+                    .keys
+                    .clone()
+                    .delete_range(Full, all)
+                    .await
+                    .unwrap()
+                    .header,
+            );
+            assert_eq!(alarms().await, 1);
+
+            let physical = false;
+            let compacted = other
+                .compactor
+                .clone()
+                .compact(Full, CompactionRequest { revision, physical });
+            compacted.await.unwrap();
+            front.quota.check().await.unwrap();
+            let status = front
+                .maintenance
+                .clone()
+                .status(Full, EmptyRequest {})
+                .await
+                .unwrap();
+            assert!(status.db_size_in_use < 10 && status.db_size > 10_000);
+        }
+    }
+
+    /// ETCD-10.
+    #[tokio::test(start_paused = true)]
+    async fn history_counts_until_its_change_feed_has_it_or_is_deleted() {
+        let limits = FrontendLimits {
+            quota_bytes: 10_000,
+            ..FrontendLimits::default()
+        };
+        let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
+        let objects = front.replica.view().objects();
+        Map::open(objects, "topic").await.unwrap();
+        let in_use_from = async |from| {
+            let object = "topic".to_owned();
+            let retain = KeyspaceUpdate::Retain { object, from };
+            front.replica.update(Full, &retain).await.unwrap();
+            front
+                .replica
+                .read(|keys| front.quota.bytes_in_use(keys))
+                .await
+                .unwrap()
+        };
+        in_use_from(1).await;
+        while front.keys.clone().put(Full, put(0)).await.is_ok() {}
+        let (revision, physical) = (11, false);
+        let compacted = front
+            .compactor
+            .clone()
+            .compact(Full, CompactionRequest { revision, physical });
+        compacted.await.unwrap();
+
+        let version_bytes = in_use_from(1).await / 10;
+        for (from, versions) in [(3, 9), (7, 5), (2, 10)] {
+            assert_eq!(in_use_from(from).await, versions * version_bytes);
+        }
+        assert_eq!(front.quota.check().await, Err(EtcdError::NoSpace));
+        objects.remove("topic").await.unwrap();
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(2))
+            .await;
+        front.quota.check().await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transactions_may_have_as_many_operations_as_configured() {
+        let limits = FrontendLimits {
+            operations_max: 2_000,
+            ..FrontendLimits::default()
+        };
+        let front = limited(&Cluster::new(1, 1, 8, 1), limits).await;
+        let short = |key| PutRequest {
+            value: "".into(),
+            ..put(key)
+        };
+        let send = |count| {
+            let puts = (0..count).map(short).map(Operation::Put);
+            front.keys.clone().txn(Full, txn(puts))
+        };
+
+        assert!(send(2_000).await.is_ok());
+        assert_eq!(send(2_001).await, Err(EtcdError::TooManyOperations));
+    }
+}

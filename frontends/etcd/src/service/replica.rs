@@ -1,0 +1,348 @@
+//! A front end's copy of the keyspace: it follows the log, serves reads and appends updates.
+//!
+//! All services stand on it, and it knows none of them.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use milonga_client::{Log, Unavailable};
+use milonga_host::Host;
+use milonga_host::sync::Mutex;
+use milonga_objects::{DecideError, Objects, OpenError, PlayError, UpdateError, View};
+use milonga_wire::{Caller, Position, Refusal, Role};
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::config::FrontendInfo;
+use super::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{HeaderResponse, ResponseHeader};
+use crate::state::keyspace::{Keyspace, KeyspaceOutcome, KeyspaceUpdate, SortedKeys, UpdateEffect};
+
+/// Shortest and longest pause between two syncs with the log while there are watchers.
+const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+/// Pause between two syncs without watchers, and between two checks of the leases.
+pub(super) const PAUSE: Duration = Duration::from_millis(500);
+/// Age of its copy above which a serializable read syncs first, if the log is near: about the lag
+/// of a follower in etcd.
+const FOLLOWER_LAG: Duration = Duration::from_millis(2);
+/// Longest sync with a log that counts as near, and the timeout of such a read's sync.
+const NEAR_SYNC: Duration = Duration::from_millis(20);
+const NEAR_SYNC_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Time without the log after which health checks fail, and streams end for clients that require a
+/// leader.
+pub(super) const LOST_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) type Answer<M> = Result<M, EtcdError>;
+
+/// The rights of the client for which a request is served. Every handler gets them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Access {
+    ReadOnly,
+    /// Also for the front end's own work.
+    Full,
+}
+
+/// The local copy of the keyspace, and the identity under which it answers.
+pub(super) struct Replica {
+    view: View<Keyspace>,
+    cluster_id: u64,
+    member_id: u64,
+    term: AtomicU64,
+    /// See [`FrontendInfo::stale_max`].
+    stale_max: Option<Duration>,
+    /// The last sync was fast.
+    is_near: AtomicBool,
+    sync_time: Mutex<Duration>,
+    /// Has a token for each [`KeySubscription`].
+    subscriptions: TaskTracker,
+    watched: Notify,
+    pub(super) waiters: Arc<Mutex<KeyWaiters>>,
+    /// Ends the task that wakes the waiters.
+    _until_dropped: DropGuard,
+}
+
+impl Replica {
+    /// Opens or creates the keyspace `name`, and follows it until the result is dropped.
+    pub(super) async fn open(
+        log: &Log,
+        name: &str,
+        info: &FrontendInfo,
+    ) -> Result<Arc<Self>, OpenError> {
+        let view = Objects::new(log).open::<Keyspace>(name).await?;
+        view.sync().await?;
+        let caller = log.caller();
+        if !caller.may_write_to(view.stream()) {
+            tracing::warn!("writes will fail: the certificate is limited to other streams");
+        }
+        let cluster_id = hash(caller.cluster.to_string().as_bytes());
+        let dropped = CancellationToken::new();
+        let replica = Arc::new(Self {
+            view,
+            cluster_id,
+            member_id: member_id(cluster_id, &info.client_urls),
+            term: AtomicU64::new(log.layout().await.map_or(0, |known| known.layout.term.0)),
+            stale_max: info.stale_max,
+            is_near: AtomicBool::new(false),
+            sync_time: Mutex::default(),
+            subscriptions: TaskTracker::new(),
+            watched: Notify::new(),
+            waiters: Arc::default(),
+            _until_dropped: dropped.clone().drop_guard(),
+        });
+        let tasks = &log.host().tasks;
+        tasks.spawn(follow_log(Arc::downgrade(&replica)));
+        let waking = wake_waiters(replica.view.clone(), Arc::clone(&replica.waiters));
+        tasks.spawn(async move {
+            dropped.run_until_cancelled(waking).await;
+        });
+        Ok(replica)
+    }
+
+    pub(super) fn view(&self) -> &View<Keyspace> {
+        &self.view
+    }
+
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.cluster_id
+    }
+
+    pub(super) fn member_id(&self) -> u64 {
+        self.member_id
+    }
+
+    /// Duration of the last successful sync in the background.
+    pub(super) fn sync_time(&self) -> Duration {
+        *self.sync_time.lock()
+    }
+
+    /// The rights of a client with this certificate. Without one, it has those of the front end.
+    pub(super) fn access_of(&self, caller: Option<&Arc<Caller>>) -> Access {
+        if caller.is_none_or(|it| it.may(Role::Writer) && it.may_write_to(self.view.stream())) {
+            Access::Full
+        } else {
+            Access::ReadOnly
+        }
+    }
+
+    pub(super) fn host(&self) -> &Host {
+        self.view.log().host()
+    }
+
+    /// Replays what others appended. Returns the next pause.
+    async fn follow(&self, pause: Duration) -> Duration {
+        let log = self.view.log();
+        if let Ok(decided) = log.layout().await {
+            self.term.store(decided.layout.term.0, Ordering::Relaxed);
+        }
+        let before = self.view.read_stale(Keyspace::revision);
+        let synced = self.view.sync().await;
+        let took = self.view.objects().age().unwrap_or_default();
+        let is_near = synced.is_ok() && took <= NEAR_SYNC;
+        self.is_near.store(is_near, Ordering::Relaxed);
+        if let Err(error) = synced {
+            tracing::debug!(%error, "the keyspace cannot be followed");
+            return PAUSE;
+        }
+        *self.sync_time.lock() = took;
+        if self.subscriptions.is_empty() {
+            // Reads of a copy with a longest age need not wait for a newer one: the next sync takes
+            // as long as this one.
+            let due = |age: Duration| (age / 2).saturating_sub(took).max(WATCHED_PAUSES.0);
+            PAUSE.min(self.stale_max.map_or(PAUSE, due))
+        } else if self.view.read_stale(Keyspace::revision) > before {
+            WATCHED_PAUSES.0
+        } else {
+            (pause * 2).clamp(WATCHED_PAUSES.0, WATCHED_PAUSES.1)
+        }
+    }
+
+    /// True if this front end has not followed the log for five seconds, like a member of etcd
+    /// without a leader, or if its cluster has handed over.
+    pub(super) fn is_cut_off(&self) -> bool {
+        let view = &self.view;
+        let age = view.objects().age();
+        age.is_none_or(|age| age >= LOST_AFTER)
+            || view.read_local(|_| ()).is_err()
+            || view.log().check_current().is_err()
+    }
+
+    /// Waits until the cluster has handed over to its mirror, and returns the error for clients.
+    pub(super) async fn handed_over(&self) -> EtcdError {
+        unavailable(&self.view.log().handed_over().await.into())
+    }
+
+    pub(super) fn subscribe(self: &Arc<Self>) -> KeySubscription {
+        let subscription = KeySubscription {
+            replica: Arc::clone(self),
+            _token: self.subscriptions.token(),
+        };
+        self.watched.notify_one();
+        subscription
+    }
+
+    pub(super) fn header(&self, revision: i64) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.cluster_id,
+            member_id: self.member_id,
+            revision,
+            // Terms of the log count from 0, and clients take 0 for unknown.
+            raft_term: self.term.load(Ordering::Relaxed) + 1,
+        }
+    }
+
+    /// The answer of a method that says only that it is done.
+    pub(super) fn done(&self, revision: i64) -> HeaderResponse {
+        let header = Some(self.header(revision));
+        HeaderResponse { header }
+    }
+
+    /// Reads the keyspace with everything acknowledged before this call.
+    pub(super) async fn read<T>(&self, read: impl FnOnce(&Keyspace) -> T) -> Result<T, EtcdError> {
+        let read = self.view.read(read).await;
+        read.map_err(|error| unavailable(&error))
+    }
+
+    /// Reads the keyspace as this front end has it, without a request unless it is too old.
+    pub(super) async fn read_copy<T>(
+        &self,
+        read: impl FnOnce(&Keyspace) -> T,
+    ) -> Result<T, EtcdError> {
+        let (view, is_near) = (&self.view, &self.is_near);
+        if let Some(age) = self.stale_max {
+            return (view.read_within(age, read).await).map_err(|error| unavailable(&error));
+        }
+        // Clients spread their requests over the front ends, and expect to see their own writes.
+        if is_near.load(Ordering::Relaxed) && view.objects().age() > Some(FOLLOWER_LAG) {
+            let synced = self.host().clock.within(NEAR_SYNC_TIMEOUT, view.sync());
+            if !matches!(Box::pin(synced).await, Ok(Ok(()))) {
+                is_near.store(false, Ordering::Relaxed);
+            }
+        }
+        // A copy that has stopped may be empty.
+        let read = view.read_within(Duration::MAX, read).await;
+        read.map_err(|error| unavailable(&error))
+    }
+
+    /// Appends an update. Returns the revision after it, and its answer.
+    pub(super) async fn update(
+        &self,
+        access: Access,
+        update: &KeyspaceUpdate,
+    ) -> Result<(i64, UpdateEffect), EtcdError> {
+        if access == Access::ReadOnly {
+            return Err(EtcdError::PermissionDenied);
+        }
+        let mut applied = self.view.update(update).await;
+        if let Err(DecideError::Update(UpdateError::TooLarge { .. })) = applied {
+            applied = Box::pin(self.update_in_halves(update)).await;
+        }
+        let (_, done) = applied.map_err(outcome)?;
+        if self.view.is_removed() {
+            let why = "etcdserver: the keyspace was removed";
+            return Err(EtcdError::Unavailable(why.to_owned()));
+        }
+        Ok((done.revision, done.result?))
+    }
+
+    /// Appends an update as two records: etcd takes larger requests than a record holds.
+    async fn update_in_halves(
+        &self,
+        update: &KeyspaceUpdate,
+    ) -> Result<(Position, KeyspaceOutcome), DecideError> {
+        let view = &self.view;
+        let [first, second] = update.halves(self.host().random.next());
+        let records = [view.record(&first)?, view.record(&second)?];
+        let mut applied = view.update_batch(&records).await;
+        applied.pop().expect("each record has an outcome")
+    }
+}
+
+async fn follow_log(follower: Weak<Replica>) {
+    let mut pause = PAUSE;
+    while let Some(replica) = follower.upgrade() {
+        pause = replica.follow(pause).await;
+        let watched = replica.watched.notified();
+        let _ = replica.host().clock.within(pause, watched).await;
+    }
+}
+
+/// The source of a task's waiters. While one exists, the front end follows the log closely.
+pub(super) struct KeySubscription {
+    replica: Arc<Replica>,
+    _token: TaskTrackerToken,
+}
+
+impl KeySubscription {
+    /// A waiter for wanted changes after `revision`.
+    pub(super) fn wait_after(
+        &self,
+        revision: i64,
+        is_wanted: impl Fn(&SortedKeys<'_>) -> bool + Send + Sync + 'static,
+    ) -> Arc<KeyWaiter> {
+        let mut waiters = self.replica.waiters.lock();
+        let add = |keyspace: &Keyspace| waiters.add(keyspace, revision, is_wanted);
+        self.replica.view.read_stale(add)
+    }
+}
+
+fn unavailable(error: &PlayError) -> EtcdError {
+    EtcdError::Unavailable(format!("etcdserver: no answer from the log: {error}"))
+}
+
+fn outcome(error: DecideError) -> EtcdError {
+    match error {
+        DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
+            EtcdError::RequestTooLarge
+        }
+        DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
+            _,
+            Refusal::WrongRole { .. },
+        ))) => EtcdError::PermissionDenied,
+        DecideError::Update(UpdateError::NotAppended(why)) => {
+            EtcdError::Unavailable(format!("etcdserver: not written: {why}"))
+        }
+        DecideError::Update(UpdateError::Unknown { .. }) | DecideError::Undecided { .. } => {
+            tracing::debug!(%error, "an outcome is unknown");
+            EtcdError::TimedOut
+        }
+    }
+}
+
+fn member_id(cluster_id: u64, urls: &[String]) -> u64 {
+    (hash(urls.concat().as_bytes()) ^ cluster_id) | 1
+}
+
+/// An identifier that is never 0, which clients take for none.
+fn hash(bytes: &[u8]) -> u64 {
+    let digest = milonga_host::certificates::digest(bytes);
+    let first = digest.first_chunk().copied().unwrap_or_default();
+    u64::from_le_bytes(first) | 1
+}
+
+#[cfg(test)]
+mod tests {
+    use miniature::Cluster;
+
+    use super::*;
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+
+    /// Regression: for half a second it acknowledged writes that no later front end had.
+    #[tokio::test(start_paused = true)]
+    async fn a_write_after_the_removal_of_the_keyspace_is_not_acknowledged() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let objects = other.replica.view().objects();
+        objects.remove("etcd").await.unwrap().unwrap();
+
+        let grant = KeyspaceUpdate::Grant { lease: 7, ttl: 60 };
+        let refused = front.replica.update(Full, &grant).await;
+
+        assert!(matches!(refused, Err(EtcdError::Unavailable(_))));
+    }
+}

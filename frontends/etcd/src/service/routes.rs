@@ -1,0 +1,708 @@
+//! Calls of methods on one listener: gRPC, and JSON over HTTP. `frontend.rs` lists the methods.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::ready;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderName, StatusCode, Version, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use futures_util::stream::{Stream, StreamExt, iter};
+use metrics::Histogram;
+use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
+use milonga_host::{BoxFuture, Clock, Moment};
+use milonga_wire::{Caller, Role};
+use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+use tonic::codec::CompressionEncoding;
+use tonic::server::Grpc;
+use tonic::{Code, Status, Streaming};
+use tonic_prost::ProstCodec;
+use tower::{Service, service_fn};
+
+use super::replica::{Access, Answer, Replica};
+use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
+use super::unary;
+use crate::API_VERSION;
+use crate::protocol::error::EtcdError;
+use crate::protocol::json;
+use crate::protocol::large_range::LargeRange;
+use crate::protocol::limits::DecodeLimits;
+
+/// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
+/// is cut off.
+const REQUIRE_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const REQUIRE_LEADER_JSON: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+/// Prefixes of the JSON paths.
+const VERSIONS: [&str; 2] = ["/v3", "/v3beta"];
+
+/// A request of the API, in protobuf and JSON.
+pub(super) trait ApiRequest: Message + Default + DeserializeOwned + 'static {}
+
+impl<M: Message + Default + DeserializeOwned + 'static> ApiRequest for M {}
+
+/// An answer of the API, in protobuf and JSON.
+pub(super) trait ApiResponse: Message + Serialize + 'static {}
+
+impl<M: Message + Serialize + 'static> ApiResponse for M {}
+
+type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
+type GrpcMethod = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
+
+/// The service of [`Frontend::routes`](crate::Frontend::routes), for HTTP/1.1 and HTTP/2.
+#[derive(Clone)]
+pub struct EtcdRoutes {
+    /// By path, beside the router: its layers would cost more than a put.
+    methods: Arc<BTreeMap<String, GrpcMethod>>,
+    /// Everything but gRPC.
+    pub others: Router,
+}
+
+impl Service<Request> for EtcdRoutes {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        // The router is always ready.
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        if let Some(refused) = refused_client(&request) {
+            return Box::pin(ready(Ok(refused)));
+        }
+        match self.methods.get(request.uri().path()) {
+            Some(method) if request.version() == Version::HTTP_2 => method(request),
+            Some(_) | None => Box::pin(self.others.call(request)),
+        }
+    }
+}
+
+/// The parts of a front end that every call needs, whatever its method.
+pub(super) struct CallContext {
+    pub(super) replica: Arc<Replica>,
+    pub(super) memory: RequestMemory,
+    pub(super) limits: DecodeLimits,
+    pub(super) stopping: CancellationToken,
+}
+
+/// Collects methods for [`EtcdRoutes`].
+pub(super) struct Methods {
+    context: Arc<CallContext>,
+    grpc: BTreeMap<String, GrpcMethod>,
+    router: Router,
+}
+
+/// The parts that the calls of one method with a single answer share.
+struct UnaryMethod<S> {
+    context: Arc<CallContext>,
+    service: Arc<S>,
+    durations: RequestDurations,
+}
+
+impl Methods {
+    pub(super) fn new(context: CallContext) -> Self {
+        metrics::describe_histogram!(
+            "milonga_etcd_request_duration_seconds",
+            "Time to answer a request, by method and outcome; streams are not counted."
+        );
+        metrics::describe_gauge!(
+            "milonga_etcd_quota_used_ratio",
+            "Size of the keys and their history, relative to the quota; above 1, puts are refused."
+        );
+
+        Self {
+            context: Arc::new(context),
+            grpc: BTreeMap::new(),
+            router: Router::new(),
+        }
+    }
+
+    /// The routes of all methods that were added, with `others` beside them.
+    pub(super) fn into_routes(self, others: Router) -> EtcdRoutes {
+        let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
+        EtcdRoutes {
+            methods: Arc::new(self.grpc),
+            others: self
+                .router
+                .merge(others)
+                .route("/version", get(|| async move { axum::Json(version) }))
+                .fallback(not_offered),
+        }
+    }
+
+    /// Adds a method with one request and one answer, by its gRPC name and its JSON paths.
+    pub(super) fn unary<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse, F>(
+        &mut self,
+        name: &'static str,
+        paths: &[&str],
+        service: &Arc<S>,
+        call: fn(Arc<S>, Access, Q) -> F,
+    ) where
+        F: Future<Output = Answer<P>> + Send + 'static,
+    {
+        let method = Arc::new(UnaryMethod {
+            context: Arc::clone(&self.context),
+            service: Arc::clone(service),
+            durations: RequestDurations::new(&self.context.replica.host().clock, name),
+        });
+        let for_grpc = Arc::clone(&method);
+        self.add_grpc(name, move |request| {
+            // Hundreds of requests wait at a time, so each keeps as little as possible.
+            let method = Arc::clone(&for_grpc);
+            let replica = &method.context.replica;
+            let access = replica.access_of(request.extensions().get());
+            let is_refused = is_set(&request, REQUIRE_LEADER) && replica.is_cut_off();
+            let body = request.into_body();
+            Box::pin(async move {
+                let read = unary::read_message(&method.context.memory, body, method.context.limits);
+                let (request, _share) = match read.await {
+                    Ok(read) => read,
+                    Err(refused) => return Ok(refused.into_http()),
+                };
+                let begun = method.durations.clock.now();
+                let answer = if is_refused {
+                    Err(EtcdError::LogLost)
+                } else {
+                    call(Arc::clone(&method.service), access, request).await
+                };
+                let answer = method.durations.record(begun, answer);
+                Ok(unary::response(answer.map_err(Status::from)))
+            })
+        });
+        let json = post(move |request: Request| async move {
+            let replica = &method.context.replica;
+            let access = replica.access_of(request.extensions().get());
+            let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && replica.is_cut_off();
+            let (request, _share) = match read_json(&method.context, request.into_body()).await {
+                Ok((requests, share)) => (requests.into_iter().next().unwrap_or_default(), share),
+                Err(why) => return failure(&why),
+            };
+            let begun = method.durations.clock.now();
+            let answer = if is_refused {
+                Err(EtcdError::LogLost)
+            } else {
+                call(Arc::clone(&method.service), access, request).await
+            };
+            match method.durations.record(begun, answer) {
+                Ok(answer) => json_response(answer),
+                Err(error) => failure(&error.into()),
+            }
+        });
+        self.add_json(paths, &json);
+    }
+
+    /// Adds a method with a stream of answers. A single request comes as a stream of one.
+    pub(super) fn streaming<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
+        &mut self,
+        name: &str,
+        paths: &[&str],
+        service: &Arc<S>,
+        call: fn(Arc<S>, Access, Messages<Q>) -> Messages<P>,
+    ) {
+        let service = Arc::clone(service);
+        let replica = Arc::clone(&self.context.replica);
+        let call = move |access, needs_log, requests| {
+            let mut answers =
+                until_handed_over(replica.clone(), call(service.clone(), access, requests));
+            if needs_log {
+                answers = while_synced(replica.clone(), answers);
+            }
+            answers
+        };
+        let context = Arc::clone(&self.context);
+        let for_grpc = call.clone();
+        self.add_grpc(name, move |request| {
+            let context = Arc::clone(&context);
+            let call = for_grpc.clone();
+            let access = context.replica.access_of(request.extensions().get());
+            let needs_log = is_set(&request, REQUIRE_LEADER);
+            Box::pin(async move {
+                let mut server = Grpc::new(ProstCodec::<P, Q>::default())
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .max_decoding_message_size(context.limits.message_bytes_max);
+                let method = service_fn(|request: tonic::Request<Streaming<Q>>| {
+                    let answers = call(access, needs_log, request.into_inner().boxed());
+                    ready(Ok(tonic::Response::new(until_stopping(
+                        &context.stopping,
+                        answers,
+                    ))))
+                });
+                Ok(server.streaming(method, request).await.map(Body::new))
+            })
+        });
+        let context = Arc::clone(&self.context);
+        let json = post(move |request: Request| async move {
+            let access = context.replica.access_of(request.extensions().get());
+            let needs_log = is_set(&request, REQUIRE_LEADER_JSON);
+            let (requests, _share) = match read_json::<Q>(&context, request.into_body()).await {
+                Ok(read) => read,
+                Err(why) => return failure(&why),
+            };
+            // The status waits for the first answer, as in etcd. Clients take a success for a watch
+            // that exists, and only a failure sends them to another front end.
+            let mut answers = call(
+                access,
+                needs_log,
+                iter(requests.into_iter().map(Ok)).boxed(),
+            )
+            .peekable();
+            if let Some(Err(why)) = Pin::new(&mut answers).peek().await {
+                return failure(why);
+            }
+            json_stream(answers.map(|answer| line(answer).into_bytes()))
+        });
+        self.add_json(paths, &json);
+    }
+
+    fn add_grpc(
+        &mut self,
+        name: &str,
+        method: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
+    ) {
+        self.grpc.insert(format!("/{name}"), Arc::new(method));
+    }
+
+    fn add_json(&mut self, paths: &[&str], method: &MethodRouter) {
+        for version in VERSIONS {
+            for path in paths {
+                let path = format!("{version}/{path}");
+                self.router = std::mem::take(&mut self.router).route(&path, method.clone());
+            }
+        }
+    }
+}
+
+fn is_set(request: &Request, flag: HeaderName) -> bool {
+    request.headers().get(flag).is_some_and(|it| it == "true")
+}
+
+/// Refuses pages in a browser, which name their origin as no other client does: any page that a
+/// user of this machine opens could write keys, though it could not read the answer. Refuses
+/// certificates of servers, too: they are for the log.
+fn refused_client(request: &Request) -> Option<Response> {
+    let caller: Option<&Arc<Caller>> = request.extensions().get();
+    let why = if request.headers().contains_key(header::ORIGIN) {
+        "pages in a browser are not served; call from a program that sends no `Origin`"
+    } else if caller.is_some_and(|caller| !caller.may(Role::Reader)) {
+        "a server's certificate is not for clients; issue one with `--role writer`"
+    } else {
+        return None;
+    };
+    Some(refuse(request, &Status::permission_denied(why)))
+}
+
+/// Durations of the requests of one method.
+struct RequestDurations {
+    clock: Clock,
+    method: &'static str,
+    /// Looking it up would take longer than the rest.
+    answered: Histogram,
+}
+
+impl RequestDurations {
+    fn new(clock: &Clock, name: &'static str) -> Self {
+        let (_, method) = name.split_once('.').unwrap_or_default();
+        Self {
+            clock: clock.clone(),
+            method,
+            answered: Self::histogram(method, Code::Ok),
+        }
+    }
+
+    fn histogram(method: &'static str, code: Code) -> Histogram {
+        let labels = [("method", method.to_owned()), ("code", format!("{code:?}"))];
+        metrics::histogram!("milonga_etcd_request_duration_seconds", &labels)
+    }
+
+    /// Counts a request with its duration, and passes its answer on.
+    fn record<P>(&self, begun: Moment, answer: Answer<P>) -> Answer<P> {
+        let seconds = self.clock.now().since(begun).as_secs_f64();
+        match &answer {
+            Ok(_) => self.answered.record(seconds),
+            Err(error) => Self::histogram(self.method, error.code()).record(seconds),
+        }
+        answer
+    }
+}
+
+pub(super) async fn not_offered(request: Request) -> Response {
+    let path = request.uri().path();
+    let status = if path.to_ascii_lowercase().ends_with("/authenticate") {
+        // Clients with a user name go on without it.
+        Status::failed_precondition("etcdserver: authentication is not enabled")
+    } else {
+        Status::unimplemented(format!("{path} is not offered by Milonga"))
+    };
+    refuse(&request, &status)
+}
+
+/// An error in the form in which the client asks.
+fn refuse(request: &Request, status: &Status) -> Response {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        return status.clone().into_http::<Body>();
+    }
+    failure(status)
+}
+
+/// Reads a sequence of JSON objects.
+async fn read_json<M: ApiRequest>(
+    context: &CallContext,
+    body: Body,
+) -> Result<(Vec<M>, MemoryShare), Status> {
+    let limits = context.limits;
+    let body = context
+        .memory
+        .read(body, 2 * limits.message_bytes_max)
+        .await;
+    let (body, share) = body.map_err(|why| match why {
+        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
+        BodyError::TooLarge(_) | BodyError::Incomplete => Status::invalid_argument(why.to_string()),
+    })?;
+    Ok((json::decode(&body, limits.items_max)?, share))
+}
+
+fn json_response<P: ApiResponse>(mut answer: P) -> Response {
+    match LargeRange::take_from(&mut answer) {
+        Some(large) => json_stream(iter(large.into_json(&answer))),
+        None => axum::Json(answer).into_response(),
+    }
+}
+
+fn json_stream(parts: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
+    let kind = [(header::CONTENT_TYPE, "application/json")];
+    (kind, Body::from_stream(parts.map(Ok::<_, Infallible>))).into_response()
+}
+
+/// An answer in a stream.
+fn line<P: Serialize>(answer: Result<P, Status>) -> String {
+    let value = match answer {
+        Ok(answer) => json!({ "result": answer }),
+        Err(status) => {
+            let http = http_status(status.code());
+            json!({"error": {
+                "grpc_code": status.code() as i32,
+                "http_code": http.as_u16(),
+                "message": status.message(),
+                "http_status": http.canonical_reason(),
+            }})
+        }
+    };
+    format!("{value}\n")
+}
+
+fn failure(status: &Status) -> Response {
+    let message = status.message();
+    let body = json!({"error": message, "code": status.code() as i32, "message": message});
+    (http_status(status.code()), axum::Json(body)).into_response()
+}
+
+/// The status that etcd's gateway gives for a gRPC code.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use axum::body::{BodyDataStream, Bytes, to_bytes};
+    use milonga_frontend_server::request_memory::BYTES_MAX;
+    use miniature::{Cluster, Fault};
+    use serde_json::Value;
+
+    use super::*;
+    use crate::Frontend;
+    use crate::protocol::large_range::PART_BYTES;
+    use crate::protocol::{PutRequest, RangeRequest, RangeResponse};
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+
+    /// Returns once the status of the response is known.
+    async fn post(front: &Frontend, path: &str, body: &Value) -> BodyDataStream {
+        let request = Request::post(path).header(REQUIRE_LEADER_JSON, "true");
+        let request = request.body(Body::from(body.to_string())).unwrap();
+        let response = front.routes(Router::new()).call(request).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
+        response.into_body().into_data_stream()
+    }
+
+    async fn watch(front: &Frontend) -> BodyDataStream {
+        post(
+            front,
+            "/v3/watch",
+            &json!({"create_request": {"key": "YQ=="}}),
+        )
+        .await
+    }
+
+    /// The first line after that of the creation, within a minute.
+    async fn second_line(front: &Frontend, lines: BodyDataStream) -> Value {
+        let (mut lines, minute) = (lines.skip(1), Duration::from_secs(60));
+        let line = front
+            .replica
+            .host()
+            .clock
+            .within(minute, lines.next())
+            .await;
+        serde_json::from_slice(&line.unwrap().unwrap().unwrap()).unwrap()
+    }
+
+    /// Regression: the status came first, and the watch began after the client's next put.
+    #[tokio::test(start_paused = true)]
+    async fn a_json_watch_has_every_change_after_its_status() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        // The watch needs a second attempt to learn its revision.
+        let mut lost = Some(Fault::LoseRequest);
+        cluster.rule(move |_, _| lost.take());
+
+        let lines = watch(&front).await;
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_millis(1))
+            .await;
+        drop(post(&other, "/v3/kv/put", &json!({"key": "YQ=="})).await);
+
+        let line = second_line(&front, lines).await;
+        assert_eq!(line["result"]["events"][0]["kv"]["mod_revision"], "2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_json_watch_that_requires_a_leader_ends_without_the_log() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        let lines = watch(&front).await;
+
+        cluster.rule(|_, _| Some(Fault::LoseRequest));
+
+        let line = second_line(&front, lines).await;
+        assert_eq!(line["error"]["grpc_code"], Code::Unavailable as i32);
+    }
+
+    /// Regression: each client that listed a range took a copy of it in memory.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_range_is_sent_in_parts_that_make_up_the_whole_answer() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for number in 0..8 {
+            let (key, value) = (
+                format!("a{number}").into(),
+                vec![number; PART_BYTES / 2].into(),
+            );
+            let put = PutRequest {
+                key,
+                value,
+                ..PutRequest::default()
+            };
+            front.keys.clone().put(Full, put).await.unwrap();
+        }
+        let asked = json!({"key": "YQ==", "range_end": "Yg==", "limit": 7});
+        let request: RangeRequest = serde_json::from_value(asked.clone()).unwrap();
+        let expected = front.keys.clone().range(Full, request).await.unwrap();
+        let joined = async |body: BodyDataStream| {
+            let parts: Vec<Bytes> = body.map(Result::unwrap).collect().await;
+            assert!(parts.iter().all(|part| part.len() < 2 * PART_BYTES));
+            parts.concat()
+        };
+
+        let json = joined(post(&front, "/v3/kv/range", &asked).await).await;
+        let grpc = unary::response(Ok(expected.clone())).into_body();
+        let grpc = joined(grpc.into_data_stream()).await;
+
+        assert!(serde_json::from_slice::<Value>(&json).unwrap() == json!(expected));
+        let memory = front.request_memory();
+        let read = unary::read_message::<RangeResponse>(memory, grpc.into(), DecodeLimits::new(1));
+        assert!(read.await.unwrap().0 == expected);
+    }
+
+    /// A front end that lost its log a minute ago.
+    async fn cut_off() -> Frontend {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        cluster.rule(|_, _| Some(Fault::LoseRequest));
+        front
+            .replica
+            .host()
+            .clock
+            .sleep(Duration::from_secs(60))
+            .await;
+        front
+    }
+
+    async fn answer(front: &Frontend, request: axum::http::request::Builder, body: Value) -> Value {
+        let request = request.body(Body::from(body.to_string())).unwrap();
+        let response = front.routes(Router::new()).call(request).await.unwrap();
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        serde_json::from_slice(&body).unwrap()
+    }
+
+    /// Regression: a client that required a leader got old data, and stayed.
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_a_call_that_requires_a_leader_is_refused() {
+        let front = cut_off().await;
+        let json = Request::post("/v3/kv/range").header(REQUIRE_LEADER_JSON, "true");
+        let grpc = Request::post("/etcdserverpb.KV/Range").header(REQUIRE_LEADER, "true");
+        let serializable = Body::from(&b"\0\0\0\0\x05\x0a\x01a\x38\x01"[..]);
+        let grpc = grpc.version(Version::HTTP_2).body(serializable).unwrap();
+
+        let json = answer(&front, json, json!({"key": "YQ==", "serializable": true})).await;
+        let grpc = front.routes(Router::new()).call(grpc).await.unwrap();
+
+        assert_eq!(json["error"], "etcdserver: no leader");
+        let status = Status::from_header_map(grpc.headers()).unwrap();
+        assert_eq!(status.message(), "etcdserver: no leader");
+    }
+
+    /// A restart would end the serializable reads, too, until the log is back.
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_only_the_liveness_probe_passes() {
+        let front = cut_off().await;
+        for (path, expected) in [("/health?serializable=true", "true"), ("/health", "false")] {
+            let answer = answer(&front, Request::get(path), Value::Null).await;
+            assert_eq!(answer["health"], expected, "{path}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_the_status_names_no_leader() {
+        let request = Request::post("/v3/maintenance/status");
+        let status = answer(&cut_off().await, request, json!({})).await;
+        assert_eq!(status["errors"], json!(["etcdserver: no leader"]));
+        assert_eq!(status.get("leader"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_the_log_a_transaction_is_answered_if_all_its_ranges_are_serializable() {
+        let front = cut_off().await;
+        let range = |flag| json!([{"request_range": {"key": "YQ==", "serializable": flag}}]);
+        for (txn, is_answered) in [
+            (json!({"success": range(true)}), true),
+            (
+                json!({"success": range(true), "failure": range(false)}),
+                false,
+            ),
+            (json!({"compare": [{"key": "YQ=="}]}), false),
+        ] {
+            let answer = answer(&front, Request::post("/v3/kv/txn"), txn).await;
+            assert_eq!(answer.get("header").is_some(), is_answered, "{answer}");
+        }
+    }
+
+    /// BODY-1. Regression: large puts filled the memory while they waited for the log.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_put_holds_its_memory_until_it_is_answered() {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = frontend(&cluster).await;
+        let mut others = MemoryShare::default();
+        front
+            .request_memory()
+            .grow(&mut others, BYTES_MAX - 50_000)
+            .unwrap();
+        let json = async |letters: usize| {
+            let put = json!({"key": "YQ==", "value": "A".repeat(letters)});
+            answer(&front, Request::post("/v3/kv/put"), put).await["error"].take()
+        };
+        let grpc = async || {
+            let put = PutRequest {
+                key: "a".into(),
+                value: vec![0; 40_000].into(),
+                ..PutRequest::default()
+            };
+            let length = (put.encoded_len() as u32).to_be_bytes();
+            let body = [&[0], &length[..], &put.encode_to_vec()].concat();
+            let request = Request::post("/etcdserverpb.KV/Put").version(Version::HTTP_2);
+            let request = request.body(Body::from(body)).unwrap();
+            let response = front.routes(Router::new()).call(request).await.unwrap();
+            Status::from_header_map(response.headers()).map(|it| it.code())
+        };
+
+        let after_grpc = tokio::join!(biased; grpc(), json(40_000), json(4));
+        let after_json = tokio::join!(biased; json(40_000), grpc());
+
+        let busy = json!("etcdserver: too many requests");
+        assert_eq!(after_grpc, (None, busy, Value::Null));
+        assert_eq!(after_json, (Value::Null, Some(Code::ResourceExhausted)));
+        assert_eq!(
+            front
+                .replica
+                .read(crate::state::keyspace::Keyspace::revision)
+                .await,
+            Ok(4)
+        );
+    }
+
+    /// Regression: a script that misspelt the field was told that it had resigned.
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_must_name_its_key() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for path in ["/v3/election/resign", "/v3/election/proclaim"] {
+            let answer = answer(&front, Request::post(path), json!({})).await;
+            assert_eq!(answer["error"], r#""leader" field must be provided"#);
+        }
+    }
+
+    /// Regression: `option httpchk` of a proxy found no front end healthy.
+    #[tokio::test(start_paused = true)]
+    async fn a_check_with_options_tells_the_health() {
+        let lost = cut_off().await;
+        let healthy = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        for (front, expected) in [(healthy, "true"), (lost, "false")] {
+            for path in ["/", "/health", "/readyz"] {
+                let answer = answer(&front, Request::options(path), Value::Null).await;
+                assert_eq!(answer["health"], expected, "{path}");
+            }
+        }
+    }
+
+    /// Regression: every put failed, and every health check passed.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_disk_fails_the_health_checks_that_cover_writes() {
+        let cluster = Cluster::new(1, 2, 8, 1);
+        let front = frontend(&cluster).await;
+        let get = async |path| answer(&front, Request::get(path), Value::Null).await;
+
+        cluster.in_reserve("u-01");
+
+        for path in ["/health", "/readyz"] {
+            let reason = get(path).await["reason"].to_string();
+            assert!(reason.contains("u-01 is full"), "{path}: {reason}");
+        }
+        for path in ["/health?exclude=NOSPACE", "/readyz/linearizable_read"] {
+            assert_eq!(get(path).await["health"], "true", "{path}");
+        }
+        for path in ["/v3/maintenance/alarm", "/v3/maintenance/status"] {
+            let answer = answer(&front, Request::post(path), json!({})).await;
+            assert!(answer.to_string().contains("NOSPACE"), "{answer}");
+        }
+        cluster.full("u-01", false);
+        assert_eq!(get("/health").await["health"], "true");
+    }
+}

@@ -1,0 +1,207 @@
+//! Sends snapshots to etcd's tools, and imports theirs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, oneshot};
+
+use super::replica::{Access, Replica};
+use super::streams::{Messages, answer_from};
+use crate::protocol::error::EtcdError;
+use crate::protocol::{EmptyRequest, SnapshotResponse};
+use crate::state::keyspace::{ImportStep, Keyspace, KeyspaceCopy, KeyspaceUpdate};
+use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys, blobs};
+
+/// Snapshots that are sent at a time. Each holds a list of all versions.
+const SNAPSHOTS_MAX: usize = 4;
+/// Messages that wait for the client.
+const BLOBS_AHEAD: usize = 4;
+/// Keys or changes that are copied before other tasks run.
+const COPIED_AT_ONCE: usize = 1_024;
+/// Time after which a client that has stopped reading loses its snapshot to make room for others.
+const SEND_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Serves `Snapshot`, and imports.
+pub(super) struct Snapshots {
+    replica: Arc<Replica>,
+    permits: Semaphore,
+}
+
+impl Snapshots {
+    pub(super) fn new(replica: &Arc<Replica>) -> Arc<Self> {
+        Arc::new(Self {
+            replica: Arc::clone(replica),
+            permits: Semaphore::new(SNAPSHOTS_MAX),
+        })
+    }
+
+    pub(super) fn snapshot(
+        self: Arc<Self>,
+        _: Access,
+        _: Messages<EmptyRequest>,
+    ) -> Messages<SnapshotResponse> {
+        let host = self.replica.host().clone();
+        answer_from(&host, BLOBS_AHEAD, |to| async move {
+            let permit = self.permits.try_acquire();
+            let _permit = permit.or(Err(EtcdError::TooManyLargeRequests))?;
+            let begin = |keyspace: &Keyspace| {
+                keyspace.check_revision(0)?;
+                Ok::<_, EtcdError>(KeyspaceCopy::begin(keyspace, COPIED_AT_ONCE))
+            };
+            let mut copy = self.replica.read(begin).await??;
+            while !self
+                .replica
+                .view()
+                .read_stale(|keyspace| copy.advance(keyspace))
+            {
+                tokio::task::yield_now().await;
+            }
+            let header = self.replica.header(copy.revision());
+            let (clock, (reply, prepared)) = (&self.replica.host().clock, oneshot::channel());
+            milonga_host::run_blocking(clock, move || drop(reply.send(blobs(copy.finish())))).await;
+            for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
+                let header = Some(header);
+                let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
+                if !matches!(clock.within(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {
+                    return Err(EtcdError::TimedOut.into());
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Appends the steps of an import.
+    pub(super) async fn import(&self, snapshot: EtcdSnapshot) -> Result<ImportedKeys, ImportError> {
+        let id = self.replica.host().random.next();
+        for step in snapshot.steps {
+            let is_last = matches!(step, ImportStep::End { .. });
+            match self
+                .replica
+                .update(Access::Full, &KeyspaceUpdate::Import { id, step })
+                .await
+            {
+                Ok(_) => {}
+                // The answer was lost, and the state tells whether the import has ended.
+                Err(EtcdError::TimedOut)
+                    if is_last && self.replica.read(Keyspace::is_ready).await == Ok(true) => {}
+                Err(EtcdError::NotEmpty) => {
+                    let has = self.replica.view().read_stale(Keyspace::revision);
+                    return Err(not_empty(has, snapshot.keys.revision));
+                }
+                Err(error) => return Err(ImportError::Refused(error.to_string())),
+            }
+        }
+        Ok(snapshot.keys)
+    }
+}
+
+/// The error for a keyspace at the revision `has`, and a snapshot that ends at `wanted`.
+fn not_empty(has: i64, wanted: i64) -> ImportError {
+    let advice = if has < wanted {
+        "they are not those of this snapshot; import into another keyspace"
+    } else {
+        "if it was imported before, start without --import; otherwise import into another keyspace"
+    };
+    ImportError::Refused(format!(
+        "there are keys already, up to revision {has}, and the snapshot ends at {wanted}; {advice}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::stream::{StreamExt, empty, iter};
+    use miniature::Cluster;
+    use tonic::Code;
+
+    use super::*;
+    use crate::protocol::{PutRequest, WatchCommand, WatchCreateRequest, WatchRequest};
+    use crate::service::replica::Access::Full;
+    use crate::service::testing::frontend;
+    use crate::service::watch::serve_watches;
+    use crate::state::keyspace::{KeyVersion, StoredKeyspace};
+    use crate::state::snapshot_file::PAIR_BYTES_MAX;
+    use crate::state::snapshot_file::tests::{content, copied, filled};
+
+    /// Regression: the watch began at revision 1, and got the whole history. The message for keys
+    /// that another client had written first advised to go on without the import.
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_come_before_the_end_of_an_import_do_no_silent_harm() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let (id, step) = (1, ImportStep::Begin);
+        front
+            .replica
+            .update(Full, &KeyspaceUpdate::Import { id, step })
+            .await
+            .unwrap();
+        let request = Some(WatchCommand::Create(WatchCreateRequest::default()));
+        let requests = iter([Ok(WatchRequest { request })]).boxed();
+
+        let answer = serve_watches(front.replica.clone(), Full, requests)
+            .next()
+            .await
+            .unwrap();
+
+        assert_eq!(answer.unwrap_err().code(), Code::Unavailable);
+        let step = ImportStep::End {
+            revision: 2,
+            compacted: None,
+        };
+        front
+            .replica
+            .update(Full, &KeyspaceUpdate::Import { id, step })
+            .await
+            .unwrap();
+        let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
+        let refused = front.import(EtcdSnapshot::read(&file).unwrap()).await;
+        let why = refused.unwrap_err().to_string();
+        assert!(why.contains("not those of this snapshot"), "{why}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_snapshots_run_at_once_and_none_waits_long_for_its_client() {
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+        let put = PutRequest {
+            key: "k".into(),
+            value: vec![1; 500_000].into(),
+            ..PutRequest::default()
+        };
+        for _ in 0..2 * BLOBS_AHEAD {
+            front.keys.clone().put(Full, put.clone()).await.unwrap();
+        }
+        let save = || front.snapshots.clone().snapshot(Full, empty().boxed());
+        let mut stalled = [(); SNAPSHOTS_MAX].map(|()| save());
+        stalled[SNAPSHOTS_MAX - 1].next().await.unwrap().unwrap();
+
+        let refused = save().next().await.unwrap().unwrap_err();
+        front.replica.host().clock.sleep(2 * SEND_TIMEOUT).await;
+        let saved: Vec<_> = save().collect().await;
+
+        assert_eq!(refused.code(), Code::ResourceExhausted);
+        assert_eq!(saved.last().unwrap().as_ref().unwrap().remaining_bytes, 0);
+        let [stalled, ..] = stalled;
+        assert!(stalled.collect::<Vec<_>>().await.last().unwrap().is_err());
+    }
+
+    /// Kubernetes stores secrets of 1 MiB, and larger objects.
+    #[tokio::test(start_paused = true)]
+    async fn the_largest_key_is_imported() {
+        let version = KeyVersion {
+            revision: 2,
+            content: Some(content(vec![1; PAIR_BYTES_MAX - 1].into(), 0)),
+        };
+        let stored = StoredKeyspace {
+            revision: 2,
+            compacted: None,
+            versions: vec![("k".into(), version)],
+            leases: vec![],
+        };
+        let file = blobs(stored.clone()).flat_map(|blob| blob.blob);
+        let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
+
+        let snapshot = EtcdSnapshot::read(&file.collect());
+        front.import(snapshot.unwrap()).await.unwrap();
+
+        assert!(front.replica.read(copied).await.unwrap() == stored);
+    }
+}

@@ -1,0 +1,8 @@
+//! The decisions of a front end: the replicated keyspace, and what is derived from it. Pure.
+
+pub(crate) mod check;
+pub(crate) mod keyspace;
+pub(crate) mod lease_clocks;
+mod prefix_index;
+pub(crate) mod snapshot_file;
+pub(crate) mod watchers;

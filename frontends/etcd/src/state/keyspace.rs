@@ -1,0 +1,316 @@
+//! The keys of etcd's API, with their revisions, leases and history: one replicated object. Pure.
+//!
+//! Every change takes place at one record of the log. All front ends replay the same records, so
+//! they agree on every revision and every outcome.
+//!
+//! - ETCD-1 Revisions count from 1; each record that changes keys adds 1, whatever its position.
+//!   They jump only on an operator's request.
+//! - ETCD-2 A transaction takes place as a whole or not at all.
+//! - ETCD-3 At a revision that is not compacted, a range always gives the same keys.
+//! - ETCD-4 A lease ends by a record, never by a clock; all its keys are removed at one revision.
+//!
+//! Source: the documentation of etcd's API, and its servers' answers.
+
+mod copy;
+mod history;
+mod image;
+mod import;
+mod lease_table;
+mod range;
+#[cfg(test)]
+mod tests;
+mod transaction;
+mod update;
+mod usage;
+mod version;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroI64;
+
+use bytes::Bytes;
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_wire::Position;
+
+use self::version::{existing, newest_content};
+use crate::protocol::KeyValue;
+use crate::protocol::error::EtcdError;
+
+pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
+pub(crate) use self::history::{HistoryCursor, SortedKeys};
+pub(crate) use self::lease_table::Lease;
+pub(crate) use self::range::{KeyRange, shared_prefix_len};
+pub(crate) use self::update::{
+    ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, MemberInfo, UpdateEffect,
+};
+pub(crate) use self::usage::CompactedBytes;
+pub(crate) use self::version::{KeyContent, KeyVersion};
+
+/// First halves that are kept. One stays only if its front end failed before the second.
+const HALVES_MAX: usize = 8;
+
+/// The state at one revision, and the changes before it that clients may need.
+#[derive(Debug)]
+pub(crate) struct Keyspace {
+    revision: i64,
+    /// The revision of the last compaction, if there was one.
+    pub(crate) compacted: Option<i64>,
+    /// History below this revision was removed: that of the last `Compact` record but one, or less
+    /// if `retained` needs more. The history up to `compacted` is for watchers that lack it.
+    pub(crate) dropped: i64,
+    /// Objects that get all changes, and the first revision that each may not have.
+    pub(crate) retained: BTreeMap<String, i64>,
+    keys: BTreeMap<Bytes, Vec<KeyVersion>>,
+    /// Revision and key of each change, in order.
+    changes: VecDeque<(i64, Bytes)>,
+    leases: BTreeMap<i64, Lease>,
+    /// Bytes of all versions.
+    pub(crate) bytes: usize,
+    /// The import that has begun and not ended.
+    import: Option<u64>,
+    /// First halves of large updates that wait for their second ones, oldest first.
+    halves: VecDeque<(u64, Bytes)>,
+}
+
+impl Default for Keyspace {
+    fn default() -> Self {
+        Self {
+            revision: 1,
+            compacted: None,
+            dropped: 0,
+            retained: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            changes: VecDeque::new(),
+            leases: BTreeMap::new(),
+            bytes: 0,
+            import: None,
+            halves: VecDeque::new(),
+        }
+    }
+}
+
+impl Keyspace {
+    /// False while an import runs, or after one that was given up.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.import.is_none()
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Revisions below this one cannot be read.
+    pub(crate) fn readable_from(&self) -> i64 {
+        self.compacted.unwrap_or(0)
+    }
+
+    /// The revision at which `key` was created, if it exists.
+    pub(crate) fn created(&self, key: &[u8]) -> Option<i64> {
+        newest_content(self.keys.get(key)?).map(|newest| newest.created)
+    }
+
+    /// The next value of a key, if it was put again before it was deleted.
+    pub(crate) fn next_value(&self, known: &KeyValue) -> Option<KeyValue> {
+        let versions = self.keys.get(&known.key)?;
+        let index = versions.partition_point(|version| version.revision <= known.mod_revision);
+        let next = versions.get(index)?;
+        (next.content.as_ref()?.created == known.create_revision).then(|| next.to_kv(&known.key))
+    }
+
+    /// The existing keys of a range, each with the revision that created it.
+    pub(crate) fn by_creation(&self, range: &KeyRange) -> impl Iterator<Item = (i64, &Bytes)> {
+        let keys = self.at(range, self.revision);
+        keys.map(|(key, _, content)| (content.created, key))
+    }
+
+    /// The newest version of `key`, if it exists.
+    fn newest(&self, key: &[u8]) -> Option<&KeyVersion> {
+        existing(self.keys.get(key)?)
+    }
+
+    /// Puts `key` at the revision after the current one.
+    fn put_key(&mut self, key: &Bytes, value: Bytes, lease: Option<NonZeroI64>) {
+        let revision = self.revision + 1;
+        self.add(key, |newest| KeyVersion {
+            revision,
+            content: Some(KeyContent {
+                created: newest.map_or(revision, |it| it.created),
+                version: newest.map_or(1, |it| it.version.saturating_add(1)),
+                lease,
+                value,
+            }),
+        });
+    }
+
+    /// Deletes `key` at the revision after the current one.
+    fn delete_key(&mut self, key: &Bytes) {
+        let deletion = KeyVersion {
+            revision: self.revision + 1,
+            content: None,
+        };
+        self.add(key, |_| deletion);
+    }
+
+    /// Adds the version that follows on the newest one of `key`, if it exists.
+    fn add(&mut self, key: &Bytes, next: impl FnOnce(Option<&KeyContent>) -> KeyVersion) {
+        // A part of a record would keep all of it in memory.
+        let entry = self.keys.entry(Bytes::copy_from_slice(key));
+        let key = entry.key().clone();
+        // Most keys are written once, and the first push would make room for four versions.
+        let versions = entry.or_insert_with(|| Vec::with_capacity(1));
+        let mut version = next(newest_content(versions));
+        if let Some(content) = &mut version.content {
+            content.value = Bytes::copy_from_slice(&content.value);
+        }
+        let lease_before = newest_content(versions).and_then(|it| it.lease);
+        let lease = version.content.as_ref().and_then(|it| it.lease);
+        self.bytes += version.bytes(&key);
+        self.changes.push_back((version.revision, key.clone()));
+        versions.push(version);
+        self.bind(&key, lease_before, lease);
+    }
+
+    /// Makes the changes since the last revision visible as one.
+    fn finish_revision(&mut self) {
+        if self.has_changes() {
+            self.revision += 1;
+        }
+    }
+
+    fn has_changes(&self) -> bool {
+        self.changes
+            .back()
+            .is_some_and(|(revision, _)| *revision > self.revision)
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
+        if revision < 0 || Some(revision) <= self.compacted {
+            return Err(EtcdError::Compacted);
+        }
+        if revision > self.revision {
+            return Err(EtcdError::FutureRevision);
+        }
+        self.drop_history(self.unneeded());
+        self.compacted = Some(revision);
+        Ok(())
+    }
+
+    /// The revision below which the next compaction removes the history.
+    fn unneeded(&self) -> i64 {
+        let needed = self.retained.values().copied();
+        needed
+            .fold(self.readable_from(), i64::min)
+            .max(self.dropped)
+    }
+
+    /// The next revision to compact on the way to `revision`, so that each record removes about
+    /// `step_changes`. `None` if the rest is one step, or if that compaction would be refused.
+    pub(crate) fn compaction_step(&self, revision: i64, step_changes: usize) -> Option<i64> {
+        let start = self
+            .changes
+            .partition_point(|(at, _)| *at <= self.readable_from());
+        let end = self.changes.partition_point(|(at, _)| *at < revision);
+        // The last step is a whole one: its changes stay for watchers that have not got them.
+        let is_long = revision <= self.revision && end >= start + 2 * step_changes;
+        is_long.then(|| self.changes[start + step_changes].0)
+    }
+
+    /// Removes the changes below `revision`, and the versions that they replaced.
+    fn drop_history(&mut self, revision: i64) {
+        self.dropped = revision;
+        let gone = self.changes.partition_point(|(at, _)| *at < revision);
+        for (_, key) in self.changes.drain(..gone) {
+            let Some(versions) = self.keys.get_mut(&key) else {
+                continue;
+            };
+            // The last version up to `revision` stays, unless it deleted the key before.
+            let above = versions.partition_point(|version| version.revision <= revision);
+            let keeps = above.checked_sub(1).is_some_and(|last| {
+                versions[last].content.is_some() || versions[last].revision == revision
+            });
+            let gone = versions.drain(..above - usize::from(keeps));
+            self.bytes -= gone.map(|version| version.bytes(&key)).sum::<usize>();
+            if versions.is_empty() {
+                self.keys.remove(&key);
+            } else {
+                versions.shrink_to(2 * versions.len());
+            }
+        }
+    }
+
+    fn update(&mut self, at: Position, update: KeyspaceUpdate) -> Result<UpdateEffect, EtcdError> {
+        match update {
+            KeyspaceUpdate::Import { id, step } => self.import(at, id, step),
+            KeyspaceUpdate::Join { lease, ttl, member } => self.join(at, lease, ttl, member),
+            KeyspaceUpdate::Retain { object, from } => {
+                self.retained.insert(object, from);
+                Ok(UpdateEffect::Done)
+            }
+            KeyspaceUpdate::Release { object } => {
+                self.retained.remove(&object);
+                Ok(UpdateEffect::Done)
+            }
+            KeyspaceUpdate::FirstHalf { id, bytes } => {
+                if self.halves.len() == HALVES_MAX {
+                    self.halves.pop_front();
+                }
+                self.halves.push_back((id, bytes));
+                Ok(UpdateEffect::Done)
+            }
+            KeyspaceUpdate::SecondHalf { id, bytes } => {
+                let index = self.halves.iter().position(|(first, _)| *first == id);
+                let first = index.and_then(|index| self.halves.remove(index));
+                let (_, first) = first.ok_or(EtcdError::TooManyLargeRequests)?;
+                // Like any update of a newer version, it stops this object.
+                let whole = postcard::from_bytes(&[first, bytes].concat());
+                self.update(at, whole.expect("an update that this version knows"))
+            }
+            _ if self.import.is_some() => Err(EtcdError::Importing),
+            KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),
+            KeyspaceUpdate::Grant { lease, ttl } => self.grant(at, lease, ttl),
+            KeyspaceUpdate::Renew { lease } => self.renew(at, lease),
+            KeyspaceUpdate::Revoke { lease } => match self.lease(lease) {
+                Some(_) => self.end_lease(lease),
+                None => Err(EtcdError::LeaseNotFound),
+            },
+            KeyspaceUpdate::Expire { lease, renewed } => match self.leases.get(&lease) {
+                Some(found) if found.renewed == renewed => self.end_lease(lease),
+                Some(_) | None => Err(EtcdError::LeaseNotFound),
+            },
+            KeyspaceUpdate::Compact { revision } => {
+                self.compact(revision).map(|()| UpdateEffect::Done)
+            }
+            KeyspaceUpdate::RaiseRevision { revision } => {
+                if revision > self.revision {
+                    self.revision = revision;
+                    self.compact(revision)?;
+                }
+                Ok(UpdateEffect::Done)
+            }
+        }
+    }
+}
+
+impl Object for Keyspace {
+    const KIND: &'static str = "etcd";
+    type Update = KeyspaceUpdate;
+    type Outcome = KeyspaceOutcome;
+
+    fn apply(&mut self, position: Position, update: KeyspaceUpdate) -> KeyspaceOutcome {
+        let result = self.update(position, update);
+        if self.import.is_none() {
+            self.finish_revision();
+        }
+        KeyspaceOutcome {
+            revision: self.revision,
+            result,
+        }
+    }
+
+    fn snapshot(&self, to: &mut ImageWriter) {
+        self.write_image(to);
+    }
+
+    fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        Self::read_image(from)
+    }
+}

@@ -1,0 +1,582 @@
+//! The watchers of one stream, and the responses that each gets (ETCD-11).
+//!
+//! Pure: `service/watch.rs` owns the stream and the clock.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use super::prefix_index::PrefixIndex;
+use crate::protocol::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
+use crate::state::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
+
+/// Bytes of events after which a response ends, with a whole revision.
+pub(crate) const RESPONSE_BYTES: usize = 1 << 20;
+/// Changes that a stream examines before other tasks run.
+pub(crate) const EXAMINED_AT_ONCE: usize = 2_048;
+/// A watcher with events of at most so many revisions gets a response for each, as a synced one
+/// does in etcd: some programs read only the first event.
+const SYNCED_REVISIONS: usize = 16;
+/// Bytes of a fragment, for watchers that ask for them.
+const FRAGMENT_BYTES: usize = 1 << 20;
+/// Intervals between two progress responses that tell nothing new: ten minutes, as with etcd.
+const IDLE_ROUNDS: u64 = 120;
+/// The id in answers that concern no watcher, or all.
+pub(crate) const NO_WATCHER: i64 = -1;
+
+/// The watchers of one stream, by id. A change visits only those that it concerns.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watchers {
+    all: BTreeMap<i64, Watcher>,
+    index: PrefixIndex,
+    next_id: i64,
+    /// All events below this revision were sent, except to the watchers in `unsynced`.
+    synced_next: i64,
+    /// Watchers that catch up, each with its next revision.
+    unsynced: BTreeMap<i64, i64>,
+    /// No watcher waits for a lower revision.
+    pub(crate) lowest: Option<i64>,
+    /// Events that wait for the rest of their revision.
+    unfinished: Option<(Vec<Event>, HistoryCursor)>,
+}
+
+#[derive(Clone, Debug)]
+struct Watcher {
+    range: KeyRange,
+    /// The first revision that it wants.
+    start: i64,
+    /// Revision of the last event that was sent.
+    last_event: i64,
+    request: WatchCreateRequest,
+}
+
+impl Watchers {
+    pub(crate) fn create(
+        &mut self,
+        mut request: WatchCreateRequest,
+        revision: i64,
+    ) -> WatchResponse {
+        // The list is searched for each event, and a client may repeat its entries.
+        let known = [FilterType::Noput as i32, FilterType::Nodelete as i32].into_iter();
+        request.filters = known.filter(|it| request.filters.contains(it)).collect();
+        let id = if request.watch_id == 0 {
+            while self.all.contains_key(&self.next_id) {
+                self.next_id += 1;
+            }
+            // None is given twice: a client may cancel one that has ended already.
+            self.next_id += 1;
+            self.next_id - 1
+        } else {
+            request.watch_id
+        };
+        let first = bytes::Bytes::from_static(&[0]);
+        let key = if request.key.is_empty() {
+            &first
+        } else {
+            &request.key
+        };
+        let range = KeyRange::new(key, &request.range_end);
+        let refused = if self.all.contains_key(&id) {
+            Some("mvcc: duplicate watch ID provided on the WatchStream")
+        } else {
+            range.is_empty().then_some("mvcc: watcher range is empty")
+        };
+        if let Some(why) = refused {
+            return WatchResponse {
+                watch_id: NO_WATCHER,
+                created: true,
+                canceled: true,
+                cancel_reason: why.to_owned(),
+                ..WatchResponse::default()
+            };
+        }
+        let start = match request.start_revision {
+            0 => revision + 1,
+            start => start.max(1),
+        };
+        self.index.insert(&range, id);
+        if start < self.synced_next {
+            self.unsynced.insert(id, start);
+        }
+        let watcher = Watcher {
+            range,
+            start,
+            last_event: 0,
+            request,
+        };
+        self.all.insert(id, watcher);
+        self.lowest = Some(self.lowest.map_or(start, |lowest| lowest.min(start)));
+        WatchResponse {
+            watch_id: id,
+            created: true,
+            ..WatchResponse::default()
+        }
+    }
+
+    pub(crate) fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
+        self.index.remove(&self.all.remove(&id)?.range, id);
+        self.unsynced.remove(&id);
+        Some(WatchResponse {
+            watch_id: id,
+            canceled: true,
+            ..WatchResponse::default()
+        })
+    }
+
+    /// The first revision whose events were not sent to this watcher yet.
+    pub(crate) fn next_revision(&self, id: i64) -> Option<i64> {
+        let synced = self.all.get(&id)?.start.max(self.synced_next);
+        Some(self.unsynced.get(&id).copied().unwrap_or(synced))
+    }
+
+    /// True if progress up to `revision` would make a client resume a watcher before its start.
+    pub(crate) fn any_starts_after(&self, revision: i64) -> bool {
+        self.all.keys().any(|id| self.starts_after(*id, revision))
+    }
+
+    fn starts_after(&self, id: i64, revision: i64) -> bool {
+        self.next_revision(id) > Some(revision + 1)
+    }
+
+    /// The watchers with one of `keys` in their range, in the order of their ids.
+    pub(crate) fn concerned_by(&self, keys: &SortedKeys<'_>) -> Vec<i64> {
+        // Iterates over the smaller side: one deletion may have millions of keys.
+        if self.all.len() <= keys.len() {
+            let all = self.all.iter().filter(|(_, it)| keys.overlaps(&it.range));
+            return all.map(|(id, _)| *id).collect();
+        }
+        let mut ids: Vec<i64> = self.index.candidates(keys.iter()).copied().collect();
+        ids.retain(|id| keys.overlaps(&self.all[id].range));
+        ids.sort_unstable();
+        ids
+    }
+
+    /// The watchers that may need changes of `keys` up to `revision`, each with its next revision.
+    fn waiting_for(&self, keys: &SortedKeys<'_>, revision: i64) -> Vec<(i64, i64)> {
+        if revision < self.synced_next {
+            return self.unsynced.clone().into_iter().collect();
+        }
+        let ids = self.concerned_by(keys).into_iter();
+        let all = ids.filter_map(|id| Some((id, self.next_revision(id)?)));
+        all.filter(|(_, next)| *next <= revision).collect()
+    }
+
+    /// The next events that a watcher wants, from revision `from` on, and the last revision that
+    /// they cover. `None` if it has paused within a revision: call it again.
+    pub(crate) fn next_events(
+        &mut self,
+        keyspace: &Keyspace,
+        from: i64,
+    ) -> Option<(Vec<Event>, i64)> {
+        let unfinished = self.unfinished.take();
+        let unfinished = unfinished.filter(|(_, from)| from.revision >= keyspace.dropped);
+        // An import leaves changes below `dropped`.
+        let start = HistoryCursor::at(from.max(keyspace.dropped));
+        let (mut events, from) = unfinished.unwrap_or((vec![], start));
+        let keys = keyspace.keys_changed(from, EXAMINED_AT_ONCE);
+        let mut wanted = vec![false; keys.len()];
+        for (id, _) in self.waiting_for(&keys, keyspace.revision()) {
+            for index in keys.within(&self.all[&id].range) {
+                wanted[index] = true;
+            }
+        }
+        let (more, next) = keyspace.events_of(from, RESPONSE_BYTES, wanted.into_iter());
+        events.extend(more);
+        if next.passed > 0 {
+            self.unfinished = Some((events, next));
+            return None;
+        }
+        Some((events, next.revision - 1))
+    }
+
+    /// The watchers that get progress response number `round`.
+    pub(crate) fn due_for_progress(&self, revision: i64, round: u64) -> Vec<i64> {
+        // Older clients for Go resume at the revision of such a response, and repeat an event
+        // there.
+        let is_news = |it: &Watcher| it.last_event < revision || round.is_multiple_of(IDLE_ROUNDS);
+        let all = self.all.iter();
+        let due = all.filter(|(_, it)| it.request.progress_notify && is_news(it));
+        let due = due.filter(|(id, _)| !self.starts_after(**id, revision));
+        due.map(|(id, _)| *id).collect()
+    }
+
+    /// Ends a watcher that needs events below `revision`. It may start again at `compacted`.
+    pub(crate) fn end_if_before(
+        &mut self,
+        id: i64,
+        revision: i64,
+        compacted: i64,
+    ) -> Option<WatchResponse> {
+        self.next_revision(id).filter(|next| *next < revision)?;
+        Some(WatchResponse {
+            compact_revision: compacted,
+            ..self.cancel(id)?
+        })
+    }
+
+    /// Ends all watchers that need events below `dropped`.
+    pub(crate) fn end_dropped(&mut self, dropped: i64, compacted: i64) -> Vec<WatchResponse> {
+        let ids: Vec<i64> = if self.synced_next < dropped {
+            self.all.keys().copied().collect()
+        } else {
+            self.unsynced.keys().copied().collect()
+        };
+        let ended = ids.into_iter();
+        ended
+            .filter_map(|id| self.end_if_before(id, dropped, compacted))
+            .collect()
+    }
+
+    /// Distributes `events`, which are all from the lowest awaited revision up to `revision`. The
+    /// result has the revision for each header, and must be read to its end. It is lazy: each
+    /// watcher may get a copy of all events.
+    pub(crate) fn distribute<'a>(
+        &'a mut self,
+        events: &'a [Event],
+        revision: i64,
+    ) -> impl Iterator<Item = (WatchResponse, i64)> {
+        // Every event has a key.
+        let keys = SortedKeys::new(events.iter().flat_map(|it| &it.kv).map(|kv| &kv.key));
+        let waiting = self.waiting_for(&keys, revision);
+        self.advance(revision + 1);
+        waiting.into_iter().flat_map(move |(id, next)| {
+            let watcher = self.all.get_mut(&id).expect("it was just found");
+            let mut within: Vec<usize> = keys.within(&watcher.range).collect();
+            within.sort_unstable();
+            let wanted = within
+                .iter()
+                .filter_map(|at| watcher.take(&events[*at], next));
+            let wanted: Vec<Event> = wanted.collect();
+            watcher.last_event = wanted.last().map_or(watcher.last_event, revision_of_event);
+            watcher.responses(id, wanted, revision)
+        })
+    }
+
+    /// Notes that no watcher waits for a revision below `next` any more.
+    fn advance(&mut self, next: i64) {
+        self.synced_next = self.synced_next.max(next);
+        self.unsynced.retain(|_, own| {
+            *own = next.max(*own);
+            *own < self.synced_next
+        });
+        let lowest = self.unsynced.values().min().unwrap_or(&self.synced_next);
+        self.lowest = (!self.all.is_empty()).then_some(*lowest);
+    }
+}
+
+fn revision_of_event(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+impl Watcher {
+    fn take(&self, event: &Event, next: i64) -> Option<Event> {
+        let kv = event.kv.as_ref()?;
+        let unwanted = match event.r#type() {
+            EventType::Delete => FilterType::Nodelete,
+            EventType::Put => FilterType::Noput,
+        };
+        let is_wanted =
+            kv.mod_revision >= next && !self.request.filters.contains(&(unwanted as i32));
+        is_wanted.then(|| Event {
+            prev_kv: event.prev_kv.clone().filter(|_| self.request.prev_kv),
+            ..event.clone()
+        })
+    }
+
+    /// The responses with all its `events` up to `revision`, and the revisions for their headers.
+    /// Responses are divided into fragments, if it asks for them.
+    fn responses(
+        &self,
+        watch_id: i64,
+        events: Vec<Event>,
+        revision: i64,
+    ) -> Vec<(WatchResponse, i64)> {
+        let last = events.last().map_or(revision, revision_of_event);
+        let is_synced = events
+            .chunk_by(|a, b| revision_of_event(a) == revision_of_event(b))
+            .count()
+            <= SYNCED_REVISIONS;
+        let (mut all, mut bytes): (Vec<(WatchResponse, i64)>, _) = (vec![], 0);
+        for event in events {
+            let own = Some(revision_of_event(&event)).filter(|own| is_synced && *own < last);
+            let header = own.unwrap_or(revision);
+            bytes += event.encoded_len();
+            if let Some((open, _)) = all.last_mut().filter(|(_, open)| *open == header) {
+                if !self.request.fragment || bytes <= FRAGMENT_BYTES {
+                    open.events.push(event);
+                    continue;
+                }
+                open.fragment = true;
+            }
+            bytes = event.encoded_len();
+            let response = WatchResponse {
+                watch_id,
+                events: vec![event],
+                ..WatchResponse::default()
+            };
+            all.push((response, header));
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use bytes::Bytes;
+    use milonga_objects::Object;
+    use milonga_wire::Position;
+
+    use super::*;
+    use crate::protocol::{
+        DeleteRangeRequest, KeyValue, Operation, PutRequest, RequestOp, TxnRequest,
+    };
+    use crate::state::keyspace::KeyspaceUpdate;
+
+    fn put(key: &'static str, revision: i64) -> Event {
+        let kv = |mod_revision| KeyValue {
+            key: Bytes::from_static(key.as_bytes()),
+            mod_revision,
+            ..KeyValue::default()
+        };
+        Event {
+            r#type: EventType::Put as i32,
+            kv: Some(kv(revision)),
+            prev_kv: Some(kv(1)),
+        }
+    }
+
+    pub(crate) fn watch(key: &'static str, start_revision: i64) -> WatchCreateRequest {
+        WatchCreateRequest {
+            key: Bytes::from_static(key.as_bytes()),
+            start_revision,
+            ..WatchCreateRequest::default()
+        }
+    }
+
+    pub(crate) fn revisions(responses: &[WatchResponse]) -> Vec<(i64, Vec<i64>)> {
+        let events = |response: &WatchResponse| {
+            let all = response.events.iter().flat_map(|event| &event.kv);
+            all.map(|kv| kv.mod_revision).collect()
+        };
+        let shown = responses.iter();
+        shown
+            .map(|response| (response.watch_id, events(response)))
+            .collect()
+    }
+
+    #[test]
+    fn each_watcher_gets_each_of_its_events_once() {
+        let mut watchers = Watchers::default();
+        watchers.create(watch("a", 3), 9);
+        watchers.create(watch("a", 0), 4);
+        watchers.create(watch("b", 2), 9);
+        assert_eq!(watchers.lowest, Some(2));
+
+        let events = [put("a", 3), put("b", 4), put("a", 5)];
+        let sent = distribute(&mut watchers, &events, 50);
+        assert_eq!(
+            revisions(&sent),
+            [(0, vec![3]), (0, vec![5]), (1, vec![5]), (2, vec![4])]
+        );
+        assert!(sent[0].events[0].prev_kv.is_none());
+        assert!(distribute(&mut watchers, &events, 50).is_empty());
+        assert_eq!(watchers.lowest, Some(51));
+    }
+
+    /// ETCD-11.
+    #[test]
+    fn a_late_watcher_catches_up_in_steps_and_the_others_get_nothing_twice() {
+        let mut watchers = Watchers::default();
+        watchers.create(watch("a", 0), 1);
+        let events = [2, 3, 4, 5].map(|revision| put("a", revision));
+        distribute(&mut watchers, &events[..3], 4);
+        for start in [1, 2, 4] {
+            watchers.create(watch("a", start), 4);
+        }
+        assert_eq!(revisions(&watchers.end_dropped(2, 2)), [(1, vec![])]);
+
+        let first = distribute(&mut watchers, &events[..1], 2);
+        assert_eq!(watchers.lowest, Some(3));
+        let second = distribute(&mut watchers, &events[1..], 5);
+
+        let expected = [(2, 2), (0, 5), (2, 3), (2, 4), (2, 5), (3, 4), (3, 5)];
+        let expected = expected.map(|(id, revision)| (id, vec![revision]));
+        assert_eq!(revisions(&[first, second].concat()), expected);
+        assert_eq!((watchers.lowest, watchers.unsynced.len()), (Some(6), 0));
+    }
+
+    /// ETCD-11. Regression: programs that read one event of each response missed changes.
+    #[test]
+    fn a_synced_watcher_gets_a_response_for_each_revision() {
+        let mut watchers = Watchers::default();
+        let mut request = watch("a", 0);
+        request.range_end = "z".into();
+        watchers.create(request, 1);
+        let events = [put("a", 2), put("a", 3), put("b", 3), put("a", 5)];
+
+        let sent = watchers.distribute(&events, 60);
+
+        let sent: Vec<_> = sent
+            .map(|(it, header)| (it.events.len(), it.fragment, header))
+            .collect();
+        assert_eq!(sent, [(1, false, 2), (2, false, 3), (1, false, 60)]);
+        let many: Vec<_> = (61..78).map(|revision| put("a", revision)).collect();
+        assert_eq!(distribute(&mut watchers, &many, 77).len(), 1);
+    }
+
+    #[test]
+    fn progress_up_to_the_last_event_is_reported_rarely() {
+        let mut watchers = Watchers::default();
+        let request = WatchCreateRequest {
+            progress_notify: true,
+            ..watch("a", 0)
+        };
+        watchers.create(request, 1);
+        distribute(&mut watchers, &[put("a", 2)], 2);
+
+        let due = |revision, round| watchers.due_for_progress(revision, round).len();
+        assert_eq!([due(2, 1), due(3, 1), due(2, IDLE_ROUNDS)], [0, 1, 1]);
+    }
+
+    /// A keyspace whose last revision has deleted the keys `0000` and up, in more than two steps.
+    fn with_large_deletion() -> Keyspace {
+        let mut keyspace = Keyspace::default();
+        for number in 0..=2 * EXAMINED_AT_ONCE {
+            put_in(&mut keyspace, format!("{number:04}"));
+        }
+        let all = DeleteRangeRequest {
+            key: "0".into(),
+            range_end: "9".into(),
+            ..DeleteRangeRequest::default()
+        };
+        apply(&mut keyspace, Operation::DeleteRange(all));
+        keyspace
+    }
+
+    fn put_in(keyspace: &mut Keyspace, key: impl Into<Bytes>) {
+        let put = PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        };
+        apply(keyspace, Operation::Put(put));
+    }
+
+    fn apply(keyspace: &mut Keyspace, operation: Operation) {
+        let mut txn = TxnRequest::default();
+        let request = Some(operation);
+        txn.success.push(RequestOp { request });
+        keyspace.apply(Position(0), KeyspaceUpdate::Txn(txn));
+    }
+
+    /// ETCD-11. Regression: each stream read a large deletion without a pause, and leases ended
+    /// meanwhile.
+    #[test]
+    fn a_large_revision_is_read_in_steps_and_sent_whole() {
+        let mut keyspace = with_large_deletion();
+        let deleted = keyspace.revision();
+        put_in(&mut keyspace, "0000");
+        let mut watchers = Watchers::default();
+        for key in ["0000", "2048", "4096"] {
+            watchers.create(watch(key, deleted), deleted);
+        }
+
+        let steps = [(); 3].map(|()| watchers.next_events(&keyspace, deleted));
+
+        let [None, None, Some((events, reached))] = steps else {
+            panic!("{steps:?}");
+        };
+        let expected = [0, 1, 2].map(|id| (id, vec![deleted]));
+        assert_eq!(
+            revisions(&distribute(&mut watchers, &events, reached)),
+            expected
+        );
+        assert_eq!(watchers.lowest, Some(deleted + 1));
+    }
+
+    /// ETCD-11.
+    #[test]
+    fn a_compaction_during_a_large_revision_hides_no_later_event() {
+        let mut keyspace = with_large_deletion();
+        let deleted = keyspace.revision();
+        let mut watchers = Watchers::default();
+        watchers.create(watch("0000", deleted), deleted);
+        watchers.create(watch("a", 0), deleted);
+        assert_eq!(watchers.next_events(&keyspace, deleted), None);
+
+        for revision in [deleted + 1, deleted + 2] {
+            put_in(&mut keyspace, "a");
+            keyspace.apply(Position(0), KeyspaceUpdate::Compact { revision });
+        }
+
+        let (events, reached) = watchers.next_events(&keyspace, deleted).unwrap();
+        let sent = revisions(&distribute(&mut watchers, &events, reached));
+        assert_eq!(sent, [(1, vec![deleted + 1]), (1, vec![deleted + 2])]);
+    }
+
+    /// Otherwise the stream would pause at the same change forever.
+    #[test]
+    fn a_large_revision_that_was_imported_as_compacted_is_skipped() {
+        let mut keyspace = with_large_deletion();
+        let deleted = keyspace.revision();
+        put_in(&mut keyspace, "a");
+        keyspace.dropped = deleted + 1;
+
+        let step = Watchers::default().next_events(&keyspace, deleted);
+
+        assert_eq!(step, Some((vec![], deleted + 1)));
+    }
+
+    #[test]
+    fn large_responses_are_fragmented_on_request() {
+        let mut watchers = Watchers::default();
+        watchers.create(watch("a", 1), 1);
+        let fragment = WatchCreateRequest {
+            fragment: true,
+            ..watch("a", 1)
+        };
+        watchers.create(fragment, 1);
+        let mut large = put("a", 2);
+        if let Some(kv) = &mut large.kv {
+            kv.value = Bytes::from(vec![0; FRAGMENT_BYTES / 2]);
+        }
+        let sent = distribute(&mut watchers, &[large.clone(), large.clone(), large], 2);
+        let sizes = sent.iter();
+        let sizes = sizes.map(|part| (part.watch_id, part.events.len(), part.fragment));
+        let expected = [(0, 3, false), (1, 1, true), (1, 1, true), (1, 1, false)];
+        assert_eq!(sizes.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_watcher_that_needs_compacted_history_ends_and_says_so() {
+        let mut watchers = Watchers::default();
+        watchers.create(watch("a", 3), 9);
+        watchers.create(watch("a", 4), 9);
+        let ended = watchers.end_dropped(4, 7);
+        assert_eq!(ended.len(), 1);
+        // A new watch from 4 would be refused.
+        assert!(ended[0].canceled && ended[0].compact_revision == 7);
+        assert_eq!(watchers.all.keys().collect::<Vec<_>>(), [&1]);
+    }
+
+    #[test]
+    fn an_id_is_used_once_at_a_time() {
+        let mut watchers = Watchers::default();
+        let named = WatchCreateRequest {
+            watch_id: 1,
+            ..watch("a", 1)
+        };
+        assert_eq!(watchers.create(named.clone(), 1).watch_id, 1);
+        assert!(watchers.create(named.clone(), 1).canceled);
+        let ids = [0, 2].map(|_| watchers.create(watch("a", 1), 1).watch_id);
+        assert_eq!(ids, [0, 2]);
+        assert!(watchers.cancel(1).is_some_and(|answer| answer.canceled));
+        assert!(watchers.cancel(1).is_none());
+        assert!(watchers.cancel(2).is_some());
+        assert_eq!(watchers.create(watch("a", 1), 1).watch_id, 3);
+    }
+
+    fn distribute(watchers: &mut Watchers, events: &[Event], revision: i64) -> Vec<WatchResponse> {
+        let responses = watchers.distribute(events, revision);
+        responses.map(|(response, _)| response).collect()
+    }
+}

@@ -1,0 +1,4 @@
+//! The tests of this package as one program, since each program links all dependencies.
+
+mod answers;
+mod decoders;

@@ -1,0 +1,53 @@
+//! The API on a port of its own: it serves clients, is listed in the cluster, and drains.
+
+use std::convert::identity;
+
+use milonga_client::Log;
+use milonga_frontend_server::http;
+use milonga_frontend_server::listener::ClientListener;
+use milonga_frontend_server::registry::{FrontEndRow, keep_listed};
+use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_objects::Objects;
+
+use crate::protocol::error::ApiError;
+use crate::service::routes::log_routes;
+
+/// A front end that serves only the log's HTTP API. Clients that connect wait until it runs.
+pub struct HttpServer {
+    log: Log,
+    listener: ClientListener,
+    url: String,
+}
+
+impl HttpServer {
+    /// Creates a front end for the clients of `listener`. The cluster's status lists it under the
+    /// `advertised` URL, or under that of the listener.
+    pub fn new(log: &Log, listener: ClientListener, advertised: Option<String>) -> Self {
+        Self {
+            log: log.clone(),
+            url: advertised.unwrap_or_else(|| listener.url()),
+            listener,
+        }
+    }
+
+    /// The URL under which the front end is listed.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Serves clients until `stop`, and then finishes the requests in flight.
+    pub async fn run(self, stop: impl Future<Output = ()>) {
+        let clock = &self.log.host().clock;
+        let listed = keep_listed(Objects::new(&self.log), || {
+            FrontEndRow::new("http", &self.url)
+        });
+        let api = log_routes(&self.log, &RequestMemory::new(clock))
+            .fallback(|| async { ApiError::NoPath });
+        let routes = http::for_local_names(api, &self.listener);
+        tokio::select! {
+            biased;
+            () = listed => {}
+            () = http::serve(self.listener, routes, identity, stop, clock) => {}
+        }
+    }
+}

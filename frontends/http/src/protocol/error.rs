@@ -1,0 +1,194 @@
+//! Errors of the API, with their statuses and JSON bodies. Pure.
+//!
+//! Clients act on the status: after 503 they retry, and after 504 the outcome is unknown.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use milonga_client::{AppendError, Unavailable};
+use milonga_frontend_server::entries::{ReservedStream, StartPositionError};
+use milonga_frontend_server::refusal::RefusalClass;
+use milonga_frontend_server::request_memory::BodyError;
+use milonga_frontend_server::roles::RefusedClient;
+use milonga_objects::cursors::Cursor;
+use milonga_objects::{DecideError, PlayError, UpdateError};
+use milonga_wire::{Position, ServerName};
+use serde_json::{Value, json};
+
+use super::request::RequestError;
+
+pub(crate) type Answer = Result<Json<Value>, ApiError>;
+
+/// A refused request, or one that failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApiError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Body(#[from] BodyError),
+    /// The HTTP library refused the request, with this status and text.
+    #[error("{1}")]
+    Http(StatusCode, String),
+    #[error("there is no such path; see /v1/openapi.json")]
+    NoPath,
+    #[error(transparent)]
+    Client(#[from] RefusedClient),
+    #[error(
+        "the certificate of {0} does not permit this; it needs the writer role and access to the stream"
+    )]
+    MayNotWrite(ServerName),
+    #[error("this needs a writer that is not limited to some streams; look for your records")]
+    MayNotResolve,
+    #[error(transparent)]
+    Reserved(#[from] ReservedStream),
+    #[error("{}", explain(.0))]
+    Log(#[from] Unavailable),
+    /// An append of this number of records failed. The body has the position of each, if any.
+    #[error("{}", explain_append(.0))]
+    Append(Box<AppendError>, usize),
+    #[error(
+        "no log unit can read position {0}; retry after `milonga cluster repair`, or `milonga cluster declare-lost`"
+    )]
+    Unreadable(Position),
+    #[error("there is no cursor of that name")]
+    NoCursor,
+    /// The body has the cursor that was found.
+    #[error("the cursor has another version")]
+    CursorMoved(Option<Cursor>),
+    #[error(transparent)]
+    CursorPosition(#[from] StartPositionError),
+    #[error(transparent)]
+    CursorRead(#[from] PlayError),
+    #[error(transparent)]
+    CursorWrite(#[from] Box<DecideError>),
+}
+
+impl ApiError {
+    fn status(&self) -> StatusCode {
+        match self {
+            Self::Request(RequestError::TooManyLines(_)) | Self::Body(BodyError::TooLarge(_)) => {
+                StatusCode::PAYLOAD_TOO_LARGE
+            }
+            Self::Request(RequestError::Stamp(_) | RequestError::StampTooLarge)
+            | Self::NoPath
+            | Self::NoCursor => StatusCode::NOT_FOUND,
+            Self::Request(_) | Self::Body(BodyError::Incomplete) => StatusCode::BAD_REQUEST,
+            Self::Http(status, _) => *status,
+            Self::Client(_) | Self::MayNotWrite(_) | Self::MayNotResolve | Self::Reserved(_) => {
+                StatusCode::FORBIDDEN
+            }
+            Self::Body(BodyError::Busy) | Self::Unreadable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::CursorMoved(_) | Self::CursorPosition(StartPositionError::BeyondEnd { .. }) => {
+                StatusCode::CONFLICT
+            }
+            Self::Log(why) | Self::CursorPosition(StartPositionError::Unavailable(why)) => {
+                status_of(why)
+            }
+            Self::Append(error, _) => match &**error {
+                AppendError::NotAppended { why } | AppendError::Partly { why, .. } => {
+                    status_of(why)
+                }
+                AppendError::Unknown { .. } => StatusCode::GATEWAY_TIMEOUT,
+            },
+            Self::CursorRead(error) => status_of_replay(error),
+            Self::CursorWrite(error) => status_of_update(error),
+        }
+    }
+
+    pub(crate) fn body(&self) -> Value {
+        let mut body = json!({"error": self.to_string()});
+        if let Self::CursorMoved(found) = self {
+            body["found"] = found.map_or(Value::Null, cursor_json);
+        }
+        if let Self::Append(error, count) = self {
+            let (positions, stamp) = match &**error {
+                AppendError::NotAppended { .. } => (vec![Value::Null; *count].into(), None),
+                AppendError::Partly { positions, .. } => (json!(positions), None),
+                AppendError::Unknown {
+                    positions, saved, ..
+                } => (json!(positions), Some(saved.to_string())),
+            };
+            body["positions"] = positions;
+            body["stamp"] = json!(stamp);
+        }
+        body
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        (self.status(), Json(self.body())).into_response()
+    }
+}
+
+/// A cursor, alike in answers and in conflicts.
+pub(crate) fn cursor_json(cursor: Cursor) -> Value {
+    json!({"position": cursor.position, "version": cursor.version})
+}
+
+fn status_of(why: &Unavailable) -> StatusCode {
+    match why {
+        Unavailable::Deadline(..) | Unavailable::HandedOver(_) => StatusCode::SERVICE_UNAVAILABLE,
+        Unavailable::Refused(_, refusal) => match RefusalClass::of(refusal) {
+            RefusalClass::Temporary => StatusCode::SERVICE_UNAVAILABLE,
+            RefusalClass::Conflict => StatusCode::CONFLICT,
+            RefusalClass::Permanent => StatusCode::BAD_REQUEST,
+        },
+        Unavailable::Protocol { .. } => StatusCode::BAD_REQUEST,
+        Unavailable::Diverged { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+fn status_of_replay(error: &PlayError) -> StatusCode {
+    match error {
+        PlayError::Unavailable(why) => status_of(why),
+        PlayError::Undecided { .. } => StatusCode::SERVICE_UNAVAILABLE,
+        PlayError::Lost { .. } | PlayError::Snapshot { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+        PlayError::Trimmed { .. }
+        | PlayError::Operation { .. }
+        | PlayError::Unopened { .. }
+        | PlayError::ValueTrimmed { .. }
+        | PlayError::InLog { .. }
+        | PlayError::ValuesTooLarge { .. } => StatusCode::BAD_REQUEST,
+    }
+}
+
+fn status_of_update(error: &DecideError) -> StatusCode {
+    match error {
+        DecideError::Update(UpdateError::NotAppended(why)) => status_of(why),
+        DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
+            StatusCode::BAD_REQUEST
+        }
+        DecideError::Update(UpdateError::Unknown { .. }) | DecideError::Undecided { .. } => {
+            StatusCode::GATEWAY_TIMEOUT
+        }
+    }
+}
+
+/// The reason, and the client's next step.
+fn explain(why: &Unavailable) -> String {
+    let hint = match status_of(why) {
+        _ if matches!(why, Unavailable::HandedOver(_)) => "",
+        StatusCode::SERVICE_UNAVAILABLE => "; try again, or run `milonga cluster status`",
+        StatusCode::INTERNAL_SERVER_ERROR => "; stop writing and run `milonga cluster status`",
+        _ => "",
+    };
+    format!("{why}{hint}")
+}
+
+fn explain_append(error: &AppendError) -> String {
+    match error {
+        AppendError::NotAppended { why } => format!("not appended: {}", explain(why)),
+        AppendError::Partly { positions, why } => {
+            let appended = positions.iter().flatten().count();
+            format!(
+                "{appended} of {} records were appended: {}",
+                positions.len(),
+                explain(why)
+            )
+        }
+        AppendError::Unknown { saved, why, .. } => format!(
+            "the outcome is unknown ({why}); `GET /v1/log/appends/{saved}` resolves the records in doubt; then resend all that still have no position"
+        ),
+    }
+}

@@ -1,0 +1,64 @@
+//! Appends, and the outcomes of those that timed out.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, RawQuery, State};
+use axum::http::{HeaderMap, header};
+use milonga_client::RecordOutcome;
+use milonga_frontend_server::entries::check_not_internal;
+use serde_json::json;
+
+use super::context::{Client, LogApi, check_writer};
+use crate::protocol::error::{Answer, ApiError};
+use crate::protocol::request::{AppendRequest, BODY_BYTES_MAX, RequestError, decode_stamp};
+
+pub(super) async fn append(
+    State(api): State<LogApi>,
+    client: Client,
+    headers: HeaderMap,
+    RawQuery(query): RawQuery,
+    body: Body,
+) -> Answer {
+    if headers
+        .get(header::CONTENT_ENCODING)
+        .is_some_and(|it| it != "identity")
+    {
+        return Err(RequestError::Compressed.into());
+    }
+    let request = AppendRequest::decode(query.as_deref())?;
+    check_writer(&client, &request.streams)?;
+    check_not_internal(&request.streams)?;
+    let (body, _share) = api.memory.read(body, BODY_BYTES_MAX).await?;
+    let records = request.records(body)?;
+    api.names.register(&request.stream_texts).await;
+    match api.log.producer(&request.streams).append(&records).await {
+        Ok(positions) => Ok(Json(json!({
+            "appended": positions.len(),
+            "first": positions.first(),
+            "last": positions.last(),
+        }))),
+        Err(error) => Err(ApiError::Append(Box::new(error), records.len())),
+    }
+}
+
+/// The final outcome of an append whose answer was lost or late.
+pub(super) async fn outcome(
+    State(api): State<LogApi>,
+    client: Client,
+    Path(stamp): Path<String>,
+) -> Answer {
+    // A resume fills holes at any position in the stamp.
+    if client.is_some_and(|caller| !caller.may_resolve()) {
+        return Err(ApiError::MayNotResolve);
+    }
+    let outcomes = api.log.resume(&decode_stamp(&stamp)?).await?;
+    let records = outcomes.into_iter().map(|(record, outcome)| {
+        let (outcome, position) = match outcome {
+            RecordOutcome::Appended(position) => ("appended", Some(position)),
+            RecordOutcome::NotAppended => ("not appended", None),
+            RecordOutcome::Unknown => ("unknown", None),
+        };
+        json!({"record": record, "outcome": outcome, "position": position})
+    });
+    Ok(Json(json!({"records": records.collect::<Vec<_>>()})))
+}

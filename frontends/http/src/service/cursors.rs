@@ -1,0 +1,56 @@
+//! Cursors: named positions from which consumers continue.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, RawQuery, State};
+use axum::http::StatusCode;
+use milonga_frontend_server::entries::check_start;
+use milonga_objects::cursors::{CursorCondition, CursorOutcome};
+use serde_json::json;
+
+use super::context::{Client, LogApi, check_writer};
+use crate::protocol::error::{Answer, ApiError, cursor_json};
+use crate::protocol::request::{check_cursor_name, check_no_parameters, decode_cursor_move};
+
+pub(super) async fn show_cursor(State(api): State<LogApi>, Path(name): Path<String>) -> Answer {
+    check_cursor_name(&name)?;
+    let found = api.cursors.get(&name).await?.ok_or(ApiError::NoCursor)?;
+    Ok(Json(cursor_json(found)))
+}
+
+pub(super) async fn move_cursor(
+    State(api): State<LogApi>,
+    client: Client,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+    body: Bytes,
+) -> Answer {
+    check_no_parameters(query.as_deref())?;
+    check_writer(&client, &[api.cursors.stream()])?;
+    check_cursor_name(&name)?;
+    let (position, expect) = decode_cursor_move(&body)?;
+    check_start(&api.log, position).await?;
+    let moved = api.cursors.move_to(&name, position, expect).await;
+    match moved.map_err(Box::new)? {
+        (version, CursorOutcome::Done) => {
+            Ok(Json(json!({"position": position, "version": version})))
+        }
+        (_, CursorOutcome::Conflict(found)) => Err(ApiError::CursorMoved(found)),
+    }
+}
+
+pub(super) async fn remove_cursor(
+    State(api): State<LogApi>,
+    client: Client,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Result<StatusCode, ApiError> {
+    check_no_parameters(query.as_deref())?;
+    check_writer(&client, &[api.cursors.stream()])?;
+    check_cursor_name(&name)?;
+    api.cursors
+        .remove(&name, CursorCondition::Always)
+        .await
+        .map_err(Box::new)?;
+    Ok(StatusCode::NO_CONTENT)
+}

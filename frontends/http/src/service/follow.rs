@@ -1,0 +1,80 @@
+//! The log as server-sent events.
+
+use std::convert::Infallible;
+
+use axum::extract::{RawQuery, State};
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::sse::{Event, KeepAlive};
+use axum::response::{IntoResponse, Response, Sse};
+use futures_util::{StreamExt, stream};
+use milonga_client::EntryKind;
+use milonga_frontend_server::entries::{PrintedEntry, belongs_to};
+use milonga_frontend_server::terminal::json;
+
+use super::context::LogApi;
+use super::read::SKIPPED_MIN;
+use crate::protocol::error::ApiError;
+use crate::protocol::request::FollowRequest;
+
+/// Header with the id of a client's last event.
+const LAST_EVENT: &str = "last-event-id";
+
+/// Sends each record as an event whose id is its position. A client that reconnects sends the last
+/// id, and misses nothing.
+pub(super) async fn follow(
+    State(api): State<LogApi>,
+    headers: HeaderMap,
+    RawQuery(query): RawQuery,
+) -> Result<Response, ApiError> {
+    let last_event = headers.get(LAST_EVENT).map(HeaderValue::as_bytes);
+    let FollowRequest { from, stream } = FollowRequest::decode(query.as_deref(), last_event)?;
+    let end = api.log.end().await?.counter;
+    let start = from.unwrap_or(end);
+    // Without an id, a client that reconnects before its first record would begin later.
+    let last = (i128::from(end.0) - 1).to_string();
+    let first = from.is_none().then(|| Event::default().id(last));
+    let trimmed = api.log.trimmed().await?;
+    let gap = (start < trimmed).then(|| {
+        let gap = json(&PrintedEntry::trimmed(start, trimmed));
+        Event::default().event("trimmed").data(gap)
+    });
+    let following = (
+        api.clone(),
+        api.tail.follow(&api.log, start.max(trimmed), end),
+    );
+    let events = stream::unfold(Some(following), move |following| async move {
+        let (api, mut follower) = following?;
+        let mut skipped = 0;
+        loop {
+            // After an error, or a trim that has overtaken it, the client connects again.
+            let entry = follower.next().await?;
+            let position = entry.position;
+            // The id comes last: some clients resume after it even if the rest of its event never
+            // came.
+            let with_id = |event: Event| event.id(position.to_string());
+            match entry.kind {
+                EntryKind::Trimmed => return None,
+                EntryKind::Unknown => {
+                    let why = ApiError::Unreadable(position).body().to_string();
+                    return Some((Event::default().event("unreadable").data(why), None));
+                }
+                EntryKind::Data { .. } if belongs_to(&entry, stream) => {
+                    let printed = api.names.printed(&[entry]).await;
+                    let event = Event::default().data(json(&printed[0]));
+                    return Some((with_id(event), Some((api, follower))));
+                }
+                EntryKind::Data { .. } | EntryKind::Junk { .. } => skipped += 1,
+                EntryKind::Unwritten => {}
+            }
+            if skipped == SKIPPED_MIN {
+                return Some((with_id(Event::default()), Some((api, follower))));
+            }
+        }
+    });
+    let events = stream::iter(first.into_iter().chain(gap))
+        .chain(events)
+        .map(Ok::<_, Infallible>);
+    let events = Sse::new(events).keep_alive(KeepAlive::default());
+    // Otherwise nginx holds events back until its buffer is full.
+    Ok(([("x-accel-buffering", "no")], events).into_response())
+}

@@ -1,0 +1,110 @@
+//! Reads of a page of entries, of the log's end, and of the list of streams.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{RawQuery, State};
+use milonga_client::{Entry, EntryKind, Log, control};
+use milonga_wire::{Position, Span, StreamId};
+use serde_json::json;
+
+use super::context::LogApi;
+use crate::protocol::error::{Answer, ApiError};
+use crate::protocol::request::ReadRequest;
+
+/// Positions without a record of its stream after which a reader learns that it has passed them.
+/// Otherwise its cursor would block all trims; with fewer, moving that cursor would be progress
+/// itself.
+pub(super) const SKIPPED_MIN: u64 = 1_000;
+/// Time that a read of a stream waits for the watermark, which needs all chains.
+const WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
+    let request = ReadRequest::decode(query.as_deref())?;
+    let Span { start, end } = request.span;
+    let trimmed = api.log.trimmed().await?;
+    let span = Span::new(start.max(trimmed).min(end), end);
+    let mut skipped = span.start;
+    let mut entries = match request.stream {
+        _ if span.is_empty() => vec![],
+        None => api.log.read_some(span).await?,
+        Some(stream) => {
+            let (entries, next) = read_stream(&api.log, stream, span).await?;
+            skipped = next;
+            entries
+        }
+    };
+    // A short page could be taken for the end of the log.
+    api.log.check_current()?;
+    if let Some(first) = entries.first().filter(|it| it.kind == EntryKind::Unknown) {
+        return Err(ApiError::Unreadable(first.position));
+    }
+    // Unwritten positions may be issued again, and unreadable ones repaired: no reader may pass
+    // them.
+    let written = entries
+        .iter()
+        .take_while(|entry| !matches!(entry.kind, EntryKind::Unwritten | EntryKind::Unknown));
+    entries.truncate(written.count().min(request.limit));
+    let next = entries.last().map_or(skipped, |last| last.position.next());
+    // A trim may have come between the two requests.
+    let is_cut = start < trimmed || entries.iter().any(|entry| entry.kind == EntryKind::Trimmed);
+    let trimmed = if is_cut {
+        Some(api.log.trimmed().await?)
+    } else {
+        None
+    };
+    entries.retain(|entry| entry.payload().is_some());
+    Ok(Json(json!({
+        "entries": api.names.printed(&entries).await,
+        "next": next,
+        "trimmed": trimmed,
+    })))
+}
+
+/// The first entries of a stream in `span`, and the position from which to go on if there are
+/// none.
+async fn read_stream(
+    log: &Log,
+    stream: StreamId,
+    span: Span,
+) -> Result<(Vec<Entry>, Position), ApiError> {
+    let read = async || {
+        let known = log.end_of(&[stream]).await?;
+        let stop = known.counter.clamp(span.start, span.end);
+        let last = known.streams.first().map(|link| &link.backpointers);
+        let last = last.filter(|_| stop == known.counter);
+        let mut reader = log.stream_reader(stream, Span::new(span.start, stop), last);
+        Ok::<_, ApiError>((reader.next().await?, stop))
+    };
+    let (mut entries, stop) = read().await?;
+    let far = span.start.plus(SKIPPED_MIN);
+    let clock = &log.host().clock;
+    if entries.is_none()
+        && stop >= far
+        && let Ok(Ok(watermark)) = clock.within(WATERMARK_TIMEOUT, log.watermark()).await
+        && watermark >= far
+    {
+        // Again: a later term may have reissued positions below the end, but none below this.
+        (entries, _) = read().await?;
+        if entries.is_none() {
+            return Ok((vec![], watermark.min(stop)));
+        }
+    }
+    Ok((entries.unwrap_or_default(), span.start))
+}
+
+pub(super) async fn end(State(api): State<LogApi>) -> Answer {
+    let (end, trimmed) = tokio::try_join!(biased; api.log.end(), api.log.trimmed())?;
+    Ok(Json(json!({"end": end.counter, "trimmed": trimmed})))
+}
+
+pub(super) async fn streams(State(api): State<LogApi>) -> Answer {
+    // Without the layout servers, the list would be empty.
+    api.log.newest_layout().await?;
+    api.log.check_current()?;
+    let names = control::stream_names(&api.log).await;
+    let streams = names
+        .iter()
+        .map(|(id, name)| json!({"id": id.to_string(), "name": name}));
+    Ok(Json(json!({"streams": streams.collect::<Vec<_>>()})))
+}

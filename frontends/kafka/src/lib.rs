@@ -1,0 +1,45 @@
+//! Kafka's protocol on a Milonga log: programs that talk to Kafka work unchanged.
+//!
+//! ```text
+//! producers, consumers ──TCP──▶ front end ──records──▶ the log ──▶ every front end
+//! ```
+//! A [`Frontend`] has no state of its own. A partition is a stream, and all front ends replay it
+//! alike; another object, the catalogue, holds topics, front ends and consumer groups. Any number
+//! of front ends serve the same topics. A program writes to a [`Topic`] without one.
+//!
+//! # The code
+//!
+//! `protocol/` turns bytes into typed messages and back. `state/` has the replicated objects and
+//! the decisions. Both are pure. `service/` has the connections, handlers and background work.
+//!
+//! # Where a Kafka request is added
+//!
+//! 1. Declare its request and response in a file of `protocol/messages/`. The header of
+//!    `protocol/schema.rs` shows the notation.
+//! 2. Add its row to the table in `protocol/request.rs`. `ApiVersions` then offers it.
+//! 3. Write its handler, a function from the request to the response, in `service/requests/`, and
+//!    name it in the `match` of `service/requests.rs`. A change of stored state is a new variant at
+//!    the end of an update in `state/`.
+//! 4. Add an exchange for each version to `protocol/exchanges.txt`. Tests check the encoding
+//!    against it, and fuzz the decoder from it.
+//!
+//! For a new version of a request, widen the range in its row, mark the new fields with
+//! `#[versions(N..)]`, and add an exchange.
+
+mod listener;
+mod protocol;
+mod service;
+mod state;
+
+pub use listener::{InvalidAddress, KafkaServer, NamespaceRemoved};
+pub use protocol::batch::TopicRecord;
+#[cfg(any(test, feature = "fuzzing"))]
+pub use protocol::fuzzing;
+pub use service::change_sources::{ChangeStream, OpenSource};
+pub use service::connection::ConnectionError;
+pub use service::frontend::Frontend;
+pub use service::membership::StartError;
+pub use service::namespace_admin;
+pub use service::options::{ChargeClient, FrontendOptions};
+pub use service::outbox::{SendError, Topic};
+pub use state::catalog::BrokerAddress;

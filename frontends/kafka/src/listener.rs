@@ -1,0 +1,140 @@
+//! A front end on its port: it serves Kafka's clients, is listed in the cluster, and drains.
+
+use std::str::FromStr;
+
+use milonga_client::Log;
+use milonga_frontend_server::listener::{ClientListener, serve_while_trusted};
+use milonga_frontend_server::registry::{FrontEndRow, keep_listed, largest_lags};
+use tokio_util::sync::CancellationToken;
+
+use crate::{BrokerAddress, Frontend, FrontendOptions, StartError};
+
+/// A [`Frontend`] with its port. Clients that connect wait until it runs.
+pub struct KafkaServer {
+    frontend: Frontend,
+    listener: ClientListener,
+    address: String,
+}
+
+/// The namespace no longer exists, so its front end has stopped and closed all connections.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the topics or their transactions were removed, or lost by a forced trim; start the front end again"
+)]
+pub struct NamespaceRemoved;
+
+/// A text that is not a [`BrokerAddress`].
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` is invalid; expected HOST:PORT")]
+pub struct InvalidAddress(String);
+
+impl KafkaServer {
+    /// Joins the front ends of a namespace, and creates the namespace if there is none. The others
+    /// send clients to `listener` from then on.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn open(
+        log: &Log,
+        listener: ClientListener,
+        options: FrontendOptions,
+    ) -> Result<Self, StartError> {
+        Ok(Self {
+            address: format_address(&options.address),
+            frontend: Frontend::open(log, options).await?,
+            listener,
+        })
+    }
+
+    /// The front end, for metrics and health checks.
+    pub fn frontend(&self) -> &Frontend {
+        &self.frontend
+    }
+
+    /// The address that is advertised to clients, as `HOST:PORT`.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Serves clients until `stop`. Then it closes its port, hands its partitions and groups over
+    /// to the other front ends, and closes its connections.
+    ///
+    /// # Errors
+    /// [`NamespaceRemoved`].
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), NamespaceRemoved> {
+        let frontend = self.frontend;
+        let listed = keep_listed(frontend.objects().clone(), || FrontEndRow {
+            lag: largest_lags(frontend.group_lag()),
+            ..FrontEndRow::new("kafka", &self.address)
+        });
+        let ended = CancellationToken::new();
+        // The process may go on, and would acknowledge records of removed topics.
+        let _close_connections = ended.clone().drop_guard();
+        tokio::select! {
+            biased;
+            () = frontend.removed() => return Err(NamespaceRemoved),
+            never = serve(self.listener, frontend.clone(), ended) => never,
+            () = frontend.run_retention() => {}
+            () = listed => {}
+            () = stop => {}
+        }
+        frontend.hand_over().await;
+        Ok(())
+    }
+}
+
+/// Serves every connection in a task, until `ended` is cancelled.
+async fn serve(mut listener: ClientListener, frontend: Frontend, ended: CancellationToken) -> ! {
+    loop {
+        let client = listener.accept().await;
+        let frontend = match client.caller {
+            Some(caller) => frontend.called_by(caller),
+            None => frontend.clone(),
+        };
+        tokio::spawn(ended.clone().run_until_cancelled_owned(async move {
+            let host = client.address.ip().to_string();
+            let serving = frontend.serve(client.stream, &host);
+            serve_while_trusted(client.distrusted, client.address, serving).await;
+        }));
+    }
+}
+
+/// Reads `HOST:PORT`. An IPv6 address has brackets.
+impl FromStr for BrokerAddress {
+    type Err = InvalidAddress;
+
+    fn from_str(address: &str) -> Result<Self, InvalidAddress> {
+        let (host, port) = address
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host, port.parse().ok()?)))
+            .filter(|(host, port)| !host.is_empty() && *port > 0)
+            .ok_or_else(|| InvalidAddress(address.to_owned()))?;
+        let host = host.trim_matches(['[', ']']).to_owned();
+        Ok(Self { host, port })
+    }
+}
+
+fn format_address(BrokerAddress { host, port }: &BrokerAddress) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_has_a_host_and_a_port() {
+        for (address, expected) in [("db-1:9092", "db-1"), ("[::1]:9092", "::1")] {
+            let parsed = address.parse().unwrap();
+            assert_eq!(format_address(&parsed), address);
+            assert_eq!((parsed.host.as_str(), parsed.port), (expected, 9092));
+        }
+        for invalid in ["db-1", "db-1:", ":9092", "db-1:0", "db-1:99999"] {
+            assert!(invalid.parse::<BrokerAddress>().is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Kafka's encodings: requests, responses and record batches. Pure.
+//!
+//! `request.rs` lists the requests that are served. `messages/` declares their fields, in the
+//! notation of `schema.rs`, on the primitives of `codec.rs`. No code outside this folder knows the
+//! order of fields, or the version of a request.
+//!
+//! The messages are declared here, and not taken from the crate `kafka-protocol` (0.18), because:
+//!
+//! - its decoder has no place for our limits on a request's memory (KAFKA-1);
+//! - it lacks versions that Kafka 4 dropped and clients still send, such as sarama's default,
+//!   `OffsetCommit` 1;
+//! - it ends at Kafka 4.1, without `OffsetCommit` 10, `TxnOffsetCommit` 6 or `ShareFetch` 2.
+
+pub(crate) mod batch;
+pub(crate) mod codec;
+pub(crate) mod compression;
+pub(crate) mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+pub(crate) mod messages;
+pub(crate) mod request;
+pub(crate) mod schema;

@@ -1,0 +1,358 @@
+//! Primitive types of Kafka's protocol, in the classic and in the flexible encoding. Pure.
+//!
+//! - KAFKA-1 A length in a request reserves no memory: only bytes that are there do.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+/// Elements of an array in a request.
+const ELEMENTS_MAX: usize = 1 << 16;
+/// Partitions of all topics of a request.
+const PARTITIONS_MAX: usize = 1 << 18;
+
+/// A request that does not follow the protocol. Its connection ends.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("a malformed request: {0}")]
+pub(crate) struct Malformed(pub(crate) &'static str);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Reader {
+    rest: Bytes,
+    /// Lengths are varints, and each structure ends with tagged fields.
+    is_flexible: bool,
+    /// The partitions that the request has named so far.
+    partitions: usize,
+}
+
+impl Reader {
+    pub(crate) fn new(rest: Bytes) -> Self {
+        Self {
+            rest,
+            is_flexible: false,
+            partitions: 0,
+        }
+    }
+
+    /// Chooses the encoding of the rest. Every header begins in the classic one.
+    pub(crate) fn set_flexible(&mut self, is_flexible: bool) {
+        self.is_flexible = is_flexible;
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn into_rest(self) -> Bytes {
+        self.rest
+    }
+
+    fn take(&mut self, count: usize) -> Result<Bytes, Malformed> {
+        if self.rest.len() < count {
+            return Err(Malformed("it ends early"));
+        }
+        Ok(self.rest.split_to(count))
+    }
+
+    pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {
+        Ok(self.take(1)?.get_i8())
+    }
+
+    pub(crate) fn bool(&mut self) -> Result<bool, Malformed> {
+        Ok(self.i8()? != 0)
+    }
+
+    pub(crate) fn i16(&mut self) -> Result<i16, Malformed> {
+        Ok(self.take(2)?.get_i16())
+    }
+
+    pub(crate) fn i32(&mut self) -> Result<i32, Malformed> {
+        Ok(self.take(4)?.get_i32())
+    }
+
+    pub(crate) fn i64(&mut self) -> Result<i64, Malformed> {
+        Ok(self.take(8)?.get_i64())
+    }
+
+    fn varint(&mut self) -> Result<u32, Malformed> {
+        let value = varint(&mut self.rest).and_then(|value| u32::try_from(value).ok());
+        value.ok_or(Malformed("a number is too long, or ends early"))
+    }
+
+    /// A length; `None` stands for a missing value.
+    fn length(&mut self, is_text: bool) -> Result<Option<usize>, Malformed> {
+        Ok(if self.is_flexible {
+            self.varint()?.checked_sub(1).map(|length| length as usize)
+        } else if is_text {
+            usize::try_from(self.i16()?).ok()
+        } else {
+            usize::try_from(self.i32()?).ok()
+        })
+    }
+
+    pub(crate) fn nullable_string(&mut self) -> Result<Option<String>, Malformed> {
+        let Some(length) = self.length(true)? else {
+            return Ok(None);
+        };
+        let text = String::from_utf8(self.take(length)?.to_vec());
+        text.map(Some).map_err(|_| Malformed("invalid UTF-8"))
+    }
+
+    pub(crate) fn string(&mut self) -> Result<String, Malformed> {
+        let text = self.nullable_string()?;
+        text.ok_or(Malformed("a string is null"))
+    }
+
+    pub(crate) fn bytes(&mut self) -> Result<Bytes, Malformed> {
+        match self.length(false)? {
+            Some(length) => self.take(length),
+            None => Ok(Bytes::new()),
+        }
+    }
+
+    pub(crate) fn nullable_array<T>(
+        &mut self,
+        mut element: impl FnMut(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Option<Vec<T>>, Malformed> {
+        let Some(count) = self.length(false)? else {
+            return Ok(None);
+        };
+        if count > ELEMENTS_MAX {
+            return Err(Malformed("an array has more than 65536 elements"));
+        }
+        let elements = (0..count).map(|_| element(self));
+        elements.collect::<Result<_, _>>().map(Some)
+    }
+
+    pub(crate) fn array<T>(
+        &mut self,
+        element: impl FnMut(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
+        Ok(self.nullable_array(element)?.unwrap_or_default())
+    }
+
+    /// Checks that the request may name so many more partitions.
+    pub(crate) fn count_partitions(&mut self, more: usize) -> Result<(), Malformed> {
+        self.partitions += more;
+        if self.partitions > PARTITIONS_MAX {
+            return Err(Malformed("it names more than 262144 partitions"));
+        }
+        Ok(())
+    }
+
+    /// The end of a structure: calls `read` with the tag and the value of each tagged field.
+    pub(crate) fn tagged_fields(
+        &mut self,
+        read: &mut dyn FnMut(u32, &mut Self) -> Result<(), Malformed>,
+    ) -> Result<(), Malformed> {
+        if self.is_flexible {
+            for _ in 0..self.varint()? {
+                let tag = self.varint()?;
+                let length = self.varint()?;
+                let value = self.take(length as usize)?;
+                let behind = std::mem::replace(&mut self.rest, value);
+                read(tag, self)?;
+                self.rest = behind;
+            }
+        }
+        Ok(())
+    }
+
+    /// The end of a structure: skips its tagged fields.
+    pub(crate) fn end(&mut self) -> Result<(), Malformed> {
+        self.tagged_fields(&mut |_, _| Ok(()))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    to: BytesMut,
+    is_flexible: bool,
+}
+
+impl Writer {
+    pub(crate) fn new(is_flexible: bool) -> Self {
+        let to = BytesMut::new();
+        Self { to, is_flexible }
+    }
+
+    pub(crate) fn finish(self) -> Bytes {
+        self.to.freeze()
+    }
+
+    pub(crate) fn i8(&mut self, value: i8) {
+        self.to.put_i8(value);
+    }
+
+    pub(crate) fn bool(&mut self, value: bool) {
+        self.to.put_u8(u8::from(value));
+    }
+
+    pub(crate) fn i16(&mut self, value: i16) {
+        self.to.put_i16(value);
+    }
+
+    pub(crate) fn i32(&mut self, value: i32) {
+        self.to.put_i32(value);
+    }
+
+    pub(crate) fn i64(&mut self, value: i64) {
+        self.to.put_i64(value);
+    }
+
+    /// The length of an array or of bytes. Both come from memory, and are far smaller than 2 GiB.
+    #[allow(clippy::cast_possible_wrap)]
+    pub(crate) fn count(&mut self, count: usize) {
+        if self.is_flexible {
+            put_varint(&mut self.to, count as u64 + 1);
+        } else {
+            self.to.put_i32(count as i32);
+        }
+    }
+
+    /// A string of at most 32,767 bytes. Names are shorter, and other strings are truncated.
+    pub(crate) fn string(&mut self, text: &str) {
+        let mut end = text.len().min(i16::MAX as usize);
+        while !text.is_char_boundary(end) {
+            end -= 1;
+        }
+        if self.is_flexible {
+            put_varint(&mut self.to, end as u64 + 1);
+        } else {
+            self.to.put_u16(end as u16);
+        }
+        self.to.put_slice(&text.as_bytes()[..end]);
+    }
+
+    pub(crate) fn nullable_string(&mut self, text: Option<&str>) {
+        match text {
+            Some(text) => self.string(text),
+            None if self.is_flexible => put_varint(&mut self.to, 0),
+            None => self.to.put_i16(-1),
+        }
+    }
+
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.count(bytes.len());
+        self.to.put_slice(bytes);
+    }
+
+    /// Bytes that `parts` make up together.
+    pub(crate) fn parts(&mut self, parts: &[Bytes]) {
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        self.count(length);
+        self.to.reserve(length);
+        parts.iter().for_each(|part| self.to.put_slice(part));
+    }
+
+    pub(crate) fn array<T>(
+        &mut self,
+        elements: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+        mut element: impl FnMut(&mut Self, T),
+    ) {
+        let elements = elements.into_iter();
+        self.count(elements.len());
+        elements.for_each(|one| element(self, one));
+    }
+
+    pub(crate) fn null_array(&mut self) {
+        if self.is_flexible {
+            self.to.put_u8(0);
+        } else {
+            self.to.put_i32(-1);
+        }
+    }
+
+    /// The end of a structure: tags in ascending order, each with its encoded value.
+    pub(crate) fn tagged_fields(&mut self, fields: &[(u32, Bytes)]) {
+        if self.is_flexible {
+            put_varint(&mut self.to, fields.len() as u64);
+            for (tag, value) in fields {
+                put_varint(&mut self.to, (*tag).into());
+                put_varint(&mut self.to, value.len() as u64);
+                self.to.put_slice(value);
+            }
+        }
+    }
+
+    /// The end of a structure, without tagged fields.
+    pub(crate) fn end(&mut self) {
+        self.tagged_fields(&[]);
+    }
+}
+
+/// Reads an unsigned varint: seven bits per byte, and a continuation bit.
+pub(crate) fn varint(from: &mut impl Buf) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = from.try_get_u8().ok()?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+pub(crate) fn put_varint(to: &mut impl BufMut, mut value: u64) {
+    while value >= 0x80 {
+        to.put_u8(value as u8 | 0x80);
+        value >>= 7;
+    }
+    to.put_u8(value as u8);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// KAFKA-1.
+    #[test]
+    fn a_length_without_bytes_is_an_error_and_reserves_nothing() {
+        let mut reader = Reader::new(Bytes::from_static(&[0, 0, 255, 255, 1]));
+        assert!(reader.array(Reader::i64).is_err());
+        let mut reader = Reader::new(Bytes::from_static(&[127, 255, 255, 255, 1]));
+        assert!(reader.array(Reader::i64).is_err());
+        let mut reader = Reader::new(Bytes::from_static(&[127, 255, 255, 255, 1]));
+        assert!(reader.bytes().is_err());
+        let mut reader = Reader::new(Bytes::from_static(&[127, 255, b'a']));
+        assert!(reader.string().is_err());
+    }
+
+    #[test]
+    fn what_is_written_is_read() {
+        let mut writer = Writer::default();
+        writer.string("größe");
+        writer.nullable_string(None);
+        writer.array([1, 2, 3], Writer::i32);
+        writer.parts(&[Bytes::from_static(b"ab"), Bytes::from_static(b"c")]);
+        writer.bool(true);
+        let mut reader = Reader::new(writer.finish());
+        assert_eq!(reader.string().unwrap(), "größe");
+        assert_eq!(reader.nullable_string().unwrap(), None);
+        assert_eq!(reader.array(Reader::i32).unwrap(), [1, 2, 3]);
+        assert_eq!(reader.bytes().unwrap(), "abc");
+        assert!(reader.bool().unwrap());
+        assert!(reader.i8().is_err());
+    }
+
+    #[test]
+    fn the_flexible_encoding_is_read_as_written() {
+        let mut writer = Writer::new(true);
+        writer.end();
+        writer.string(&"x".repeat(200));
+        writer.nullable_string(None);
+        writer.array(["a", "b"], |writer, text| {
+            writer.string(text);
+            writer.end();
+        });
+        writer.end();
+        let mut reader = Reader::new(writer.finish());
+        reader.set_flexible(true);
+        reader.end().unwrap();
+        assert_eq!(reader.string().unwrap().len(), 200);
+        assert_eq!(reader.nullable_string().unwrap(), None);
+        let element = |reader: &mut Reader| {
+            let text = reader.string()?;
+            reader.end().map(|()| text)
+        };
+        assert_eq!(reader.array(element).unwrap(), ["a", "b"]);
+        reader.end().unwrap();
+        assert!(reader.i8().is_err());
+    }
+}

@@ -1,0 +1,180 @@
+//! Errors with Kafka's codes. Clients act on the codes alone.
+
+use milonga_client::Unavailable;
+use milonga_objects::{DecideError, PlayError, UpdateError};
+use milonga_wire::Refusal;
+use serde::{Deserialize, Serialize};
+
+/// A refused request, or a part of one, with its error code.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[repr(i16)]
+pub(crate) enum KafkaError {
+    /// The offset lies below the log start offset, or above the high watermark.
+    OffsetOutOfRange = 1,
+    /// The checksum of a batch is wrong, or it has another form.
+    CorruptBatch = 2,
+    UnknownTopic = 3,
+    /// The outcome is unknown. Clients repeat the request.
+    TimedOut = 7,
+    BatchTooLarge = 10,
+    /// The group is coordinated by another front end.
+    NotCoordinator = 16,
+    InvalidTopic = 17,
+    /// Nothing was written, since the log did not take it, or the producer's batch before it.
+    /// Clients repeat the request.
+    NotWritten = 6,
+    /// The group has a newer generation, or another one.
+    IllegalGeneration = 22,
+    InconsistentProtocol = 23,
+    InvalidGroup = 24,
+    UnknownMember = 25,
+    InvalidSessionTimeout = 26,
+    RebalanceInProgress = 27,
+    TopicForbidden = 29,
+    GroupForbidden = 30,
+    ClusterForbidden = 31,
+    UnsupportedVersion = 35,
+    TopicExists = 36,
+    InvalidPartitions = 37,
+    InvalidConfig = 40,
+    InvalidRequest = 42,
+    /// A batch of the producer is missing, and will not come (KAFKA-10).
+    OutOfOrderSequence = 45,
+    /// A later producer has fenced this one.
+    InvalidProducerEpoch = 47,
+    NonEmptyGroup = 68,
+    GroupNotFound = 69,
+    /// The client joins again with the id that it gets.
+    MemberIdRequired = 79,
+    /// Another member with the same instance id has fenced this one.
+    FencedInstance = 82,
+    /// The log cannot be read now. Clients repeat the request.
+    NotReadable,
+    /// The producer has no transaction, or another one.
+    InvalidTransactionState = 48,
+    /// No producer with this transactional id has this producer id.
+    UnknownProducer = 49,
+    MetadataTooLarge = 12,
+    /// A transaction is about to change the offset.
+    UnstableOffset = 88,
+    /// `acks` must be -1, 0 or 1.
+    InvalidAcks = 21,
+    /// A record of a compacted topic has no key, or a compressed one is too large for its topic.
+    InvalidRecord = 87,
+    /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
+    PolicyViolation = 44,
+    InvalidTransactionTimeout = 50,
+    /// Nothing was written, since the disk of a log unit is full. Clients repeat the request.
+    DiskFull = 56,
+    /// Nothing was written, since the log guarantees fewer copies than the topic demands.
+    NotEnoughReplicas = 19,
+    /// The time of a record is further from the present than its topic allows.
+    InvalidTimestamp = 32,
+}
+
+/// A refused change of a topic. Admin tools show the message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct AdminError {
+    pub(crate) error: KafkaError,
+    pub(crate) message: Option<String>,
+}
+
+impl From<KafkaError> for AdminError {
+    fn from(error: KafkaError) -> Self {
+        let message = None;
+        Self { error, message }
+    }
+}
+
+impl AdminError {
+    /// The error code of an outcome, 0 for success, and its message.
+    pub(crate) fn code_and_message(outcome: Result<(), Self>) -> (i16, Option<String>) {
+        match outcome {
+            Ok(()) => (0, None),
+            Err(refusal) => (refusal.error.code(), refusal.message),
+        }
+    }
+}
+
+impl KafkaError {
+    /// This error with a message.
+    pub(crate) fn because(self, message: String) -> AdminError {
+        AdminError {
+            error: self,
+            message: Some(message),
+        }
+    }
+
+    /// The error code in responses.
+    pub(crate) fn code(self) -> i16 {
+        match self {
+            // Clients look for another front end, and repeat the request there.
+            Self::NotReadable | Self::DiskFull => Self::NotWritten as i16,
+            other => other as i16,
+        }
+    }
+
+    /// The code of a result for a producer, which may be too old to know storage errors.
+    pub(crate) fn produce_code_of<T>(result: &Result<T, Self>, knows_storage_errors: bool) -> i16 {
+        match result {
+            Err(Self::DiskFull) if knows_storage_errors => Self::DiskFull as i16,
+            other => Self::code_of(other),
+        }
+    }
+
+    /// The code of a result for requests about groups and transactions. Their clients retry only on
+    /// coordinator errors.
+    pub(crate) fn group_code_of<T>(result: &Result<T, Self>) -> i16 {
+        match result {
+            Err(Self::NotReadable | Self::NotWritten | Self::DiskFull | Self::TimedOut) => 15,
+            other => Self::code_of(other),
+        }
+    }
+
+    /// The code of a result for reads of committed offsets, which clients retry on even fewer
+    /// codes.
+    pub(crate) fn offsets_code_of<T>(result: &Result<T, Self>) -> i16 {
+        match result {
+            Err(Self::NotReadable) => 14,
+            other => Self::group_code_of(other),
+        }
+    }
+
+    /// The code of a result, 0 for success.
+    pub(crate) fn code_of<T>(result: &Result<T, Self>) -> i16 {
+        result.as_ref().err().map_or(0, |error| error.code())
+    }
+}
+
+impl From<PlayError> for KafkaError {
+    fn from(error: PlayError) -> Self {
+        tracing::debug!(%error, "the log cannot be read");
+        Self::NotReadable
+    }
+}
+
+impl From<DecideError> for KafkaError {
+    fn from(error: DecideError) -> Self {
+        match error {
+            DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
+                Self::BatchTooLarge
+            }
+            DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
+                _,
+                Refusal::WrongRole { .. },
+            ))) => Self::ClusterForbidden,
+            DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
+                _,
+                Refusal::DiskFull,
+            ))) => Self::DiskFull,
+            DecideError::Update(UpdateError::NotAppended(why)) => {
+                tracing::debug!(%why, "a write was refused");
+                Self::NotWritten
+            }
+            DecideError::Update(UpdateError::Unknown { .. }) | DecideError::Undecided { .. } => {
+                tracing::debug!(%error, "an outcome is unknown");
+                Self::TimedOut
+            }
+        }
+    }
+}

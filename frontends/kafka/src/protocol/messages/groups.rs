@@ -1,0 +1,184 @@
+//! Messages about the members of consumer groups. Pure.
+
+use bytes::Bytes;
+
+use super::OPERATIONS_OMITTED;
+use crate::protocol::codec::{Malformed, Reader};
+use crate::protocol::schema::{Field, Implied, messages};
+
+messages! {
+    struct JoinGroupRequest {
+        /// A new member can take its id from a refusal, and join again with it.
+        #[versions(4..)]
+        requires_member_id: Implied,
+        group_id: String,
+        session_timeout_ms: i32,
+        rebalance_timeout_ms: i32,
+        member_id: String,
+        #[versions(5..)]
+        group_instance_id: Option<String>,
+        protocol_type: String,
+        protocols: Vec<JoinGroupProtocol>,
+    }
+
+    struct JoinGroupProtocol {
+        name: String,
+        /// Consumers send a [`ConsumerSubscription`].
+        metadata: Bytes,
+    }
+
+    struct JoinGroupResponse {
+        #[versions(2..)]
+        throttle_time_ms: i32,
+        error_code: i16,
+        generation_id: i32 = -1,
+        protocol_name: String,
+        leader: String,
+        member_id: String,
+        members: Vec<JoinedMember>,
+    }
+
+    struct JoinedMember {
+        member_id: String,
+        #[versions(5..)]
+        group_instance_id: Option<String>,
+        metadata: Bytes,
+    }
+
+    struct SyncGroupRequest {
+        group_id: String,
+        generation_id: i32,
+        member_id: String,
+        #[versions(3..)]
+        group_instance_id: Option<String>,
+        assignments: Vec<MemberAssignment>,
+    }
+
+    struct MemberAssignment {
+        member_id: String,
+        assignment: Bytes,
+    }
+
+    struct SyncGroupResponse {
+        #[versions(1..)]
+        throttle_time_ms: i32,
+        error_code: i16,
+        assignment: Bytes,
+    }
+
+    struct HeartbeatRequest {
+        group_id: String,
+        generation_id: i32,
+        member_id: String,
+        #[versions(3..)]
+        group_instance_id: Option<String>,
+    }
+
+    struct HeartbeatResponse {
+        #[versions(1..)]
+        throttle_time_ms: i32,
+        error_code: i16,
+    }
+
+    struct LeaveGroupRequest {
+        #[versions(0..=2)]
+        names_one_member: Implied,
+        group_id: String,
+        #[versions(0..=2)]
+        member_id: String,
+        #[versions(3..)]
+        members: Vec<LeavingMember>,
+    }
+
+    struct LeavingMember {
+        member_id: String,
+        group_instance_id: Option<String>,
+    }
+
+    struct LeaveGroupResponse {
+        #[versions(1..)]
+        throttle_time_ms: i32,
+        error_code: i16,
+        #[versions(3..)]
+        members: Vec<LeaveResult>,
+    }
+
+    struct LeaveResult {
+        member_id: String,
+        group_instance_id: Option<String>,
+        error_code: i16,
+    }
+
+    struct DescribeGroupsRequest {
+        groups: Vec<String>,
+        #[versions(3..)]
+        include_authorized_operations: bool,
+    }
+
+    struct DescribeGroupsResponse {
+        #[versions(1..)]
+        throttle_time_ms: i32,
+        groups: Vec<DescribedGroup>,
+    }
+
+    struct DescribedGroup {
+        error_code: i16,
+        group_id: String,
+        group_state: String,
+        protocol_type: String,
+        protocol_name: String,
+        members: Vec<DescribedMember>,
+        #[versions(3..)]
+        authorized_operations: i32 = OPERATIONS_OMITTED,
+    }
+
+    struct DescribedMember {
+        member_id: String,
+        #[versions(4..)]
+        group_instance_id: Option<String>,
+        client_id: String,
+        client_host: String,
+        metadata: Bytes,
+        assignment: Bytes,
+    }
+
+    struct ListGroupsRequest {}
+
+    struct ListGroupsResponse {
+        #[versions(1..)]
+        throttle_time_ms: i32,
+        error_code: i16,
+        groups: Vec<ListedGroup>,
+    }
+
+    struct ListedGroup {
+        group_id: String,
+        protocol_type: String,
+    }
+
+    struct DeleteGroupsRequest {
+        groups: Vec<String>,
+    }
+
+    struct DeleteGroupsResponse {
+        throttle_time_ms: i32,
+        results: Vec<DeletedGroup>,
+    }
+
+    struct DeletedGroup {
+        group_id: String,
+        error_code: i16,
+    }
+
+    struct ConsumerSubscription {
+        version: i16,
+        topics: Vec<String>,
+    }
+}
+
+impl ConsumerSubscription {
+    /// Reads the fields with which every version of a consumer's metadata begins.
+    pub(crate) fn parse(metadata: Bytes) -> Result<Self, Malformed> {
+        Self::read(&mut Reader::new(metadata), 0)
+    }
+}

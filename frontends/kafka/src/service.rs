@@ -1,0 +1,38 @@
+//! The running front end: connections, the handlers of requests, and the services that they call.
+//!
+//! Each service owns its state, and uses only services in rows below its own:
+//!
+//! ```text
+//! Frontend ─▶ connection ─▶ requests/
+//! Services                  builds the services, and runs their background work
+//! Topics, Cleaner           creation, settings and deletion; retention and compaction
+//! Feeds, Transactions       the change feeds that run here; the transactions of producers
+//! Partitions, Groups        the partitions that are open here; the groups coordinated here
+//! Membership                this front end among the others: its id, heartbeats, share of the work
+//! LogFollower               keeps the copies current, and knows of outages
+//! Namespace                 the copies of the catalogue and of the transaction table
+//! ```
+//! `outbox.rs` and `namespace_admin.rs` are for programs that run no front end.
+
+mod access;
+pub(crate) mod change_sources;
+mod cleaner;
+pub(crate) mod connection;
+mod feeds;
+pub(crate) mod frontend;
+mod group_handle;
+mod groups;
+mod log_follower;
+pub(crate) mod membership;
+mod metrics;
+mod namespace;
+pub mod namespace_admin;
+pub(crate) mod options;
+pub(crate) mod outbox;
+mod partition_handle;
+mod partitions;
+mod requests;
+mod response_budget;
+mod services;
+mod topics;
+mod transactions;

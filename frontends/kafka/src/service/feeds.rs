@@ -1,0 +1,303 @@
+//! Change feeds: topics with the changes of a map, or of keys of etcd's API.
+//!
+//! The front end that owns such a topic copies the changes into it. Another one may do so at the
+//! same time: the partitions take each change once.
+//!
+//! - KAFKA-7 A change feed has every change of its source once, in their order. Each partition
+//!   knows the last one, and all learn of new ones by the same record. The source keeps changes
+//!   until then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use futures_util::future::try_join_all;
+use milonga_host::sync::Mutex;
+use milonga_objects::cursors::CursorCondition;
+use milonga_objects::{Cursors, Writes};
+use milonga_wire::Position;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::protocol::batch::{TopicRecord, of_records};
+use crate::protocol::error::KafkaError;
+use crate::service::change_sources::{ChangeStream, OpenSource};
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
+use crate::service::partition_handle::PartitionHandle;
+use crate::service::partitions::Partitions;
+use crate::state::catalog::{TopicEntry, object_of};
+use crate::state::partition::{ChangeId, Partition, PartitionUpdate};
+use crate::state::partitioner::partition_of;
+use crate::state::settings::CHANGES;
+
+/// Pause after a failure, and longest wait for the source of a new topic.
+const PAUSE: Duration = Duration::from_secs(2);
+/// A failure that repeats is logged as a warning, and again after this many.
+const FAILURES_PER_WARNING: u64 = 30;
+/// Bytes that are copied at a time.
+const BYTES_MAX: usize = 512 << 10;
+/// Bytes of the largest change that fits into a record of the log together with its change ids.
+const CHANGE_BYTES_MAX: usize = 1_000_000;
+
+/// The change feeds that this front end runs. They end when this is dropped.
+pub(crate) struct Feeds {
+    namespace: Arc<Namespace>,
+    membership: Arc<Membership>,
+    partitions: Arc<Partitions>,
+    sources: Vec<(&'static str, OpenSource)>,
+    /// The feeds, by the name of their topic and the position that created it.
+    running: Mutex<BTreeMap<(String, Position), DropGuard>>,
+}
+
+impl Feeds {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        membership: Arc<Membership>,
+        partitions: Arc<Partitions>,
+        sources: Vec<(&'static str, OpenSource)>,
+    ) -> Self {
+        Self {
+            namespace,
+            membership,
+            partitions,
+            sources,
+            running: Mutex::default(),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.running.lock().is_empty()
+    }
+
+    /// Runs the feeds of the topics that this front end owns.
+    pub(crate) fn update(self: &Arc<Self>) {
+        let fed: BTreeMap<(String, Position), (TopicEntry, String)> =
+            self.namespace.read_stale(|catalog| {
+                let topics = catalog.topics.iter().filter_map(|(name, topic)| {
+                    let source = topic.settings.get(CHANGES)?.clone();
+                    Some(((name.clone(), topic.created), (topic.clone(), source)))
+                });
+                topics.collect()
+            });
+        let mut running = self.running.lock();
+        let is_own = |(name, _): &(String, Position)| self.membership.owns(&format!("feed/{name}"));
+        running.retain(|name, _| fed.contains_key(name) && is_own(name));
+        for (key, (topic, source)) in fed {
+            if running.contains_key(&key) || !is_own(&key) {
+                continue;
+            }
+            let ended = CancellationToken::new();
+            let name = key.0.clone();
+            running.insert(key, ended.clone().drop_guard());
+            let owner = Arc::downgrade(self);
+            let host = self.namespace.log().host().clone();
+            self.namespace.log().host().tasks.spawn(async move {
+                let feeds = async {
+                    let (mut last, mut failures) = (String::new(), 0);
+                    while let Err(why) = feed(&owner, &name, &topic, &source).await {
+                        failures = if why == last { failures + 1 } else { 1 };
+                        if failures % FAILURES_PER_WARNING == 2 {
+                            tracing::warn!(name, why, "a change feed keeps failing");
+                        } else {
+                            tracing::info!(name, why, "a change feed failed; retrying");
+                        }
+                        last = why;
+                        host.clock.sleep(host.random.jittered(PAUSE)).await;
+                    }
+                };
+                ended.run_until_cancelled(feeds).await;
+            });
+        }
+    }
+
+    /// Has the source of a new topic keep its changes (KAFKA-7): the feed starts a moment later.
+    pub(crate) async fn keep_changes(&self, name: &str, source: &str) {
+        let open = async {
+            let first = self.partitions.open(name, 0).await;
+            let first = first.map_err(|error| format!("{error:?}"))?;
+            self.open_source(name, &first, source, None).await
+        };
+        // Sources do that first. Loading a large one is left to the feed.
+        if let Ok(Err(why)) = self.namespace.clock().within(PAUSE, open).await {
+            tracing::info!(name, why, "changes may be kept only once the feed runs");
+        }
+    }
+
+    /// Opens the source of a topic, whose last change is `known`. Changes are kept for as long as
+    /// its `first` partition exists.
+    async fn open_source(
+        &self,
+        name: &str,
+        first: &PartitionHandle,
+        source: &str,
+        known: Option<u64>,
+    ) -> Result<ChangeStream, String> {
+        let (kind, source) = source.split_once(':').unwrap_or_default();
+        let open = self.sources.iter().find(|(known, _)| *known == kind);
+        let (_, open) = open.ok_or_else(|| format!("no change source `{kind}` here"))?;
+        let object = object_of(&self.namespace.name, name, 0, first.created);
+        open(
+            first.view.objects().clone(),
+            source.to_owned(),
+            object,
+            known,
+        )
+        .await
+    }
+
+    /// Removes cursors that keep the log for deleted topics.
+    pub(crate) async fn remove_cursors(&self) -> Result<(), KafkaError> {
+        let cursors = Cursors::of(self.namespace.objects());
+        let all = cursors.all().await?;
+        let front_ends = &self.namespace.name;
+        // Read after the cursors: a topic is older than its cursor.
+        let in_use = self.namespace.read(|catalog| {
+            let topics = catalog.topics.iter();
+            let fed = topics.filter(|(_, topic)| topic.settings.contains_key(CHANGES));
+            let objects = fed.map(|(name, topic)| object_of(front_ends, name, 0, topic.created));
+            objects.collect::<BTreeSet<_>>()
+        });
+        let in_use = in_use.await?;
+        for (name, cursor) in all {
+            let own = name.strip_prefix(front_ends.as_str());
+            let own = own.and_then(|own| own.strip_prefix('/')?.split_once('/'));
+            if own.is_some_and(|(_, partition)| partition.starts_with("0@"))
+                && !in_use.contains(&name)
+            {
+                let expect = CursorCondition::Version(cursor.version);
+                cursors.remove(&name, expect).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Empties the value of a change that is too large, or even its key. A header counts the omitted
+/// bytes.
+fn shorten(mut record: TopicRecord) -> TopicRecord {
+    let whole = record.bytes();
+    if whole > CHANGE_BYTES_MAX {
+        record.value = record.value.map(|_| Bytes::new());
+    }
+    if record.bytes() > CHANGE_BYTES_MAX {
+        record.key = record.key.map(|_| Bytes::new());
+    }
+    let omitted = whole - record.bytes();
+    if omitted > 0 {
+        let omitted = omitted.to_string().into();
+        record.headers.push(("omitted-bytes".to_owned(), omitted));
+    }
+    record
+}
+
+/// The last change that each partition has learnt of.
+async fn last_changes(
+    partitions: &[Arc<PartitionHandle>],
+) -> Result<Vec<Option<ChangeId>>, KafkaError> {
+    let all = partitions.iter().map(|it| it.view.read(Partition::fed));
+    Ok(try_join_all(all).await?)
+}
+
+/// Returns the last change that a topic has got. A partition that was lost and started over skips
+/// to there, or it would ignore all later ones.
+async fn align(partitions: &[Arc<PartitionHandle>]) -> Result<Option<ChangeId>, KafkaError> {
+    let all = last_changes(partitions).await?;
+    let Some(upto) = all.iter().copied().max().flatten() else {
+        return Ok(None);
+    };
+    for (partition, after) in partitions.iter().zip(all) {
+        if after < Some(upto) {
+            // No effect if it only seemed behind, since another front end feeds it.
+            let batch = None;
+            let skip = PartitionUpdate::Feed { after, upto, batch };
+            partition.view.update(&skip).await?.1?;
+        }
+    }
+    Ok(Some(upto))
+}
+
+/// Copies changes into a topic until its front end stops.
+async fn feed(
+    owner: &Weak<Feeds>,
+    name: &str,
+    topic: &TopicEntry,
+    source: &str,
+) -> Result<(), String> {
+    let failed = |error: KafkaError| format!("{error:?}");
+    let Some(opening) = owner.upgrade() else {
+        return Ok(());
+    };
+    let mut partitions = vec![];
+    for number in 0..topic.partitions {
+        let partition = opening
+            .partitions
+            .open(name, number)
+            .await
+            .map_err(failed)?;
+        if partition.created != topic.created {
+            return Err("the topic was recreated".to_owned());
+        }
+        partitions.push(partition);
+    }
+    let first = partitions.first().ok_or("the topic has no partition")?;
+    let objects = first.view.objects();
+    let fed = first.view.read(Partition::fed).await;
+    let fed = fed.map_err(|error| error.to_string())?;
+    let known = fed.map(|last| last.at);
+    let mut changes = opening.open_source(name, first, source, known).await?;
+    drop(opening);
+    let mut fed = align(&partitions).await.map_err(failed)?;
+    let mut last = None;
+    while let Some(next) = changes.try_next().await? {
+        let numbered = next.into_iter().map(|(at, record)| {
+            let id = ChangeId::after(last, at);
+            last = Some(id);
+            (id, shorten(record))
+        });
+        let new: Vec<_> = numbered.filter(|(id, _)| Some(*id) > fed).collect();
+        let mut next = new.into_iter().peekable();
+        let now_ms = objects.log().host().clock.wall_ms().cast_signed();
+        while let Some(&(mut upto, _)) = next.peek() {
+            let mut bytes = 0;
+            let mut records: BTreeMap<usize, Vec<TopicRecord>> = BTreeMap::new();
+            while let Some((id, record)) = next.next_if(|(_, record)| {
+                bytes += record.bytes();
+                bytes <= BYTES_MAX || records.is_empty()
+            }) {
+                let partition = partition_of(&record, partitions.len());
+                let record = TopicRecord {
+                    time_ms: now_ms,
+                    ..record
+                };
+                records.entry(partition).or_default().push(record);
+                upto = id;
+            }
+            let mut writes = Writes::new();
+            for (number, partition) in partitions.iter().enumerate() {
+                let update = PartitionUpdate::Feed {
+                    after: fed,
+                    upto,
+                    batch: records.get(&number).map(|records| of_records(records)),
+                };
+                writes.update(&partition.view, &update);
+            }
+            if partitions.iter().any(|it| it.view.is_removed()) {
+                return Err("a partition was removed".to_owned());
+            }
+            let written = objects.append(writes).await;
+            written.map_err(|error| error.to_string())?;
+            let now = last_changes(&partitions).await;
+            if owner.strong_count() == 0 {
+                return Ok(());
+            }
+            if now.map_err(failed)?.iter().any(|now| *now != Some(upto)) {
+                return Err("another front end feeds it".to_owned());
+            }
+            fed = Some(upto);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! A front end, as the program that runs it sees it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use milonga_client::Log;
+use milonga_host::BoxFuture;
+use milonga_objects::Objects;
+use milonga_objects::retention::RetentionTask;
+use milonga_wire::Caller;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::service::access::Access;
+use crate::service::connection::{ConnectionError, serve_requests};
+use crate::service::membership::StartError;
+use crate::service::metrics;
+use crate::service::options::FrontendOptions;
+use crate::service::services::Services;
+use crate::state::catalog::Catalog;
+use crate::state::partition::Partition;
+use crate::state::transaction_table::TransactionTable;
+
+/// Serves Kafka's protocol. Clones share everything. Any number of front ends serve the same
+/// topics.
+#[derive(Clone)]
+pub struct Frontend {
+    services: Arc<Services>,
+    access: Access,
+}
+
+impl Frontend {
+    /// Opens the topics of that name, and creates the catalogue if there is none. Follows the log
+    /// in the background until the last clone is dropped.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn open(log: &Log, options: FrontendOptions) -> Result<Self, StartError> {
+        let services = Services::start(log, options).await?;
+        metrics::describe();
+        Ok(Self {
+            services,
+            access: Access::Unrestricted,
+        })
+    }
+
+    /// The front end for a client with this certificate.
+    #[must_use]
+    pub fn called_by(&self, caller: Arc<Caller>) -> Self {
+        let namespace = self.services.namespace.name.clone();
+        Self {
+            services: self.services.clone(),
+            access: Access::Certified { caller, namespace },
+        }
+    }
+
+    /// Serves one client until it ends the connection. `host` is its address, for lists of group
+    /// members.
+    ///
+    /// # Errors
+    /// [`ConnectionError`].
+    pub fn serve<'a, S>(
+        &'a self,
+        stream: S,
+        host: &'a str,
+    ) -> BoxFuture<'a, Result<(), ConnectionError>>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'a,
+    {
+        let (reader, writer) = tokio::io::split(stream);
+        Box::pin(serve_requests(
+            &self.services,
+            &self.access,
+            Box::new(reader),
+            Box::new(writer),
+            host,
+        ))
+    }
+
+    /// The background work that writes snapshots, so that the log can be trimmed and the next front
+    /// end starts soon. Run it beside the connections.
+    pub async fn run_retention(&self) {
+        // With a limit, one large snapshot would be the last, and block all trims.
+        RetentionTask::new(self.objects())
+            .memory(u64::MAX)
+            .only::<Catalog>()
+            .only::<Partition>()
+            .only::<TransactionTable>()
+            .run()
+            .await;
+    }
+
+    /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
+    pub fn is_offline(&self) -> bool {
+        self.services.membership.is_offline()
+    }
+
+    /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front
+    /// ends that start later serve others, so this one must stop.
+    pub async fn removed(&self) {
+        self.services.namespace.removed().await;
+    }
+
+    /// Sends clients to the other front ends at once, not after a timeout, and finishes the
+    /// responses in flight.
+    pub async fn hand_over(&self) {
+        self.services.membership.hand_over().await;
+    }
+
+    /// The objects that this front end has open.
+    pub fn objects(&self) -> &Objects {
+        self.services.namespace.objects()
+    }
+
+    /// Records that each consumer group has not read, in the partitions that this front end serves.
+    pub fn group_lag(&self) -> BTreeMap<String, u64> {
+        metrics::group_lag(&self.services)
+    }
+
+    /// Sets the gauge `milonga_kafka_group_lag`. Groups come and go, so use a new recorder each
+    /// time.
+    pub fn report_lag(&self) {
+        metrics::report_lag(&self.services);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,53 @@
+//! A consumer group at its coordinator, with the clients that wait for it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use milonga_host::sync::Mutex;
+use milonga_host::{Clock, Moment};
+use tokio::sync::watch;
+
+use crate::state::catalog::SavedGeneration;
+use crate::state::classic_group::ClassicGroup;
+
+/// A group that this front end coordinates.
+pub(crate) struct GroupHandle {
+    clock: Clock,
+    group: Mutex<ClassicGroup>,
+    pub(crate) changed: watch::Sender<()>,
+    /// Another front end coordinates it now.
+    pub(crate) is_closed: AtomicBool,
+}
+
+impl GroupHandle {
+    pub(crate) fn new(saved: SavedGeneration, clock: &Clock) -> Self {
+        Self {
+            group: Mutex::new(ClassicGroup::restored(saved, clock.now())),
+            clock: clock.clone(),
+            changed: watch::Sender::new(()),
+            is_closed: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends all waiting clients to the next coordinator.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.changed.send_replace(());
+    }
+
+    /// Handles timeouts, then applies `change`. Wakes waiting clients if the generation or the
+    /// state has changed.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut ClassicGroup, Moment) -> T) -> T {
+        let now = self.clock.now();
+        let mut group = self.group.lock();
+        let before = group.progress();
+        group.tick(now);
+        let result = change(&mut group, now);
+        group.tick(now);
+        let is_changed = group.progress() != before;
+        drop(group);
+        if is_changed {
+            self.changed.send_replace(());
+        }
+        result
+    }
+}

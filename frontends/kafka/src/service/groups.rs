@@ -1,0 +1,369 @@
+//! Groups at their coordinator. Its copy of a group may be lost at any time: only the saved state
+//! counts (KAFKA-4).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_host::sync::Mutex;
+
+use crate::protocol::error::KafkaError;
+use crate::service::access::Access;
+use crate::service::group_handle::GroupHandle;
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
+use crate::state::catalog::{
+    BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
+    SavedMember,
+};
+use crate::state::classic_group::{Admission, ClassicGroup, GroupState, JoinAnswer};
+
+/// Longest polling interval for a group that clients wait for.
+const POLL: Duration = Duration::from_secs(10);
+/// Size limit of an offset's metadata, as in Kafka.
+const METADATA_BYTES_MAX: usize = 4_096;
+
+/// A member and its generation, as requests name it.
+#[derive(Clone, Debug)]
+pub(crate) struct MemberName {
+    pub(crate) group: String,
+    pub(crate) member: String,
+    pub(crate) generation: i32,
+    /// The `group.instance.id` of a static member.
+    pub(crate) instance: Option<String>,
+}
+
+impl MemberName {
+    fn check(&self, group: &ClassicGroup) -> Result<(), KafkaError> {
+        group.check_member((&self.member, self.generation), self.instance.as_deref())
+    }
+}
+
+/// The coordinator of this front end's share of the consumer groups.
+pub(crate) struct Groups {
+    namespace: Arc<Namespace>,
+    membership: Arc<Membership>,
+    /// The groups that are loaded here, by name.
+    handles: Mutex<BTreeMap<String, Arc<GroupHandle>>>,
+}
+
+impl Groups {
+    pub(crate) fn new(namespace: Arc<Namespace>, membership: Arc<Membership>) -> Self {
+        Self {
+            namespace,
+            membership,
+            handles: Mutex::default(),
+        }
+    }
+
+    /// The front end that coordinates a group.
+    pub(crate) fn coordinator(&self, group: &str) -> (i32, BrokerAddress) {
+        self.membership.owner_of(&format!("group/{group}"))
+    }
+
+    /// Adds a client to a group and waits for the generation. Returns the member's id, too.
+    pub(crate) async fn join(
+        &self,
+        name: &str,
+        joins: SavedMember,
+        protocol_type: String,
+        requires_id: bool,
+    ) -> (String, Result<JoinAnswer, KafkaError>) {
+        let group = match self.group(name).await {
+            Ok(group) => group,
+            Err(error) => return (joins.id, Err(error)),
+        };
+        let member = joins.id.clone();
+        let random = self.namespace.log().host().random.next();
+        let fresh = format!("{}-{random:016x}", joins.client);
+        match group.change(|group, now| group.join(now, (joins, protocol_type), fresh, requires_id))
+        {
+            Ok(Admission::Member(id)) => {
+                if let Some((generation, from, to)) = group.change(|group, _| group.take_renamed())
+                {
+                    let rename = CatalogUpdate::RenameMember {
+                        group: name.to_owned(),
+                        generation,
+                        from,
+                        to,
+                    };
+                    if let Err(error) = self.namespace.change(&rename).await {
+                        // The next attempt must begin with the id that the log has.
+                        self.close_group(name);
+                        return (id, Err(error));
+                    }
+                }
+                let answer = self.wait(&group, |group| group.generation_of(&id)).await;
+                (id, answer)
+            }
+            Ok(Admission::Pending(id)) => (id, Err(KafkaError::MemberIdRequired)),
+            Err(error) => (member, Err(error)),
+        }
+    }
+
+    /// Takes the assignments of a group's leader, and waits for the member's assignment.
+    pub(crate) async fn sync(
+        &self,
+        name: MemberName,
+        assignments: Vec<(String, Bytes)>,
+    ) -> Result<Bytes, KafkaError> {
+        let group = self.group(&name.group).await?;
+        let assigned = group.change(|group, now| {
+            name.check(group)?;
+            group.sync(now, (&name.member, name.generation), assignments)
+        });
+        if let Some(saved) = assigned? {
+            match self.save_group(&name.group, saved.clone()).await {
+                Err(KafkaError::BatchTooLarge) => {
+                    self.save_group(&name.group, saved.clone().abridged())
+                        .await?;
+                }
+                other => other?,
+            }
+            group.change(|group, now| group.stabilize(now, saved));
+        }
+        let assignment = |group: &mut ClassicGroup| group.assignment(&name.member, name.generation);
+        self.wait(&group, assignment).await
+    }
+
+    pub(crate) async fn heartbeat(&self, name: MemberName) -> Result<(), KafkaError> {
+        let group = self.group(&name.group).await?;
+        group.change(|group, now| {
+            name.check(group)?;
+            group.heartbeat(now, (&name.member, name.generation))
+        })
+    }
+
+    /// Removes members, each given by its id and its `group.instance.id`. Returns the result for
+    /// each.
+    pub(crate) async fn leave(
+        &self,
+        name: &str,
+        members: &[(String, Option<String>)],
+    ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
+        let group = self.group(name).await?;
+        let left = members.iter().map(|(id, instance)| {
+            group.change(|group, now| group.leave(now, id, instance.as_deref()))
+        });
+        let left = left.collect();
+        self.maintain_group(name, &group).await;
+        Ok(left)
+    }
+
+    /// Members of a group, and its state.
+    pub(crate) async fn describe(
+        &self,
+        name: &str,
+    ) -> Result<(SavedGeneration, GroupState), KafkaError> {
+        if !self.coordinates(name) {
+            return Err(KafkaError::NotCoordinator);
+        }
+        let is_here = self.handles.lock().contains_key(name);
+        if !is_here {
+            match self.saved_generation(name).await? {
+                None => return Ok((SavedGeneration::default(), GroupState::Dead)),
+                Some(saved) if saved.members.is_empty() => return Ok((saved, GroupState::Empty)),
+                Some(_) => {}
+            }
+        }
+        let group = self.group(name).await?;
+        Ok(group.change(|group, _| (group.describe(), group.state())))
+    }
+
+    /// Name and protocol type of each saved group that falls to this front end.
+    pub(crate) async fn list(&self) -> Result<Vec<(String, String)>, KafkaError> {
+        let list = |catalog: &Catalog| -> Vec<_> {
+            catalog
+                .groups
+                .iter()
+                .map(|(name, group)| (name.clone(), group.generation.protocol_type.clone()))
+                .collect()
+        };
+        let mut groups = self.namespace.read(list).await?;
+        groups.retain(|(name, _)| self.coordinator(name).0 == self.membership.broker_id());
+        Ok(groups)
+    }
+
+    /// Deletes a group without members, and its offsets.
+    pub(crate) async fn delete(&self, access: &Access, name: &str) -> Result<(), KafkaError> {
+        if !access.may_manage() {
+            return Err(KafkaError::GroupForbidden);
+        }
+        let delete = CatalogUpdate::DeleteGroup {
+            group: name.to_owned(),
+            unchanged_since: None,
+        };
+        self.namespace.change(&delete).await.map(drop)
+    }
+
+    /// The offsets that a group has committed.
+    pub(crate) async fn offsets(
+        &self,
+        name: &str,
+    ) -> Result<BTreeMap<PartitionName, CommittedOffset>, KafkaError> {
+        let find = |catalog: &Catalog| catalog.groups.get(name).map(|it| it.offsets.clone());
+        Ok(self.namespace.read(find).await?.unwrap_or_default())
+    }
+
+    /// Checks that a client may commit offsets. Without a member, the group must have none. For
+    /// a member, returns the saved generation whose assignment it has.
+    pub(crate) async fn check_offsets(
+        &self,
+        name: &MemberName,
+        offsets: &[(PartitionName, CommittedOffset)],
+    ) -> Result<Option<i32>, KafkaError> {
+        let mut all = offsets.iter().map(|(_, offset)| offset.metadata.len());
+        if all.any(|bytes| bytes > METADATA_BYTES_MAX) {
+            return Err(KafkaError::MetadataTooLarge);
+        }
+        if name.generation < 0 && name.member.is_empty() {
+            return Ok(None);
+        }
+        let group = self.group(&name.group).await?;
+        group.change(|group, now| {
+            name.check(group)?;
+            // Counts as a heartbeat, but only real heartbeats report a rebalance.
+            let _ = group.heartbeat(now, (&name.member, name.generation));
+            // The new generation is not saved yet.
+            let is_forming = group.state() == GroupState::CompletingRebalance;
+            (!is_forming)
+                .then_some(())
+                .ok_or(KafkaError::RebalanceInProgress)
+        })?;
+        // A generation is not saved if the next rebalance begins before its assignments arrive.
+        let saved = self
+            .namespace
+            .read_stale(|catalog| catalog.generation_of(&name.group));
+        Ok(Some(name.generation.min(saved.unwrap_or_default())))
+    }
+
+    pub(crate) async fn commit_offsets(
+        &self,
+        name: MemberName,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    ) -> Result<(), KafkaError> {
+        if name.group.is_empty() {
+            return Err(KafkaError::InvalidGroup);
+        }
+        let received = self.namespace.catalog.played();
+        let generation = self.check_offsets(&name, &offsets).await?;
+        let commit = CatalogUpdate::Commit {
+            broker: self.membership.broker_id(),
+            received,
+            group: name.group,
+            generation,
+            offsets,
+        };
+        self.namespace.change(&commit).await.map(drop)
+    }
+
+    /// Expires members of this coordinator's groups, and saves and closes empty groups.
+    pub(crate) async fn maintain(&self) {
+        // Members may have died with their coordinator, and never contact the next one.
+        for name in self.namespace.read_stale(Catalog::used_groups) {
+            if self.coordinates(&name) {
+                let _ = self.group(&name).await;
+            }
+        }
+        let groups = self.handles.lock().clone();
+        for (name, group) in groups {
+            if self.coordinates(&name) {
+                self.maintain_group(&name, &group).await;
+            } else {
+                self.close_group(&name);
+            }
+        }
+    }
+
+    async fn maintain_group(&self, name: &str, group: &GroupHandle) {
+        let unsaved = group.change(|group, _| group.take_unsaved());
+        if let Some(saved) = unsaved {
+            let number = saved.number;
+            if let Err(error) = self.save_group(name, saved).await {
+                tracing::debug!(?error, name, "an empty group could not be saved");
+                group.change(|group, _| group.keep_unsaved(number));
+            }
+        }
+        if group.change(|group, _| group.is_idle()) {
+            self.close_group(name);
+        }
+    }
+
+    fn coordinates(&self, group: &str) -> bool {
+        !self.membership.is_offline() && self.coordinator(group).0 == self.membership.broker_id()
+    }
+
+    /// The group, if this front end coordinates it.
+    async fn group(&self, name: &str) -> Result<Arc<GroupHandle>, KafkaError> {
+        if name.is_empty() {
+            return Err(KafkaError::InvalidGroup);
+        }
+        if !self.coordinates(name) {
+            self.close_group(name);
+            return Err(KafkaError::NotCoordinator);
+        }
+        if let Some(known) = self.handles.lock().get(name) {
+            return Ok(known.clone());
+        }
+        let saved = self.saved_generation(name).await?.unwrap_or_default();
+        let loaded = GroupHandle::new(saved, self.namespace.clock());
+        let mut groups = self.handles.lock();
+        let group = groups.entry(name.to_owned());
+        Ok(group.or_insert_with(|| Arc::new(loaded)).clone())
+    }
+
+    async fn saved_generation(&self, name: &str) -> Result<Option<SavedGeneration>, KafkaError> {
+        let find = |catalog: &Catalog| {
+            let found = catalog.groups.get(name);
+            found.map(|group| group.generation.clone())
+        };
+        self.namespace.read(find).await
+    }
+
+    async fn save_group(&self, name: &str, generation: SavedGeneration) -> Result<(), KafkaError> {
+        let save = CatalogUpdate::SaveGeneration {
+            group: name.to_owned(),
+            generation,
+        };
+        let saved = self.namespace.change(&save).await;
+        if saved == Err(KafkaError::NotCoordinator) {
+            // Another front end has taken over the group.
+            self.close_group(name);
+        }
+        saved.map(drop)
+    }
+
+    /// Forgets a group, and sends its members to the next coordinator.
+    fn close_group(&self, name: &str) {
+        let closed = self.handles.lock().remove(name);
+        if let Some(closed) = closed {
+            closed.close();
+        }
+    }
+
+    /// Calls `answer` after each change of the group, until it returns a result.
+    async fn wait<T>(
+        &self,
+        group: &GroupHandle,
+        mut answer: impl FnMut(&mut ClassicGroup) -> Option<Result<T, KafkaError>>,
+    ) -> Result<T, KafkaError> {
+        loop {
+            let mut changed = group.changed.subscribe();
+            if group.is_closed.load(Ordering::Relaxed) {
+                return Err(KafkaError::NotCoordinator);
+            }
+            let (answer, time) = group.change(|group, now| {
+                let answer = answer(group);
+                let next = group.deadline().map(|next| next.since(now));
+                (answer, next.map_or(POLL, |next| next.min(POLL)))
+            });
+            if let Some(answer) = answer {
+                return answer;
+            }
+            let clock = self.namespace.clock();
+            let _ = clock.within(time, changed.changed()).await;
+        }
+    }
+}

@@ -1,0 +1,364 @@
+//! A front end among the others of its namespace: its id, its heartbeats, its share of the work.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::time::Duration;
+
+use milonga_host::Moment;
+use milonga_host::sync::Mutex;
+use milonga_objects::{OpenError, View};
+use milonga_wire::Position;
+use tokio_util::sync::CancellationToken;
+
+use crate::protocol::error::KafkaError;
+use crate::service::log_follower::LogFollower;
+use crate::service::namespace::Namespace;
+use crate::state::catalog::{BrokerAddress, Catalog, CatalogOutcome, CatalogUpdate, name_of};
+use crate::state::partitioner::murmur2;
+
+/// Heartbeat interval of a front end.
+const HEARTBEAT: Duration = Duration::from_secs(3);
+/// Time without a heartbeat after which a front end counts as stopped.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which some clients cache a group's coordinator: 15 minutes, plus a margin.
+const STOPPED_LISTED_MS: u64 = 20 * 60 * 1_000;
+/// Time for the last responses during a graceful shutdown.
+const DRAIN: Duration = Duration::from_millis(300);
+
+/// Reason why a front end does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The topics cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// Front ends of the same topics are on other machines, or were, a moment ago.
+    #[error(
+        "clients use all front ends of the same topics, and only its own machine reaches {local}; \
+         advertise addresses that all clients reach, or choose another name for the topics"
+    )]
+    Unreachable {
+        /// Address on the loopback interface.
+        local: String,
+    },
+}
+
+/// The entry of this front end in the catalogue, and its knowledge of the others.
+pub(crate) struct Membership {
+    namespace: Arc<Namespace>,
+    follower: Arc<LogFollower>,
+    address: BrokerAddress,
+    broker: AtomicI32,
+    /// Distinguishes this front end from others at the same address.
+    incarnation: u64,
+    /// Position since which the catalogue is this cluster's; `None` once the cluster has been a
+    /// mirror.
+    adopted: Mutex<Option<Position>>,
+    /// Another front end has taken over its address.
+    is_replaced: AtomicBool,
+    /// Cancelled when it begins to shut down.
+    shutdown: CancellationToken,
+    /// Front ends that stopped from this position on are listed for clients that may wait for them.
+    stopped_since: Mutex<Position>,
+    /// The last heartbeat of each front end, and when it was first seen here.
+    heartbeats: Mutex<BTreeMap<i32, (Position, Moment)>>,
+}
+
+impl Membership {
+    /// Enters this front end into the catalogue, in the place of an earlier one at its address.
+    pub(crate) async fn join(
+        namespace: Arc<Namespace>,
+        follower: Arc<LogFollower>,
+        address: BrokerAddress,
+    ) -> Result<Self, StartError> {
+        let catalog = &namespace.catalog;
+        let adopted = adopt(catalog).await?;
+        check_reach(catalog, &address).await?;
+        let incarnation = namespace.log().host().random.next();
+        let join = CatalogUpdate::Join {
+            address: address.clone(),
+            incarnation,
+            is_start: true,
+        };
+        let (_, joined) = catalog.update(&join).await.map_err(OpenError::from)?;
+        let Ok(CatalogOutcome::Joined { broker }) = joined else {
+            unreachable!("the catalogue admits every front end that starts");
+        };
+        Ok(Self {
+            namespace,
+            follower,
+            address,
+            broker: AtomicI32::new(broker),
+            incarnation,
+            adopted: Mutex::new(Some(adopted)),
+            is_replaced: AtomicBool::new(false),
+            shutdown: CancellationToken::new(),
+            stopped_since: Mutex::new(adopted.next()),
+            heartbeats: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn broker_id(&self) -> i32 {
+        self.broker.load(Ordering::Relaxed)
+    }
+
+    /// True if this front end must not serve clients: it lost the log, was replaced, or shuts down.
+    pub(crate) fn is_offline(&self) -> bool {
+        self.follower.online_period().is_none()
+            || self.is_replaced()
+            || self.shutdown.is_cancelled()
+    }
+
+    /// A token that is cancelled when this front end begins to shut down.
+    pub(crate) fn shutdown(&self) -> &CancellationToken {
+        &self.shutdown
+    }
+
+    /// The position since which the namespace is this cluster's; `None` in a mirror.
+    pub(crate) fn adopted(&self) -> Option<Position> {
+        *self.adopted.lock()
+    }
+
+    /// The front end that owns a part of the work, by rendezvous hashing over the live front ends.
+    pub(crate) fn owner_of(&self, part: &str) -> (i32, BrokerAddress) {
+        let weight = |broker: i32| murmur2(format!("{broker}/{part}").as_bytes());
+        let best = self.namespace.read_stale(|catalog| {
+            let running = catalog.brokers().map(|(id, address, _)| (id, address));
+            let best = running.max_by_key(|(id, _)| weight(*id));
+            best.map(|(id, address)| (id, address.clone()))
+        });
+        best.unwrap_or_else(|| (self.broker_id(), self.address.clone()))
+    }
+
+    /// True if a part of the work falls to this front end.
+    pub(crate) fn owns(&self, part: &str) -> bool {
+        self.owner_of(part).0 == self.broker_id()
+    }
+
+    /// True if clients are sent to this front end for the partition.
+    pub(crate) fn leads(&self, topic: &str, number: i32) -> bool {
+        self.owns(&name_of(topic, number))
+    }
+
+    /// The live front ends, or else this one; and the result of `read` on the same catalogue.
+    pub(crate) async fn list_brokers<T>(
+        &self,
+        read: impl Fn(&Catalog) -> T,
+    ) -> (BTreeMap<i32, BrokerAddress>, T) {
+        let list = |catalog: &Catalog| {
+            let brokers = catalog.brokers();
+            let brokers = brokers.map(|(id, address, _)| (id, address.clone()));
+            (brokers.collect::<BTreeMap<_, _>>(), read(catalog))
+        };
+        // This front end's copy serves while the log cannot be read.
+        let found = self.namespace.read(&list).await;
+        let (mut brokers, read) = found.unwrap_or_else(|_| self.namespace.read_stale(list));
+        if brokers.is_empty() {
+            brokers.insert(self.broker_id(), self.address.clone());
+        }
+        (brokers, read)
+    }
+
+    /// The front ends that stopped lately, for clients that may still wait for them.
+    pub(crate) fn stopped_brokers(&self) -> Vec<(i32, BrokerAddress)> {
+        let since = *self.stopped_since.lock();
+        self.namespace.read_stale(|catalog| {
+            catalog
+                .stopped_brokers(since)
+                .into_iter()
+                .map(|(id, address)| (id, address.clone()))
+                .collect()
+        })
+    }
+
+    /// Ends the listing of stopped front ends that no client waits for any more.
+    pub(crate) async fn forget_stopped(&self, now_ms: u64) {
+        let since_ms = now_ms.saturating_sub(STOPPED_LISTED_MS);
+        if let Ok(since) = self.namespace.log().position_at(since_ms).await {
+            let mut known = self.stopped_since.lock();
+            *known = since.max(*known);
+        }
+    }
+
+    /// Sends clients to the other front ends at once, not after a timeout, and finishes the
+    /// responses in flight.
+    pub(crate) async fn hand_over(&self) {
+        self.shutdown.cancel();
+        let own = self.namespace.read_stale(|catalog| {
+            let mut running = catalog.brokers();
+            running.find_map(|(id, _, renewed)| (id == self.broker_id()).then_some(renewed))
+        });
+        // The entry of a front end that was replaced belongs to its replacement.
+        if let Some(renewed) = own.filter(|_| !self.is_replaced()) {
+            let broker = self.broker_id();
+            let leave = CatalogUpdate::Leave { broker, renewed };
+            let _ = self.namespace.change(&leave).await;
+        }
+        self.namespace.clock().sleep(DRAIN).await;
+    }
+
+    /// Takes the catalogue back once this cluster has been a mirror, and is promoted again.
+    pub(crate) async fn adopt_after_promotion(&self) {
+        if self.namespace.log().is_mirror() {
+            if self.adopted.lock().take().is_some() {
+                tracing::warn!(
+                    "the cluster has become a mirror; clients must use the front ends of the new source"
+                );
+            }
+        } else if self.adopted().is_none()
+            && let Ok(since) = adopt(&self.namespace.catalog).await
+        {
+            *self.stopped_since.lock() = since.next();
+            *self.adopted.lock() = Some(since);
+        }
+    }
+
+    /// Writes a heartbeat if it is due, and marks front ends that timed out as stopped.
+    pub(crate) async fn check_heartbeats(&self) {
+        let now = self.namespace.clock().now();
+        let listed = self.namespace.read_stale(|catalog| {
+            let running = catalog.brokers();
+            running.map(|(id, _, at)| (id, at)).collect::<Vec<_>>()
+        });
+        let (heartbeats, own) = (&self.heartbeats, self.broker_id());
+        let (is_due, expired) = find_due(&mut heartbeats.lock(), &listed, own, now);
+        if is_due {
+            self.renew().await;
+        }
+        // Its own entry may be silent because of an outage.
+        let is_another = |(broker, _): &(i32, _)| *broker != own || self.is_replaced();
+        for (broker, renewed) in expired.into_iter().filter(is_another) {
+            let ended = self
+                .namespace
+                .change(&CatalogUpdate::Leave { broker, renewed })
+                .await;
+            tracing::info!(broker, ?ended, "a front end timed out");
+        }
+    }
+
+    /// True while a later process with this front end's address has its entry in the catalogue.
+    fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Relaxed)
+    }
+
+    /// Writes a heartbeat of this front end.
+    async fn renew(&self) {
+        if self.shutdown.is_cancelled() {
+            return;
+        }
+        let join = CatalogUpdate::Join {
+            address: self.address.clone(),
+            incarnation: self.incarnation,
+            is_start: false,
+        };
+        match self.namespace.change(&join).await {
+            Ok(CatalogOutcome::Applied) => unreachable!("a join is answered with an id"),
+            Ok(CatalogOutcome::Joined { broker }) => {
+                self.broker.store(broker, Ordering::Relaxed);
+                self.is_replaced.store(false, Ordering::Relaxed);
+            }
+            Err(KafkaError::NotCoordinator) => {
+                if !self.is_replaced.swap(true, Ordering::Relaxed) {
+                    tracing::error!(
+                        address = ?self.address,
+                        "another front end advertises this address; give each its own"
+                    );
+                }
+            }
+            Err(error) => tracing::debug!(?error, "cannot write a heartbeat"),
+        }
+    }
+}
+
+/// Makes the catalogue this cluster's, unless it is. Returns the position since which it is, on
+/// which front ends that start together agree (KAFKA-9).
+async fn adopt(catalog: &View<Catalog>) -> Result<Position, OpenError> {
+    let cluster = catalog.log().caller().cluster;
+    loop {
+        if let Some(since) = catalog.read(|it| it.adopted_by(cluster)).await? {
+            return Ok(since);
+        }
+        let _ = catalog.update(&CatalogUpdate::Adopt { cluster }).await?;
+    }
+}
+
+/// Checks that clients of this front end reach the others, and theirs this one.
+async fn check_reach(catalog: &View<Catalog>, own: &BrokerAddress) -> Result<(), StartError> {
+    let others = |catalog: &Catalog| {
+        let running = catalog.brokers();
+        let others = running.filter(|(_, other, _)| is_local(&other.host) != is_local(&own.host));
+        let others = others.map(|(_, address, renewed)| (address.clone(), renewed));
+        others.collect::<Vec<_>>()
+    };
+    let before = catalog.read(others).await.map_err(OpenError::from)?;
+    if before.is_empty() {
+        return Ok(());
+    }
+    // They may have crashed.
+    catalog.log().host().clock.sleep(HEARTBEAT * 2).await;
+    let mut now = catalog.read(others).await.map_err(OpenError::from)?;
+    now.retain(|other| !before.contains(other));
+    let Some((other, _)) = now.first() else {
+        return Ok(());
+    };
+    let local = if is_local(&own.host) { own } else { other };
+    let local = format!("{}:{}", local.host, local.port);
+    Err(StartError::Unreachable { local })
+}
+
+fn is_local(host: &str) -> bool {
+    let address = host.parse::<std::net::IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Compares the heartbeats in the catalogue with earlier ones. Returns true if this front end's is
+/// due, and the front ends that timed out, with their last heartbeats.
+fn find_due(
+    seen: &mut BTreeMap<i32, (Position, Moment)>,
+    listed: &[(i32, Position)],
+    own: i32,
+    now: Moment,
+) -> (bool, Vec<(i32, Position)>) {
+    let (mut is_due, mut ended) = (true, vec![]);
+    let mut known = std::mem::take(seen);
+    for (broker, renewed) in listed {
+        let before = known.remove(broker).filter(|(before, _)| before == renewed);
+        let since = before.map_or(now, |(_, since)| since);
+        seen.insert(*broker, (*renewed, since));
+        let silence = now.since(since);
+        if *broker == own {
+            is_due = silence >= HEARTBEAT;
+        }
+        // Its own entry, too: a process that took its address over may have died.
+        if silence >= BROKER_TIMEOUT {
+            ended.push((*broker, *renewed));
+        }
+    }
+    (is_due, ended)
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_host::Clock;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_front_end_without_a_new_heartbeat_times_out() {
+        let began = Clock::simulated(0, 0).now();
+        let after = |seconds| began.plus(Duration::from_secs(seconds));
+        let mut seen = BTreeMap::new();
+        let mut find = |heartbeats: &[(i32, u64)], seconds| {
+            let listed = heartbeats
+                .iter()
+                .map(|(id, renewed)| (*id, Position(*renewed)));
+            let listed: Vec<_> = listed.collect();
+            find_due(&mut seen, &listed, 0, after(seconds))
+        };
+        assert_eq!(find(&[(1, 5)], 0), (true, vec![]));
+        assert_eq!(find(&[(0, 6), (1, 5)], 0), (false, vec![]));
+        assert_eq!(find(&[(0, 6), (1, 5)], 3), (true, vec![]));
+        assert_eq!(find(&[(0, 7), (1, 5)], 10), (false, vec![(1, Position(5))]));
+        assert_eq!(find(&[(0, 7), (1, 8)], 30), (true, vec![(0, Position(7))]));
+    }
+}

@@ -1,0 +1,167 @@
+//! Operations on namespaces that need no running front end, for tools that trim, restore or remove.
+//!
+//! A namespace is all that front ends of the same name serve. Its catalogue is the object `NAME`.
+//! Its parts are the object `NAME/transactions`, and one object for each partition.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{join_all, try_join_all};
+use milonga_objects::cursors::CursorCondition;
+use milonga_objects::{Cursors, Object, Objects, OpenError, PlayError, View};
+use milonga_wire::Position;
+
+use crate::service::cleaner::delete_below;
+use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
+use crate::state::catalog::{Catalog, CatalogUpdate, TopicEntry};
+use crate::state::partition::Partition;
+use crate::state::settings;
+use crate::state::transaction_table::TransactionTable;
+
+/// Makes the types of catalogues and transactions known to `objects`, for snapshots without a
+/// front end, and to decide a commit whose front end has died. Snapshots of partitions would
+/// release nothing.
+pub fn register(objects: &Objects) {
+    objects.register::<Catalog>();
+    objects.register::<TransactionTable>();
+}
+
+/// The names of the objects with partitions or transactions, each with its namespace. That is
+/// absent if its removal was interrupted.
+///
+/// # Errors
+/// [`PlayError`]: the directory could not be read.
+pub async fn parts(objects: &Objects) -> Result<BTreeMap<String, String>, PlayError> {
+    let all: BTreeMap<_, _> = objects.all().await?.into_iter().collect();
+    let parts = all.iter().filter_map(|(name, listed)| {
+        // A namespace may have slashes: `NAME/transactions`, `NAME/TOPIC/NUMBER@POSITION`.
+        let namespace = match listed.kind.as_str() {
+            TransactionTable::KIND => name.strip_suffix("/transactions")?,
+            Partition::KIND => name.rsplitn(3, '/').nth(2)?,
+            _ => return None,
+        };
+        let is_own = all.get(namespace).is_none_or(|it| it.kind == Catalog::KIND);
+        is_own.then(|| (name.clone(), namespace.to_owned()))
+    });
+    Ok(parts.collect())
+}
+
+/// The topics of all namespaces that are change feeds of `source`, such as `map:stock`. A
+/// catalogue that has stopped runs no feeds, and is left out.
+///
+/// # Errors
+/// [`PlayError`]: the log could not be read.
+pub async fn feeds_of(objects: &Objects, source: &str) -> Result<Vec<String>, PlayError> {
+    register(objects);
+    let (all, mut feeds) = (objects.all().await?.into_iter(), vec![]);
+    for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
+        let catalog: View<Catalog> = objects.host(listed.stream);
+        let is_fed = |topic: &TopicEntry| {
+            topic
+                .settings
+                .get(settings::CHANGES)
+                .is_some_and(|it| it == source)
+        };
+        let found = catalog.read(|it| {
+            let fed = it.topics.iter().filter(|(_, topic)| is_fed(topic));
+            fed.map(|(name, _)| name.clone()).collect::<Vec<_>>()
+        });
+        match found.await {
+            Err(error @ PlayError::Unavailable(_)) => return Err(error),
+            found => feeds.extend(found.unwrap_or_default()),
+        }
+    }
+    Ok(feeds)
+}
+
+/// Removes parts of a namespace whose catalogue was removed, with the cursors of their change
+/// feeds. Without a front end they would block all trims.
+///
+/// # Errors
+/// [`OpenError`]. Some of them may have been removed.
+pub async fn remove_parts(objects: &Objects, names: &[String]) -> Result<(), OpenError> {
+    let cursors = Cursors::of(objects);
+    for (name, _) in cursors.all().await? {
+        if names.contains(&name) {
+            cursors.remove(&name, CursorCondition::Always).await?;
+        }
+    }
+    for some in names.chunks(CONCURRENT_PARTITIONS_MAX) {
+        try_join_all(some.iter().map(|name| objects.remove(name))).await?;
+    }
+    Ok(())
+}
+
+/// The namespaces that a front end has served in this cluster, not only in one that it was copied
+/// from.
+///
+/// # Errors
+/// [`OpenError`].
+pub async fn served_namespaces(objects: &Objects) -> Result<Vec<String>, OpenError> {
+    register(objects);
+    let cluster = objects.log().caller().cluster;
+    let mut served = vec![];
+    for (name, listed) in objects.all().await? {
+        if listed.kind == Catalog::KIND {
+            let catalog: View<Catalog> = objects.host(listed.stream);
+            if catalog.read(|it| it.adopted_by(cluster)).await?.is_some() {
+                served.push(name);
+            }
+        }
+    }
+    Ok(served)
+}
+
+/// Sets `retention.ms` of all topics to no limit, without a front end: the first one on a
+/// restored backup would delete its old records. Leaves the namespaces in `except` unchanged.
+///
+/// # Errors
+/// [`OpenError`]. Some topics may have been changed; call it again.
+pub async fn keep_old_records(objects: &Objects, except: &[String]) -> Result<(), OpenError> {
+    register(objects);
+    let all = objects.all().await?.into_iter();
+    for (_, listed) in all.filter(|(name, it)| it.kind == Catalog::KIND && !except.contains(name)) {
+        let catalog: View<Catalog> = objects.host(listed.stream);
+        let topics = catalog.read(|it| it.topics.keys().cloned().collect::<Vec<_>>());
+        let unlimited = async |name: &String| {
+            let settings = [("retention.ms".to_owned(), Some("-1".to_owned()))].into();
+            let name = name.clone();
+            catalog
+                .update(&CatalogUpdate::Configure { name, settings })
+                .await
+        };
+        for some in topics.await?.chunks(CONCURRENT_PARTITIONS_MAX) {
+            try_join_all(some.iter().map(unlimited)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Prepares a forced trim up to `position`, without a front end: deletes the records of all
+/// partitions up to the last one below it, and makes the types of all objects known to
+/// `objects`, for snapshots. Topics, groups and offsets stay. Returns the partitions that lost
+/// records, with their new start offsets.
+///
+/// # Errors
+/// [`OpenError`]. Some partitions may have lost their records; call it again.
+pub async fn delete_records_below(
+    objects: &Objects,
+    position: Position,
+) -> Result<Vec<(String, u64)>, OpenError> {
+    register(objects);
+    let mut all = objects.all().await?;
+    all.retain(|(_, listed)| listed.kind == Partition::KIND);
+    let mut shortened = vec![];
+    for some in all.chunks(CONCURRENT_PARTITIONS_MAX) {
+        let views: Vec<_> = some.iter().map(|(_, it)| objects.host(it.stream)).collect();
+        let deleted = join_all(views.iter().map(|view| delete_below(view, position))).await;
+        for ((name, _), deleted) in some.iter().zip(deleted) {
+            match deleted {
+                Ok(start) => shortened.extend(start.map(|start| (name.clone(), start))),
+                // An earlier forced trim has lost it.
+                Err(OpenError::Play(PlayError::Trimmed(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(shortened)
+}

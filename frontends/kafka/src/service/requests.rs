@@ -1,0 +1,98 @@
+//! The handlers of requests. Each takes a decoded request, calls the services, and returns the
+//! response. None reads or writes bytes, or knows a version.
+
+mod by_topic;
+mod cluster;
+pub(crate) mod context;
+mod fetch;
+mod groups;
+mod offsets;
+pub(crate) mod produce;
+mod records;
+mod settings;
+mod topics;
+mod transactions;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::protocol::codec::Malformed;
+use crate::protocol::messages::cluster::ApiVersionsRequest;
+use crate::protocol::request::{ApiKey, Request, RequestFrame, ResponseFrame};
+use crate::service::metrics::count_request;
+use crate::service::requests::context::RequestContext;
+
+/// A response that is ready to be sent.
+pub(crate) struct Answer {
+    pub(crate) response: ResponseFrame,
+    /// The share of the memory for fetched batches. Keep it until the response is sent.
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+/// Answers every request except `Produce`, whose answer a connection does not wait for.
+pub(crate) async fn answer(
+    context: RequestContext<'_>,
+    frame: &RequestFrame,
+) -> Result<Answer, Malformed> {
+    let clock = context.services.namespace.clock();
+    let began = clock.now();
+    let call = Call { context, frame };
+    let mut memory = None;
+    let response = match frame.header.api {
+        ApiKey::Produce => unreachable!("the connection handles it"),
+        ApiKey::Fetch => {
+            let fetch = call.serve(|context, request| fetch::fetch(context, request, &mut memory));
+            Box::pin(fetch).await?
+        }
+        ApiKey::ListOffsets => call.serve(records::list_offsets).await?,
+        ApiKey::DeleteRecords => call.serve(records::delete).await?,
+        ApiKey::ApiVersions => {
+            let versions = cluster::list_versions(frame.header.is_served());
+            frame.header.respond::<ApiVersionsRequest>(&versions)
+        }
+        ApiKey::Metadata => call.serve(cluster::metadata).await?,
+        ApiKey::DescribeCluster => call.serve(cluster::describe).await?,
+        ApiKey::FindCoordinator => call.serve(cluster::find_coordinator).await?,
+        ApiKey::CreateTopics => call.serve(topics::create).await?,
+        ApiKey::DeleteTopics => call.serve(topics::delete).await?,
+        ApiKey::CreatePartitions => call.serve(topics::create_partitions).await?,
+        ApiKey::DescribeConfigs => call.serve(settings::describe).await?,
+        ApiKey::AlterConfigs => call.serve(settings::replace).await?,
+        ApiKey::IncrementalAlterConfigs => call.serve(settings::change).await?,
+        ApiKey::InitProducerId => call.serve(transactions::init_producer).await?,
+        ApiKey::AddPartitionsToTxn => call.serve(transactions::add_partitions).await?,
+        ApiKey::AddOffsetsToTxn => call.serve(transactions::add_group).await?,
+        ApiKey::EndTxn => call.serve(transactions::end).await?,
+        ApiKey::JoinGroup => Box::pin(call.serve(groups::join)).await?,
+        ApiKey::SyncGroup => Box::pin(call.serve(groups::sync)).await?,
+        ApiKey::Heartbeat => call.serve(groups::heartbeat).await?,
+        ApiKey::LeaveGroup => call.serve(groups::leave).await?,
+        ApiKey::DescribeGroups => call.serve(groups::describe).await?,
+        ApiKey::ListGroups => call.serve(groups::list).await?,
+        ApiKey::DeleteGroups => call.serve(groups::delete).await?,
+        ApiKey::OffsetCommit => call.serve(offsets::commit).await?,
+        ApiKey::TxnOffsetCommit => call.serve(offsets::commit_in_transaction).await?,
+        ApiKey::OffsetFetch => call.serve(offsets::fetch).await?,
+    };
+    count_request(frame.header.api, clock.now().since(began));
+    Ok(Answer {
+        response,
+        _memory: memory,
+    })
+}
+
+/// A request on the way to its handler.
+struct Call<'a> {
+    context: RequestContext<'a>,
+    frame: &'a RequestFrame,
+}
+
+impl<'a> Call<'a> {
+    /// Decodes the request that `handler` takes, and encodes its response.
+    async fn serve<R: Request, F: Future<Output = R::Response>>(
+        self,
+        handler: impl FnOnce(RequestContext<'a>, R) -> F,
+    ) -> Result<ResponseFrame, Malformed> {
+        let response = handler(self.context, self.frame.decode()?).await;
+        Ok(self.frame.header.respond::<R>(&response))
+    }
+}

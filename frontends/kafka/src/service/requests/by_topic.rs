@@ -1,0 +1,44 @@
+//! Walks over the partitions of a request. Responses list them in the same order.
+
+use crate::protocol::schema::{ByTopic, TopicPartitions};
+
+/// All entries, each with the name of its topic.
+pub(super) fn entries_in<P>(topics: &[TopicPartitions<P>]) -> impl Iterator<Item = (&str, &P)> {
+    topics
+        .iter()
+        .flat_map(|topic| std::iter::repeat(topic.name.as_str()).zip(&topic.partitions))
+}
+
+/// Converts each entry.
+pub(super) fn map_each<P, A>(
+    topics: ByTopic<P>,
+    mut convert: impl FnMut(&str, P) -> A,
+) -> ByTopic<A> {
+    let convert_topic = |TopicPartitions { name, partitions }| {
+        let partitions = partitions
+            .into_iter()
+            .map(|entry| convert(&name, entry))
+            .collect();
+        TopicPartitions { name, partitions }
+    };
+    topics.into_iter().map(convert_topic).collect()
+}
+
+/// Awaits an answer for each entry, one after the other.
+pub(super) async fn answer_each<P, F: Future>(
+    topics: ByTopic<P>,
+    mut answer: impl FnMut(&str, P) -> F,
+) -> ByTopic<F::Output> {
+    let mut answers = Vec::with_capacity(topics.len());
+    for topic in topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for entry in topic.partitions {
+            partitions.push(answer(&topic.name, entry).await);
+        }
+        answers.push(TopicPartitions {
+            name: topic.name,
+            partitions,
+        });
+    }
+    answers
+}

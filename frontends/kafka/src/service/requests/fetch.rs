@@ -1,0 +1,255 @@
+//! Reads of batches.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::protocol::batch;
+use crate::protocol::error::KafkaError;
+use crate::protocol::messages::records::{
+    FetchPartition, FetchRequest, FetchResponse, FetchedAbort, FetchedPartition, READ_COMMITTED,
+};
+use crate::protocol::schema::{ByTopic, ByteParts, TopicPartitions};
+use crate::service::partition_handle::PartitionHandle;
+use crate::service::requests::by_topic::{answer_each, entries_in};
+use crate::service::requests::context::RequestContext;
+use crate::service::services::Services;
+use crate::state::partition::{BatchEntry, Partition};
+
+/// Longest time that a fetch waits for records.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Interval at which a waiting fetch checks that its partitions are still served here.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Age of the catalogue above which a fetch syncs first: a topic may have been created again.
+const STALE_MAX: Duration = Duration::from_millis(10);
+
+/// High watermark, last stable offset and log start offset.
+type FetchOffsets = [i64; 3];
+
+/// Batches of a partition that a consumer can get.
+struct FoundPartition {
+    handle: Option<Arc<PartitionHandle>>,
+    batches: Result<Vec<(BatchEntry, Option<Bytes>)>, KafkaError>,
+    /// -1 if unknown.
+    bounds: FetchOffsets,
+    /// Producers and first offsets of aborted transactions.
+    aborted: Vec<(i64, u64)>,
+    /// True if the response has no room for its other batches.
+    has_more: bool,
+}
+
+impl FoundPartition {
+    fn failed(error: KafkaError) -> Self {
+        Self {
+            handle: None,
+            batches: Err(error),
+            bounds: [-1; 3],
+            aborted: vec![],
+            has_more: false,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let batches = self.batches.as_ref().map(Vec::as_slice);
+        let sizes = batches.unwrap_or_default().iter();
+        sizes.map(|(batch, _)| batch.bytes as usize).sum()
+    }
+}
+
+/// Reads batches of partitions, and waits for some if there are none. Puts the response's share of
+/// the budget into `memory`.
+pub(super) async fn fetch(
+    context: RequestContext<'_>,
+    request: FetchRequest,
+    memory: &mut Option<OwnedSemaphorePermit>,
+) -> FetchResponse {
+    let services = context.services;
+    let membership = &services.membership;
+    let catalog = &services.namespace.catalog;
+    let clock = services.namespace.clock();
+    if !membership.is_offline() && catalog.objects().age().is_none_or(|age| age > STALE_MAX) {
+        let _ = clock.within(CHECK_INTERVAL, catalog.sync()).await;
+    }
+    let names = entries_in(&request.topics).map(|(topic, it)| (topic, it.partition));
+    services.partitions.open_all(names).await;
+    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
+    let until = clock.now().plus(wait.min(WAIT_MAX));
+    let bytes_min = usize::try_from(request.min_bytes).unwrap_or_default();
+    let _following = services.follower.follow_closely();
+    let found = loop {
+        let share = services.response_budget.share();
+        let found = find_batches(services, &request, share).await;
+        let partitions = || entries_in(&found).map(|(_, (_, found))| found);
+        let bytes: usize = partitions().map(FoundPartition::bytes).sum();
+        let is_failed = membership.is_offline() || partitions().any(|it| it.batches.is_err());
+        let left = until.since(clock.now());
+        let has_more = partitions().any(|it| it.has_more);
+        if bytes >= bytes_min.min(share) || has_more || is_failed || left.is_zero() {
+            *memory = services.response_budget.take(bytes);
+            break found;
+        }
+        let changed = membership
+            .shutdown()
+            .run_until_cancelled(await_change(&found));
+        let _ = clock.within(left.min(CHECK_INTERVAL), changed).await;
+    };
+    let read_committed = request.isolation_level == READ_COMMITTED;
+    let read = |_: &str, (number, found)| read_batches(number, found, read_committed);
+    FetchResponse {
+        topics: answer_each(found, read).await,
+        ..Default::default()
+    }
+}
+
+/// Reads the batches that were found in a partition.
+async fn read_batches(
+    partition: i32,
+    found: FoundPartition,
+    read_committed: bool,
+) -> FetchedPartition {
+    let read = match (found.batches, &found.handle) {
+        (Ok(batches), Some(handle)) if !batches.is_empty() => handle.stored_batches(batches).await,
+        (batches, _) => batches.map(|_| vec![]),
+    };
+    let [high_watermark, last_stable_offset, log_start_offset] = found.bounds;
+    let aborted = found
+        .aborted
+        .iter()
+        .map(|&(producer_id, first)| FetchedAbort {
+            producer_id,
+            first_offset: first.cast_signed(),
+        });
+    let parts = read
+        .iter()
+        .flatten()
+        .flat_map(|(place, batch)| batch::with_offset(batch, place.offset));
+    FetchedPartition {
+        partition,
+        error_code: KafkaError::code_of(&read),
+        high_watermark,
+        last_stable_offset,
+        log_start_offset,
+        aborted_transactions: read_committed.then(|| aborted.collect()),
+        records: ByteParts(parts.collect()),
+        ..Default::default()
+    }
+}
+
+/// Only the first batch may exceed the client's limit: clients refuse larger responses. The last
+/// one may exceed `share`, or partitions with large batches would starve.
+async fn find_batches(
+    services: &Services,
+    request: &FetchRequest,
+    share: usize,
+) -> ByTopic<(i32, FoundPartition)> {
+    let client_max = usize::try_from(request.max_bytes).unwrap_or_default();
+    let read_committed = request.isolation_level == READ_COMMITTED;
+    let mut all = vec![];
+    let mut taken = 0;
+    for topic in &request.topics {
+        let mut partitions = vec![];
+        for wanted in &topic.partitions {
+            let bytes_max = client_max.min(share).saturating_sub(taken);
+            let mut found = find_in(services, &topic.name, wanted, bytes_max, read_committed)
+                .await
+                .unwrap_or_else(|error| match error {
+                    KafkaError::UnknownTopic => FoundPartition::failed(error),
+                    // The client gets a code that makes it look for another front end.
+                    _ => FoundPartition::failed(KafkaError::NotReadable),
+                });
+            if taken > 0 && found.bytes() > client_max.saturating_sub(taken) {
+                found.batches = Ok(vec![]);
+                found.aborted.clear();
+                found.has_more = true;
+            }
+            taken += found.bytes();
+            tokio::task::coop::consume_budget().await;
+            partitions.push((wanted.partition, found));
+        }
+        all.push(TopicPartitions {
+            name: topic.name.clone(),
+            partitions,
+        });
+    }
+    all
+}
+
+async fn find_in(
+    services: &Services,
+    topic: &str,
+    wanted: &FetchPartition,
+    bytes_max: usize,
+    read_committed: bool,
+) -> Result<FoundPartition, KafkaError> {
+    if services.membership.is_offline() {
+        return Err(KafkaError::NotReadable);
+    }
+    let partition = services.partitions.open(topic, wanted.partition).await?;
+    let bytes_max = usize::try_from(wanted.partition_max_bytes)
+        .unwrap_or_default()
+        .min(bytes_max);
+    let look = |partition: &Partition| find(partition, wanted, bytes_max, read_committed);
+    let found = match partition.view.read_local(look) {
+        Ok(found) if found.batches.is_ok() => found,
+        // The client may know more than this copy, from another front end.
+        Ok(_) | Err(_) => partition.view.read(look).await?,
+    };
+    let handle = Some(partition);
+    Ok(FoundPartition { handle, ..found })
+}
+
+/// Looks up the batches to fetch in this front end's copy of a partition.
+fn find(
+    partition: &Partition,
+    wanted: &FetchPartition,
+    bytes_max: usize,
+    read_committed: bool,
+) -> FoundPartition {
+    let bounds @ [next, committed, _] = offsets_of(partition);
+    let end = if read_committed { committed } else { next }.cast_unsigned();
+    let offset = u64::try_from(wanted.fetch_offset).map_err(|_| KafkaError::OffsetOutOfRange);
+    let mut batches = offset.and_then(|offset| partition.batches_from(offset, end, bytes_max));
+    if let Ok(found) = &mut batches
+        && bytes_max == 0
+    {
+        // Earlier partitions have filled the response.
+        found.clear();
+    }
+    let mut aborted = vec![];
+    if let (Ok(found), true) = (&batches, read_committed)
+        && let (Some((first, _)), Some((last, _))) = (found.first(), found.last())
+    {
+        aborted = partition.aborted(first.offset, last.offset + u64::from(last.records));
+    }
+    let last = batches.as_ref().ok().and_then(|found| found.last());
+    let has_more = last.is_some_and(|(last, _)| last.offset + u64::from(last.records) < end);
+    FoundPartition {
+        handle: None,
+        has_more,
+        batches,
+        bounds,
+        aborted,
+    }
+}
+
+fn offsets_of(partition: &Partition) -> FetchOffsets {
+    let (start, next) = partition.bounds();
+    [next, partition.last_stable_offset(), start].map(u64::cast_signed)
+}
+
+/// Waits until the offsets of one of these partitions change. Looking up each of them after each
+/// append would let a few hundred idle consumers saturate the processor.
+async fn await_change(found: &ByTopic<(i32, FoundPartition)>) {
+    let changes = entries_in(found).filter_map(|(_, (_, found))| {
+        let view = &found.handle.as_ref()?.view;
+        Some(view.wait_local(|partition| offsets_of(partition) != found.bounds))
+    });
+    let mut changes: FuturesUnordered<_> = changes.collect();
+    if changes.next().await.is_none() {
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,185 @@
+//! Writes of batches.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_host::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::protocol::batch::{BatchHeader, BatchRules};
+use crate::protocol::error::KafkaError;
+use crate::protocol::messages::records::{
+    ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition,
+};
+use crate::protocol::request::{RequestHeader, ResponseFrame};
+use crate::service::access::Access;
+use crate::service::metrics::count_request;
+use crate::service::partition_handle::{AppendResult, PartitionHandle};
+use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
+use crate::service::requests::context::RequestContext;
+use crate::service::services::Services;
+use crate::state::catalog::{PartitionName, TopicEntry};
+use crate::state::partition::Partition;
+use crate::state::producers::SendOrder;
+use crate::state::retries::ConnectionSequences;
+use crate::state::settings::{CHANGES, batch_limits, replicas_min};
+
+/// The pending result of a write: an offset or an error.
+type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaError>;
+/// The response to a write. With `acks=0` there is none, and an error must end the connection: that
+/// is all that the client can notice.
+pub(crate) type WriteAnswer = Result<Option<ResponseFrame>, KafkaError>;
+
+/// The fields of a request that apply to all its batches.
+#[derive(Clone, Copy)]
+struct WriteOptions {
+    acks: i16,
+    timeout: Duration,
+    is_transactional: bool,
+}
+
+/// Queues the batches of a request. The answer comes once they are written, and asks the client to
+/// pause for `throttle`.
+pub(crate) async fn produce(
+    context: RequestContext<'_>,
+    header: RequestHeader,
+    request: ProduceRequest,
+    sequences: &mut ConnectionSequences,
+    throttle: Duration,
+) -> BoxFuture<'static, WriteAnswer> {
+    let RequestContext {
+        services, access, ..
+    } = context;
+    let closed = services.partitions.list_to_open(
+        request
+            .topics
+            .iter()
+            .filter(|topic| access.may_write(&topic.name))
+            .flat_map(|topic| {
+                topic
+                    .partitions
+                    .iter()
+                    .map(|it| (topic.name.as_str(), it.partition))
+            }),
+    );
+    services.partitions.open_all(closed.into_iter()).await;
+    let options = WriteOptions {
+        acks: request.acks,
+        timeout: Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()),
+        is_transactional: request.transactional_id.is_some(),
+    };
+    let enqueue = |topic: &str, ProducePartition { partition, records }| {
+        let name = (topic.to_owned(), partition);
+        let order = sequences.note(&name, &records);
+        async move {
+            (
+                partition,
+                write(services, access, name, records, order, options).await,
+            )
+        }
+    };
+    let queued = answer_each(request.topics, enqueue).await;
+    let knows_storage_errors = request.knows_storage_errors.holds();
+    let clock = services.namespace.clock().clone();
+    let began = clock.now();
+    Box::pin(async move {
+        let offsets = answer_each(queued, |_, pending| await_offset(pending)).await;
+        count_request(header.api, clock.now().since(began));
+        if options.acks == 0 {
+            let error = entries_in(&offsets).find_map(|(_, (_, offset))| offset.err());
+            return error.map_or(Ok(None), Err);
+        }
+        let response = ProduceResponse {
+            topics: map_each(offsets, |_, (partition, offset)| ProducedPartition {
+                partition,
+                error_code: KafkaError::produce_code_of(&offset, knows_storage_errors),
+                base_offset: offset.map_or(-1, u64::cast_signed),
+                ..Default::default()
+            }),
+            throttle_time_ms: i32::try_from(throttle.as_millis()).unwrap_or(i32::MAX),
+        };
+        Ok(Some(header.respond::<ProduceRequest>(&response)))
+    })
+}
+
+async fn await_offset((partition, pending): (i32, PendingOffset)) -> (i32, AppendResult) {
+    let offset = match pending {
+        // A write that was cut off may have taken place.
+        Ok(answer) => answer.await.unwrap_or(Err(KafkaError::TimedOut)),
+        Err(refusal) => Err(refusal),
+    };
+    (partition, offset)
+}
+
+/// Checks a batch, and queues it.
+async fn write(
+    services: &Services,
+    access: &Access,
+    (topic, partition): PartitionName,
+    batch: Bytes,
+    order: SendOrder,
+    options: WriteOptions,
+) -> PendingOffset {
+    if !(ACKS_ALL..=1).contains(&options.acks) {
+        return Err(KafkaError::InvalidAcks);
+    }
+    if !access.may_write(&topic) {
+        return Err(KafkaError::TopicForbidden);
+    }
+    if services.membership.is_offline() {
+        return Err(KafkaError::NotWritten);
+    }
+    // First, since this may bring the topic into this copy of the catalogue.
+    let partition = services.partitions.open(&topic, partition).await?;
+    let log_replicas = services.namespace.log_replicas().await?;
+    let limits = services
+        .namespace
+        .topic(&topic, |TopicEntry { settings, .. }| {
+            // A change feed accepts no other records.
+            if settings.contains_key(CHANGES) {
+                return Err(KafkaError::TopicForbidden);
+            }
+            if options.acks == ACKS_ALL && replicas_min(settings) > log_replicas.into() {
+                return Err(KafkaError::NotEnoughReplicas);
+            }
+            Ok(batch_limits(settings))
+        });
+    let rules = BatchRules {
+        allows_transaction: options.is_transactional,
+        limits: limits.ok_or(KafkaError::UnknownTopic)??,
+        now_ms: services.namespace.clock().wall_ms().cast_signed(),
+    };
+    if rules.decompresses(&batch) {
+        tokio::task::yield_now().await;
+    }
+    match rules.prepare(&batch) {
+        Ok(batch) => services
+            .partitions
+            .append(&partition, batch, order, options.timeout),
+        Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
+    }
+}
+
+/// Answers a batch that breaks the rules of its topic. If it is a retry, the original may have been
+/// stored at an earlier time, or under other settings.
+async fn refuse_unless_stored(
+    partition: &PartitionHandle,
+    batch: &[u8],
+    refusal: KafkaError,
+) -> PendingOffset {
+    let header = BatchHeader::parse(batch).filter(|_| refusal != KafkaError::CorruptBatch);
+    let header = header.filter(|it| it.producer >= 0).ok_or(refusal)?;
+    let original = |it: &Partition| {
+        let offset = it.offset_of(&header)?;
+        Some((offset, it.position_of(offset)))
+    };
+    let (offset, position) = partition.view.read(original).await?.ok_or(refusal)?;
+    if let Some(position) = position {
+        // The retry is not stored, so this acknowledges the copies of the original.
+        let replicated = partition.view.log().await_replicas(position).await;
+        replicated.map_err(|_| KafkaError::TimedOut)?;
+    }
+    let (answer, answered) = oneshot::channel();
+    let _ = answer.send(Ok(offset));
+    Ok(answered)
+}

@@ -1,0 +1,137 @@
+//! Builds the services of a front end, and runs their background work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_client::Log;
+use milonga_objects::Objects;
+
+use crate::service::change_sources::open_map;
+use crate::service::cleaner::Cleaner;
+use crate::service::feeds::Feeds;
+use crate::service::groups::Groups;
+use crate::service::log_follower::LogFollower;
+use crate::service::membership::{Membership, StartError};
+use crate::service::namespace::Namespace;
+use crate::service::namespace_admin;
+use crate::service::options::{ChargeClient, FrontendOptions};
+use crate::service::partitions::Partitions;
+use crate::service::response_budget::ResponseBudget;
+use crate::service::topics::Topics;
+use crate::service::transactions::Transactions;
+
+/// Pause between two rounds of frequent background work.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Interval of checks for due snapshots.
+const SNAPSHOT_CHECK: Duration = Duration::from_secs(5);
+/// Interval of retention and compaction.
+const CLEANUP: Duration = Duration::from_secs(60);
+
+/// All that the connections of a front end share.
+pub(crate) struct Services {
+    pub(crate) namespace: Arc<Namespace>,
+    pub(crate) follower: Arc<LogFollower>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) feeds: Arc<Feeds>,
+    pub(crate) topics: Topics,
+    pub(crate) cleaner: Cleaner,
+    pub(crate) response_budget: ResponseBudget,
+    pub(crate) quota: Option<ChargeClient>,
+}
+
+impl Services {
+    /// Joins the namespace. The background work runs until the result is dropped.
+    pub(crate) async fn start(
+        log: &Log,
+        mut options: FrontendOptions,
+    ) -> Result<Arc<Self>, StartError> {
+        options.sources.push(("map", open_map));
+        let objects = Objects::new(log);
+        namespace_admin::register(&objects);
+        let namespace = Arc::new(Namespace::open(&objects, options.name).await?);
+        let follower = Arc::new(LogFollower::new(namespace.clone(), options.address.clone()));
+        let membership =
+            Arc::new(Membership::join(namespace.clone(), follower.clone(), options.address).await?);
+        let partitions = Arc::new(Partitions::new(namespace.clone(), membership.clone()));
+        let groups = Arc::new(Groups::new(namespace.clone(), membership.clone()));
+        let transactions = Arc::new(Transactions::new(
+            namespace.clone(),
+            follower.clone(),
+            membership.clone(),
+            partitions.clone(),
+            groups.clone(),
+        ));
+        let feeds = Arc::new(Feeds::new(
+            namespace.clone(),
+            membership.clone(),
+            partitions.clone(),
+            options.sources,
+        ));
+        let topics = Topics::new(namespace.clone(), feeds.clone(), options.partitions);
+        let cleaner = Cleaner::new(
+            namespace.clone(),
+            membership.clone(),
+            partitions.clone(),
+            transactions.clone(),
+            feeds.clone(),
+        );
+        let services = Arc::new(Self {
+            namespace,
+            follower,
+            membership,
+            partitions,
+            groups,
+            transactions,
+            feeds,
+            topics,
+            cleaner,
+            response_budget: ResponseBudget::new(),
+            quota: options.quota,
+        });
+        services.start_background_work();
+        Ok(services)
+    }
+
+    fn start_background_work(self: &Arc<Self>) {
+        self.follower.start();
+        self.repeat(PAUSE, |services| async move {
+            services.membership.adopt_after_promotion().await;
+            services.membership.check_heartbeats().await;
+        });
+        self.repeat(PAUSE, |services| async move {
+            services.groups.maintain().await;
+            services.transactions.abort_timed_out().await;
+            services.feeds.update();
+        });
+        self.repeat(PAUSE, |services| async move {
+            services.namespace.reload_transactions().await;
+        });
+        self.repeat(SNAPSHOT_CHECK, |services| async move {
+            services.partitions.write_snapshots().await;
+        });
+        self.repeat(CLEANUP, |services| async move {
+            services.cleaner.clean_up().await;
+        });
+    }
+
+    /// Repeats background work until the services are dropped.
+    fn repeat<F>(self: &Arc<Self>, pause: Duration, work: fn(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let weak = Arc::downgrade(self);
+        let host = self.namespace.log().host().clone();
+        self.namespace.log().host().tasks.spawn(async move {
+            loop {
+                host.clock.sleep(host.random.jittered(pause)).await;
+                let Some(services) = weak.upgrade() else {
+                    return;
+                };
+                work(services).await;
+            }
+        });
+    }
+}

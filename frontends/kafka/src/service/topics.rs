@@ -1,0 +1,317 @@
+//! Creates, changes and deletes topics.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use milonga_objects::Object;
+use milonga_objects::map::MapState;
+
+use crate::protocol::error::{AdminError, KafkaError};
+use crate::service::access::Access;
+use crate::service::change_sources;
+use crate::service::feeds::Feeds;
+use crate::service::namespace::Namespace;
+use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
+use crate::state::catalog::{
+    Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name,
+    object_of,
+};
+use crate::state::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
+
+/// The fate of the settings that a change does not name.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum OtherSettings {
+    Keep,
+    Reset,
+}
+
+/// The administration of topics. It checks a change, and the catalogue decides it.
+pub(crate) struct Topics {
+    namespace: Arc<Namespace>,
+    feeds: Arc<Feeds>,
+    default_partitions: u16,
+}
+
+impl Topics {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        feeds: Arc<Feeds>,
+        default_partitions: u16,
+    ) -> Self {
+        Self {
+            namespace,
+            feeds,
+            default_partitions,
+        }
+    }
+
+    /// Creates a topic. `None` gives it the default number of partitions.
+    pub(crate) async fn create(
+        &self,
+        name: &str,
+        partitions: Option<i32>,
+        settings: TopicSettings,
+    ) -> Result<(), AdminError> {
+        let (partitions, settings) = self.check_topic(name, partitions, settings).await?;
+        let source = settings.get(CHANGES).cloned();
+        let create = CatalogUpdate::CreateTopic {
+            name: name.to_owned(),
+            partitions,
+            settings,
+        };
+        self.namespace.change(&create).await?;
+        if let Some(source) = source {
+            self.feeds.keep_changes(name, &source).await;
+        }
+        Ok(())
+    }
+
+    /// Checks that [`Topics::create`] would succeed.
+    pub(crate) async fn validate_creation(
+        &self,
+        name: &str,
+        partitions: Option<i32>,
+        settings: TopicSettings,
+    ) -> Result<(), AdminError> {
+        self.check_topic(name, partitions, settings).await?;
+        if self
+            .namespace
+            .read(|catalog| catalog.topics.contains_key(name))
+            .await?
+        {
+            return Err(KafkaError::TopicExists.into());
+        }
+        Ok(())
+    }
+
+    /// Creates a topic with the defaults, unless it exists. Returns its number of partitions.
+    pub(crate) async fn create_on_use(&self, name: &str) -> Result<i32, KafkaError> {
+        // The catalogue decides. This spares the log a record for each request of a waiting client.
+        self.namespace
+            .read_stale(|catalog| catalog.check_not_refused(name))?;
+        let checked = self.check_topic(name, None, TopicSettings::new()).await;
+        let (partitions, _) = checked.map_err(|refusal| refusal.error)?;
+        let create = CatalogUpdate::CreateOnUse {
+            name: name.to_owned(),
+            partitions,
+        };
+        match self.namespace.change(&create).await {
+            Ok(_) | Err(KafkaError::TopicExists) => {}
+            Err(error) => return Err(error),
+        }
+        let partitions = self.namespace.topic(name, |topic| topic.partitions);
+        partitions.ok_or(KafkaError::UnknownTopic)
+    }
+
+    /// Tells all front ends that a topic was not created (KAFKA-12). Returns the client's answer:
+    /// the refusal once they know of it.
+    pub(crate) async fn note_refusal(
+        &self,
+        access: &Access,
+        name: &str,
+        refusal: AdminError,
+    ) -> AdminError {
+        // A client that cannot create it on first use must not prevent that for others.
+        let could_create = access.may_write(name) && check_topic_name(name).is_ok();
+        if refusal.error == KafkaError::TopicExists || !could_create {
+            return refusal;
+        }
+        tracing::warn!(
+            topic = name,
+            error = ?refusal.error,
+            why = refusal.message,
+            "a topic was refused, and will not be created on first use"
+        );
+        let name = name.to_owned();
+        match self
+            .namespace
+            .change(&CatalogUpdate::RefuseTopic { name })
+            .await
+        {
+            Ok(_) => refusal,
+            Err(error) => error.into(),
+        }
+    }
+
+    /// Gives a topic more partitions, so many in all.
+    pub(crate) async fn grow(
+        &self,
+        access: &Access,
+        name: String,
+        partitions: i32,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        if !access.may_manage() {
+            return Err(KafkaError::TopicForbidden.into());
+        }
+        if !(1..=PARTITIONS_MAX).contains(&partitions) {
+            return Err(KafkaError::InvalidPartitions.into());
+        }
+        self.check_total(&name, partitions)?;
+        if validate_only {
+            self.namespace
+                .current_topic(&name)
+                .await?
+                .check_growth(partitions)?;
+        } else {
+            self.namespace
+                .change(&CatalogUpdate::AddPartitions { name, partitions })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Changes settings of a topic.
+    pub(crate) async fn configure(
+        &self,
+        topic: &str,
+        mut changes: BTreeMap<String, SettingChange>,
+        others: OtherSettings,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        let before = self.namespace.current_topic(topic).await?.settings;
+        if others == OtherSettings::Reset {
+            for name in before.keys().filter(|name| *name != CHANGES) {
+                changes.entry(name.clone()).or_insert(SettingChange::Reset);
+            }
+        }
+        let after = apply_changes(
+            before.clone(),
+            changes,
+            self.namespace.log_replicas().await?,
+        )?;
+        if after.get(CHANGES) != before.get(CHANGES) {
+            return Err(refuse(CHANGES, "cannot be changed; create a new topic"));
+        }
+        // Only the differences, so that concurrent changes of other settings stay.
+        let settings: BTreeMap<_, _> = before
+            .keys()
+            .chain(after.keys())
+            .filter(|name| before.get(*name) != after.get(*name))
+            .map(|name| (name.clone(), after.get(name).cloned()))
+            .collect();
+        if !validate_only && !settings.is_empty() {
+            let name = topic.to_owned();
+            self.namespace
+                .change(&CatalogUpdate::Configure { name, settings })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a topic with its records and its committed offsets.
+    pub(crate) async fn delete(&self, access: &Access, name: String) -> Result<(), KafkaError> {
+        if !access.may_manage() {
+            return Err(KafkaError::TopicForbidden);
+        }
+        let topic = self.namespace.current_topic(&name).await?;
+        self.namespace
+            .change(&CatalogUpdate::DeleteTopic { name: name.clone() })
+            .await?;
+        let objects = self.namespace.objects();
+        let removals = (0..topic.partitions).map(|partition| {
+            let object = object_of(&self.namespace.name, &name, partition, topic.created);
+            async move {
+                if objects.look_up(&object).await?.is_some()
+                    && let Err(error) = objects.remove(&object).await
+                {
+                    tracing::warn!(%error, object, "the records of a deleted topic are kept");
+                }
+                Ok::<(), KafkaError>(())
+            }
+        });
+        let removals = stream::iter(removals).buffered(CONCURRENT_PARTITIONS_MAX);
+        removals.try_collect::<()>().await?;
+        if topic.settings.contains_key(CHANGES)
+            && let Err(error) = self.feeds.remove_cursors().await
+        {
+            tracing::info!(
+                ?error,
+                name,
+                "the cursor of a deleted topic is removed later"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the partitions among `names` that do not exist.
+    pub(crate) async fn find_unknown(
+        &self,
+        names: BTreeSet<PartitionName>,
+    ) -> BTreeSet<PartitionName> {
+        let find = |catalog: &Catalog| {
+            let unknown = names.iter().filter(|(topic, partition)| {
+                let topic = catalog.topics.get(topic);
+                topic.is_none_or(|topic| !(0..topic.partitions).contains(partition))
+            });
+            unknown.cloned().collect::<BTreeSet<_>>()
+        };
+        let unknown = self.namespace.read_stale(find);
+        if unknown.is_empty() {
+            return unknown;
+        }
+        // Another front end may have just created them.
+        self.namespace.read(find).await.unwrap_or_default()
+    }
+
+    /// Checks the name and settings of a new topic. Returns its number of partitions, and its
+    /// settings as they are stored.
+    async fn check_topic(
+        &self,
+        name: &str,
+        partitions: Option<i32>,
+        settings: TopicSettings,
+    ) -> Result<(i32, TopicSettings), AdminError> {
+        check_topic_name(name)?;
+        let partitions = partitions.unwrap_or(self.default_partitions.into());
+        if !(1..=PARTITIONS_MAX).contains(&partitions)
+            || settings.contains_key(CHANGES) && partitions > change_sources::PARTITIONS_MAX
+        {
+            return Err(KafkaError::InvalidPartitions.into());
+        }
+        self.check_total(name, partitions)?;
+        let changes = settings
+            .into_iter()
+            .map(|(name, value)| (name, SettingChange::Set(value)));
+        let settings = apply_changes(
+            TopicSettings::new(),
+            changes,
+            self.namespace.log_replicas().await?,
+        )?;
+        if let Some(map) = settings.get(CHANGES).and_then(|it| it.strip_prefix("map:"))
+            && let Some(listed) = self
+                .namespace
+                .objects()
+                .look_up(map)
+                .await
+                .map_err(KafkaError::from)?
+            && listed.kind != MapState::KIND
+        {
+            return Err(refuse(CHANGES, "names an object that is not a map"));
+        }
+        Ok((partitions, settings))
+    }
+
+    /// Checks that there is room for a topic to have so many partitions. Concurrent requests may
+    /// exceed the limit together: in the catalogue, it would drop topics that were created without
+    /// it.
+    fn check_total(&self, name: &str, partitions: i32) -> Result<(), AdminError> {
+        let is_over = |catalog: &Catalog| {
+            let total: i64 = catalog
+                .topics
+                .values()
+                .map(|it| i64::from(it.partitions))
+                .sum();
+            let added = partitions - catalog.topics.get(name).map_or(0, |it| it.partitions);
+            added > 0 && total + i64::from(added) > TOTAL_PARTITIONS_MAX
+        };
+        if self.namespace.read_stale(is_over) {
+            return Err(KafkaError::PolicyViolation.because(format!(
+                "all topics together may have {TOTAL_PARTITIONS_MAX} partitions; \
+                 delete some, or use a front end with another --name"
+            )));
+        }
+        Ok(())
+    }
+}

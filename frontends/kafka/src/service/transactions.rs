@@ -1,0 +1,474 @@
+//! Transactions of producers at a front end. Any front end may serve any transaction: the log
+//! decides.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_host::Moment;
+use milonga_host::sync::Mutex;
+use milonga_objects::{DecideError, TransactError, View};
+use milonga_wire::{Position, Role};
+
+use crate::protocol::error::KafkaError;
+use crate::service::access::Access;
+use crate::service::groups::{Groups, MemberName};
+use crate::service::log_follower::LogFollower;
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
+use crate::service::partitions::Partitions;
+use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName, TopicEntry};
+use crate::state::partition::{Partition, PartitionUpdate};
+use crate::state::transaction_table::{
+    ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
+};
+
+/// Partitions that one transaction writes to: a record of the log belongs to 64 streams at most.
+const PARTITIONS_MAX: usize = 60;
+/// Longest time that a transaction may stay open, as in Kafka.
+const TIMEOUT_MS_MAX: i32 = 900_000;
+/// Time after which a client may have repeated its request at another front end, and gone on.
+const LATE_AFTER: Duration = Duration::from_secs(1);
+
+/// The state of a front end when a request arrived. Requests do not name their transaction.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestArrival {
+    at: Moment,
+    period: Option<u64>,
+    /// The transactions had been replayed up to here.
+    played: Position,
+}
+
+impl From<TransactError<Self>> for KafkaError {
+    fn from(error: TransactError<Self>) -> Self {
+        match error {
+            TransactError::Body(error) => error,
+            TransactError::Play(error) => error.into(),
+            TransactError::Update(error) => DecideError::from(error).into(),
+            TransactError::Conflict(_) => Self::NotWritten,
+            TransactError::Undecided { .. } => Self::TimedOut,
+        }
+    }
+}
+
+/// Begins, extends and ends the transactions of producers, and aborts those that take too long.
+pub(crate) struct Transactions {
+    namespace: Arc<Namespace>,
+    follower: Arc<LogFollower>,
+    membership: Arc<Membership>,
+    partitions: Arc<Partitions>,
+    groups: Arc<Groups>,
+    /// Transactions that have not ended, with the positions at which they began, and when that was
+    /// first seen here.
+    open_since: Mutex<BTreeMap<String, (Option<Position>, Moment)>>,
+}
+
+impl Transactions {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        follower: Arc<LogFollower>,
+        membership: Arc<Membership>,
+        partitions: Arc<Partitions>,
+        groups: Arc<Groups>,
+    ) -> Self {
+        Self {
+            namespace,
+            follower,
+            membership,
+            partitions,
+            groups,
+            open_since: Mutex::default(),
+        }
+    }
+
+    /// An id for a new producer. It is random, so that no two front ends assign the same one.
+    pub(crate) fn fresh_producer_id(&self) -> i64 {
+        (self.namespace.log().host().random.next() >> 1).cast_signed()
+    }
+
+    /// Assigns a producer id and epoch, and aborts the transaction of the previous producer.
+    pub(crate) async fn begin_producer(
+        &self,
+        access: &Access,
+        id: &str,
+        timeout_ms: i32,
+        expected: Option<ProducerName>,
+    ) -> Result<ProducerName, KafkaError> {
+        if !access.may(Role::Writer) {
+            return Err(KafkaError::ClusterForbidden);
+        }
+        if id.is_empty() {
+            return Err(KafkaError::InvalidRequest);
+        }
+        if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+            return Err(KafkaError::InvalidTransactionTimeout);
+        }
+        let fresh = self.fresh_producer_id();
+        let (arrival, adopted) = (self.arrival(), self.adopted()?);
+        loop {
+            let find = |all: &TransactionTable| all.get(id).cloned();
+            let before = self.namespace.transactions.read(find).await?;
+            self.check_timely(arrival, before.as_ref())?;
+            if let (Some(before), Some(_)) = (&before, expected)
+                && Some(before.producer) != expected
+            {
+                // The request may be repeated, since its answer was lost.
+                let is_repeated = before.before == expected;
+                return is_repeated
+                    .then_some(before.producer)
+                    .ok_or(KafkaError::InvalidProducerEpoch);
+            }
+            let next = before.as_ref().map(|it| it.next_producer(adopted, fresh));
+            let producer = next.unwrap_or(ProducerName::first(fresh));
+            let begin = TransactionUpdate::Begin {
+                id: id.to_owned(),
+                producer,
+                timeout_ms: timeout_ms.unsigned_abs(),
+                before: expected,
+            };
+            if self
+                .write_end(access, before.unwrap_or_default(), &begin)
+                .await?
+            {
+                return Ok(producer);
+            }
+        }
+    }
+
+    /// Adds partitions to the transaction of a producer, which may write to them from then on.
+    pub(crate) async fn add_partitions(
+        &self,
+        access: &Access,
+        id: &str,
+        producer: ProducerName,
+        added: Vec<PartitionName>,
+    ) -> Result<(), KafkaError> {
+        if !added.iter().all(|(topic, _)| access.may_write(topic)) {
+            return Err(KafkaError::TopicForbidden);
+        }
+        let arrival = self.arrival();
+        self.check_cluster(id).await?;
+        // Another front end may have created a topic again.
+        self.namespace.catalog.sync().await?;
+        let named = added
+            .iter()
+            .map(|(topic, number)| (topic.as_str(), *number));
+        self.partitions.open_all(named).await;
+        let mut partitions = vec![];
+        for (topic, number) in &added {
+            partitions.push(self.partitions.open(topic, *number).await?);
+        }
+        let transactions = &self.namespace.transactions;
+        let begun = transactions.objects().transact(|write| {
+            let known = |all: &TransactionTable| {
+                let entry = all.of(id, producer)?;
+                self.check_timely(arrival, Some(entry))?;
+                let known = &entry.partitions;
+                let new = added.iter().filter(|name| !known.contains(*name));
+                Ok::<_, KafkaError>(known.len() + new.count())
+            };
+            let known = write.read_part(transactions, part_of(id), known)??;
+            if known > PARTITIONS_MAX {
+                return Err(KafkaError::InvalidRequest);
+            }
+            for partition in &partitions {
+                let begin = PartitionUpdate::Begin {
+                    producer: producer.id,
+                    epoch: producer.epoch,
+                };
+                write.update(&partition.view, &begin);
+            }
+            let extend = TransactionUpdate::Extend {
+                id: id.to_owned(),
+                producer,
+                partitions: added.clone(),
+                group: None,
+            };
+            write.update(transactions, &extend);
+            Ok(())
+        });
+        begun.await.map(drop).map_err(KafkaError::from)
+    }
+
+    /// Adds offsets of a group to the transaction of a producer.
+    pub(crate) async fn add_offsets(
+        &self,
+        arrival: RequestArrival,
+        id: &str,
+        producer: ProducerName,
+        group: String,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    ) -> Result<(), KafkaError> {
+        self.check_cluster(id).await?;
+        let extend = TransactionUpdate::Extend {
+            id: id.to_owned(),
+            producer,
+            partitions: vec![],
+            group: Some((group, offsets)),
+        };
+        let transactions = &self.namespace.transactions;
+        let added = transactions.objects().transact(|write| {
+            let check =
+                |all: &TransactionTable| self.check_timely(arrival, Some(all.of(id, producer)?));
+            write.read_part(transactions, part_of(id), check)??;
+            write.update(transactions, &extend);
+            Ok(())
+        });
+        added.await.map(drop).map_err(KafkaError::from)
+    }
+
+    /// Adds the offsets of a group's member to the transaction of a producer. After an error the
+    /// producer must abort it.
+    pub(crate) async fn add_member_offsets(
+        &self,
+        arrival: RequestArrival,
+        id: &str,
+        producer: ProducerName,
+        name: MemberName,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    ) -> Result<(), KafkaError> {
+        let checked = self.groups.check_offsets(&name, &offsets).await?;
+        let added = self.add_offsets(arrival, id, producer, name.group.clone(), offsets);
+        added.await?;
+        // Members of a generation that was saved meanwhile may have read the old offsets.
+        let saved = |catalog: &Catalog| catalog.generation_of(&name.group);
+        if checked.is_some() && self.namespace.read(saved).await? > checked {
+            return Err(KafkaError::IllegalGeneration);
+        }
+        Ok(())
+    }
+
+    /// Commits or aborts the transaction of a producer.
+    pub(crate) async fn end(
+        &self,
+        access: &Access,
+        id: &str,
+        producer: ProducerName,
+        committed: bool,
+    ) -> Result<(), KafkaError> {
+        let (arrival, mut began) = (self.arrival(), None);
+        self.check_cluster(id).await?;
+        loop {
+            let find = |all: &TransactionTable| all.of(id, producer).cloned();
+            let found = self.namespace.transactions.read(find).await??;
+            self.check_timely(arrival, Some(&found))?;
+            if found.began.is_none() {
+                // The answer to an earlier request may have been lost.
+                let is_repeated = found.committed.is_none_or(|before| before == committed);
+                return is_repeated
+                    .then_some(())
+                    .ok_or(KafkaError::InvalidTransactionState);
+            }
+            // A repeated request has ended it meanwhile, and this is the producer's next one.
+            if *began.get_or_insert(found.began) != found.began {
+                return Err(KafkaError::NotCoordinator);
+            }
+            let id = id.to_owned();
+            let end = TransactionUpdate::End { id, committed };
+            if self.write_end(access, found, &end).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The partitions for which an open transaction is about to change the offset of a group.
+    pub(crate) async fn pending_offsets(
+        &self,
+        group: &str,
+    ) -> Result<BTreeSet<PartitionName>, KafkaError> {
+        let find = |table: &TransactionTable| {
+            table
+                .all()
+                .filter_map(|(_, entry)| entry.offsets.get(group))
+                .flat_map(|offsets| offsets.keys().cloned())
+                .collect()
+        };
+        Ok(self.namespace.transactions.read(find).await?)
+    }
+
+    /// The position since which the transactions are this cluster's.
+    fn adopted(&self) -> Result<Position, KafkaError> {
+        self.membership.adopted().ok_or(KafkaError::NotCoordinator)
+    }
+
+    /// Checks that the producer with this id began in this cluster (KAFKA-9). Others change no
+    /// entry, so theirs stay older than the adoption.
+    async fn check_cluster(&self, id: &str) -> Result<(), KafkaError> {
+        let adopted = self.adopted()?;
+        let is_foreign = |all: &TransactionTable| all.get(id).map(|it| it.is_older_than(adopted));
+        let transactions = &self.namespace.transactions;
+        if transactions.read_stale(is_foreign) != Some(false)
+            && transactions.read(is_foreign).await? == Some(true)
+        {
+            return Err(KafkaError::InvalidProducerEpoch);
+        }
+        Ok(())
+    }
+
+    /// Notes that a request arrives now.
+    pub(crate) fn arrival(&self) -> RequestArrival {
+        RequestArrival {
+            at: self.namespace.clock().now(),
+            period: self.follower.online_period(),
+            played: self.namespace.transactions.played(),
+        }
+    }
+
+    /// Refuses a request whose `entry` may be of a later transaction or producer: this front end
+    /// has lost the log meanwhile, or was slow while the entry changed. The client's retry finds
+    /// the entry unchanged.
+    fn check_timely(
+        &self,
+        arrival: RequestArrival,
+        entry: Option<&ProducerTransaction>,
+    ) -> Result<(), KafkaError> {
+        let is_online = arrival.period.is_some() && arrival.period == self.follower.online_period();
+        let is_late = self.namespace.clock().now().since(arrival.at) >= LATE_AFTER
+            && entry.is_some_and(|entry| !entry.is_older_than(arrival.played));
+        (is_online && !is_late)
+            .then_some(())
+            .ok_or(KafkaError::NotCoordinator)
+    }
+
+    /// Ends a transaction in one record (KAFKA-5): at its producer's request, or because another
+    /// producer begins. Returns false if it has changed since `known`.
+    async fn write_end(
+        &self,
+        access: &Access,
+        known: ProducerTransaction,
+        update: &TransactionUpdate,
+    ) -> Result<bool, KafkaError> {
+        let (epoch, committed) = match update {
+            TransactionUpdate::End { committed, .. } => (known.producer.epoch, *committed),
+            TransactionUpdate::Begin { producer, .. } => (producer.epoch, false),
+            TransactionUpdate::Extend { .. } | TransactionUpdate::Forget { .. } => {
+                unreachable!("these end no transaction")
+            }
+        };
+        let mut partitions = vec![];
+        for name in &known.partitions {
+            if !access.may_write(&name.0) {
+                return Err(KafkaError::TopicForbidden);
+            }
+            match self.partitions.open(&name.0, name.1).await {
+                Ok(partition) => partitions.push(partition),
+                // Its topic was deleted meanwhile.
+                Err(KafkaError::UnknownTopic) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let (transactions, catalog) = (&self.namespace.transactions, &self.namespace.catalog);
+        // Their groups would skip the first records of a topic that was deleted and created again.
+        // Entries keep only the position of their last change, so an earlier deletion goes
+        // unnoticed.
+        let mut offsets = known.offsets.clone();
+        let _ = catalog.read_local(|catalog| {
+            let is_current = |topic: &TopicEntry| !known.is_older_than(topic.created);
+            for offsets in offsets.values_mut() {
+                offsets.retain(|(topic, _), _| catalog.topics.get(topic).is_some_and(is_current));
+            }
+        });
+        let ended = catalog.objects().transact(|write| {
+            let same = |all: &TransactionTable| {
+                all.get(update.id())
+                    .map_or(known == ProducerTransaction::default(), |now| *now == known)
+            };
+            if !write.read_part(transactions, part_of(update.id()), same)? {
+                return Ok(false);
+            }
+            for partition in &partitions {
+                let marker = PartitionUpdate::End {
+                    producer: known.producer.id,
+                    epoch,
+                    committed,
+                };
+                write.update(&partition.view, &marker);
+            }
+            for (group, offsets) in offsets.iter().filter(|_| committed) {
+                let commit = CatalogUpdate::CommitTransaction {
+                    group: group.clone(),
+                    offsets: offsets.clone().into_iter().collect(),
+                };
+                write.update(catalog, &commit);
+            }
+            write.update(transactions, update);
+            Ok(true)
+        });
+        match ended.await {
+            Ok(ended) => Ok(ended.value),
+            Err(TransactError::Conflict(_)) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Aborts transactions of a partition whose producers have no entry: a forced trim has lost the
+    /// entries. They would hide all later records from consumers of committed ones.
+    pub(crate) async fn abort_orphans(
+        &self,
+        partition: &View<Partition>,
+    ) -> Result<(), KafkaError> {
+        let mut orphans = partition.read_stale(Partition::open_producers);
+        if orphans.is_empty() {
+            return Ok(());
+        }
+        // In this order: an entry is older than its transactions, and an id never returns to one.
+        let spare_known = |all: &TransactionTable| {
+            for (_, entry) in all.all() {
+                orphans.remove(&entry.producer.id);
+            }
+        };
+        self.namespace.transactions.read(spare_known).await?;
+        if self.namespace.is_removed() {
+            return Ok(());
+        }
+        for producer in orphans {
+            let abort = PartitionUpdate::End {
+                producer,
+                epoch: i16::MAX,
+                committed: false,
+            };
+            partition.update(&abort).await?.1?;
+        }
+        Ok(())
+    }
+
+    /// Aborts transactions that exceed their timeout, and fences their producers.
+    pub(crate) async fn abort_timed_out(&self) {
+        let Ok(adopted) = self.adopted() else {
+            return;
+        };
+        let now = self.namespace.clock().now();
+        let open: Vec<(String, ProducerTransaction)> =
+            self.namespace.transactions.read_stale(|all| {
+                let open = all.all().filter(|(_, entry)| entry.began.is_some());
+                open.map(|(id, entry)| (id.clone(), entry.clone()))
+                    .collect()
+            });
+        let due: Vec<_> = {
+            let mut seen = self.open_since.lock();
+            seen.retain(|id, _| open.iter().any(|(open, _)| open == id));
+            let is_due = |(id, entry): &(String, ProducerTransaction)| {
+                let since = seen.entry(id.clone()).or_insert((entry.began, now));
+                if since.0 != entry.began {
+                    *since = (entry.began, now);
+                }
+                now.since(since.1) >= entry.timeout()
+            };
+            open.into_iter().filter(is_due).collect()
+        };
+        for (id, entry) in due {
+            if !self.membership.owns(&format!("transaction/{id}")) {
+                continue;
+            }
+            let fresh = self.fresh_producer_id();
+            let begin = TransactionUpdate::Begin {
+                id: id.clone(),
+                producer: entry.next_producer(adopted, fresh),
+                timeout_ms: entry.timeout().as_millis() as u32,
+                before: None,
+            };
+            let aborted = self.write_end(&Access::Unrestricted, entry, &begin).await;
+            tracing::info!(id, ?aborted, "a transaction timed out");
+        }
+    }
+}

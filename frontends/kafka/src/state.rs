@@ -1,0 +1,16 @@
+//! The state of topics, groups and transactions, and all decisions about it. Pure.
+//!
+//! `catalog.rs`, `partition.rs` and `transaction_table.rs` are replicated objects, whose updates
+//! and snapshots are stored in the log. Both grow in one way. An update is an enum that gains
+//! variants at its end. A snapshot begins with an enum whose variant names the form of all that
+//! follows. A stored variant, and the structs within it, never change.
+
+pub(crate) mod catalog;
+pub(crate) mod classic_group;
+pub(crate) mod compaction;
+pub(crate) mod partition;
+pub(crate) mod partitioner;
+pub(crate) mod producers;
+pub(crate) mod retries;
+pub(crate) mod settings;
+pub(crate) mod transaction_table;

@@ -1,0 +1,855 @@
+//! The catalogue: topics, front ends, and consumer groups with their offsets. A replicated object.
+//! Pure.
+//!
+//! - KAFKA-4 The generations of a group only rise. Its members and offsets are those that the
+//!   coordinator of the newest generation has written. A commit does not count if its front end
+//!   timed out after receiving it: the client may have committed later offsets elsewhere.
+//! - KAFKA-12 After a request to create a topic was refused, only another such request creates it.
+//!   On first use it would get the defaults, which may delete what its owner meant to keep.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_wire::{ClusterId, Position};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::error::KafkaError;
+use crate::protocol::messages::groups::ConsumerSubscription;
+use crate::state::settings::CHANGES;
+
+/// Partitions of one topic.
+pub(crate) const PARTITIONS_MAX: i32 = 10_000;
+/// Partitions of all topics. Each cleanup lists them, and so do responses with metadata.
+pub(crate) const TOTAL_PARTITIONS_MAX: i64 = 200_000;
+/// Bytes of the longest name of a topic. Kafka allows 249; names of objects are limited, too.
+const TOPIC_BYTES_MAX: usize = 200;
+
+/// Refused topics that are remembered.
+const REFUSED_MAX: usize = 100_000;
+
+/// Stopped front ends that are listed for clients that still wait for them. Such a client has a
+/// thread for each.
+const STOPPED_LISTED_MAX: usize = 8;
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TopicEntry {
+    /// Position at which it was created: another topic of that name has another one.
+    pub(crate) created: Position,
+    pub(crate) partitions: i32,
+    /// Settings that differ from the defaults.
+    pub(crate) settings: BTreeMap<String, String>,
+}
+
+impl TopicEntry {
+    /// Checks that it may be given more partitions, so many in all.
+    pub(crate) fn check_growth(&self, partitions: i32) -> Result<(), KafkaError> {
+        // A new partition of a change feed would not know the last change fed.
+        if partitions <= self.partitions || self.settings.contains_key(CHANGES) {
+            return Err(KafkaError::InvalidPartitions);
+        }
+        Ok(())
+    }
+}
+
+/// Address under which clients reach a front end.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct BrokerAddress {
+    /// Its host name or IP address.
+    pub host: String,
+    /// The port there.
+    pub port: u16,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct BrokerEntry {
+    pub(crate) address: BrokerAddress,
+    /// The process that serves there.
+    incarnation: u64,
+    /// Position of its last heartbeat; `None` once it has stopped.
+    pub(crate) renewed: Option<Position>,
+    /// Position at which it last stopped, if it ever did.
+    ended: Option<Position>,
+}
+
+/// A member of a group, as its coordinator saves it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SavedMember {
+    pub(crate) id: String,
+    /// The `group.instance.id` of a static member, which survives restarts.
+    pub(crate) instance: Option<String>,
+    pub(crate) client: String,
+    pub(crate) host: String,
+    pub(crate) session_ms: u32,
+    pub(crate) rebalance_ms: u32,
+    /// Assignment protocols, the preferred one first, each with the member's metadata.
+    pub(crate) protocols: Vec<(String, Bytes)>,
+    pub(crate) assignment: Bytes,
+}
+
+impl SavedMember {
+    /// Time without a heartbeat after which it is removed.
+    pub(crate) fn session(&self) -> Duration {
+        Duration::from_millis(self.session_ms.into())
+    }
+
+    pub(crate) fn knows(&self, protocol: &str) -> bool {
+        self.protocols.iter().any(|(known, _)| known == protocol)
+    }
+
+    /// Its protocols, each with the topics that a consumer's metadata begins with.
+    pub(crate) fn subscriptions(&self) -> Vec<(&str, Option<BTreeSet<String>>)> {
+        let all = self.protocols.iter().map(|(name, metadata)| {
+            let subscription = ConsumerSubscription::parse(metadata.clone()).ok();
+            (
+                name.as_str(),
+                subscription.map(|it| BTreeSet::from_iter(it.topics)),
+            )
+        });
+        all.collect()
+    }
+
+    pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
+        let mut protocols = self.protocols.iter();
+        let found = protocols.find(|(known, _)| known == protocol);
+        found.map(|(_, bytes)| bytes.clone()).unwrap_or_default()
+    }
+}
+
+/// The members of one generation of a group.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SavedGeneration {
+    pub(crate) number: i32,
+    pub(crate) protocol_type: String,
+    pub(crate) protocol: String,
+    /// `None` without members.
+    pub(crate) leader: Option<String>,
+    pub(crate) members: Vec<SavedMember>,
+    /// True if the subscriptions and assignments of the members were left out.
+    pub(crate) is_abridged: bool,
+}
+
+impl SavedGeneration {
+    /// This generation without subscriptions and assignments, for a group too large for one record.
+    pub(crate) fn abridged(mut self) -> Self {
+        self.is_abridged = true;
+        for member in &mut self.members {
+            member.assignment.clear();
+            for (_, metadata) in &mut member.protocols {
+                metadata.clear();
+            }
+        }
+        self
+    }
+}
+
+/// An offset that a group has committed.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CommittedOffset {
+    /// May be negative: some clients commit numbers with a special meaning.
+    pub(crate) offset: i64,
+    pub(crate) metadata: String,
+}
+
+/// Topic and number of a partition.
+pub(crate) type PartitionName = (String, i32);
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct SavedGroup {
+    /// Position of the last change.
+    changed: Position,
+    pub(crate) generation: SavedGeneration,
+    pub(crate) offsets: BTreeMap<PartitionName, CommittedOffset>,
+}
+
+/// Update of the catalogue, as encoded in the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum CatalogUpdate {
+    /// Creates a topic, unless there is one of that name.
+    CreateTopic {
+        name: String,
+        partitions: i32,
+        settings: BTreeMap<String, String>,
+    },
+    /// Deletes a topic and its committed offsets.
+    DeleteTopic { name: String },
+    /// Raises the number of partitions.
+    AddPartitions { name: String, partitions: i32 },
+    /// Changes settings of a topic; `None` restores the default.
+    Configure {
+        name: String,
+        settings: BTreeMap<String, Option<String>>,
+    },
+    /// Heartbeat of a front end. The first one replaces another front end at the same address.
+    Join {
+        address: BrokerAddress,
+        incarnation: u64,
+        is_start: bool,
+    },
+    /// Marks a front end as stopped, if its last heartbeat is still `renewed`.
+    Leave { broker: i32, renewed: Position },
+    /// Saves a generation of a group, if it is the newest.
+    SaveGeneration {
+        group: String,
+        generation: SavedGeneration,
+    },
+    /// Replaces the id of a static member that has restarted.
+    RenameMember {
+        group: String,
+        generation: i32,
+        from: String,
+        to: String,
+    },
+    /// Deletes a group without members, unless it was changed at or after a position.
+    DeleteGroup {
+        group: String,
+        unchanged_since: Option<Position>,
+    },
+    /// Commits offsets that belong to a transaction of a producer.
+    CommitTransaction {
+        group: String,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    },
+    /// Commits offsets of a group, unless the front end `broker` has stopped at or after
+    /// `received`. `generation` is `None` for consumers with manual assignment.
+    Commit {
+        broker: i32,
+        received: Position,
+        group: String,
+        generation: Option<i32>,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    },
+    /// Notes that the creation of a topic was refused, unless the topic exists.
+    RefuseTopic { name: String },
+    /// Creates a topic with the default settings, unless it exists or its creation was refused.
+    CreateOnUse { name: String, partitions: i32 },
+    /// Makes the namespace this cluster's, unless it is. That stops all front ends and empties all
+    /// groups: in a restored backup or a promoted mirror they are those of another cluster, and
+    /// clients would go on to write there, or commit its offsets here (KAFKA-9).
+    Adopt { cluster: ClusterId },
+}
+
+/// Outcome of an update that was not refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum CatalogOutcome {
+    Applied,
+    /// The outcome of [`CatalogUpdate::Join`], with the id of the front end.
+    Joined {
+        broker: i32,
+    },
+}
+
+type CatalogResult = Result<CatalogOutcome, KafkaError>;
+
+/// The cluster whose front ends serve a namespace.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+struct OwningCluster {
+    cluster: ClusterId,
+    since: Position,
+}
+
+/// The first item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum CatalogSnapshot {
+    /// Followed by so many topics and refused topics, then by each group with its offsets.
+    V1 {
+        owner: Option<OwningCluster>,
+        brokers: Vec<BrokerEntry>,
+        topics: u64,
+        refused: u64,
+    },
+}
+
+#[derive(Debug, Default, Eq, PartialEq)]
+pub(crate) struct Catalog {
+    /// `None` until the first front end starts.
+    owner: Option<OwningCluster>,
+    pub(crate) topics: BTreeMap<String, TopicEntry>,
+    /// Topics whose creation was refused, with the position of the last refusal.
+    refused: BTreeMap<String, Position>,
+    /// All front ends ever registered: an address keeps its broker id.
+    brokers: Vec<BrokerEntry>,
+    pub(crate) groups: BTreeMap<String, SavedGroup>,
+}
+
+impl Catalog {
+    /// Live front ends, by broker id.
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = (i32, &BrokerAddress, Position)> {
+        let all = (0..).zip(&self.brokers);
+        all.filter_map(|(id, broker)| Some((id, &broker.address, broker.renewed?)))
+    }
+
+    /// Front ends that stopped since a position, the latest first.
+    pub(crate) fn stopped_brokers(&self, since: Position) -> Vec<(i32, &BrokerAddress)> {
+        let all = (0..).zip(&self.brokers);
+        let ended =
+            all.filter(|(_, broker)| broker.renewed.is_none() && broker.ended >= Some(since));
+        let mut ended: Vec<_> = ended.collect();
+        ended.sort_unstable_by_key(|(_, broker)| std::cmp::Reverse(broker.ended));
+        ended.truncate(STOPPED_LISTED_MAX);
+        let ended = ended.into_iter();
+        ended.map(|(id, broker)| (id, &broker.address)).collect()
+    }
+
+    /// Number of the last saved generation of a group.
+    pub(crate) fn generation_of(&self, group: &str) -> Option<i32> {
+        self.groups.get(group).map(|group| group.generation.number)
+    }
+
+    /// The position since which the namespace is this cluster's; `None` if it is not.
+    pub(crate) fn adopted_by(&self, cluster: ClusterId) -> Option<Position> {
+        self.owner
+            .filter(|owner| owner.cluster == cluster)
+            .map(|owner| owner.since)
+    }
+
+    /// Groups with members.
+    pub(crate) fn used_groups(&self) -> Vec<String> {
+        let groups = self.groups.iter();
+        let used = groups.filter(|(_, group)| !group.generation.members.is_empty());
+        used.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Groups without members that were not changed since a position.
+    pub(crate) fn unused_groups(&self, since: Position) -> Vec<String> {
+        let groups = self.groups.iter();
+        let unused = groups
+            .filter(|(_, group)| group.generation.members.is_empty() && group.changed < since);
+        unused.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Checks that a topic may be created on first use (KAFKA-12). Clients wait for an unknown one.
+    pub(crate) fn check_not_refused(&self, name: &str) -> Result<(), KafkaError> {
+        if self.refused.contains_key(name) {
+            return Err(KafkaError::UnknownTopic);
+        }
+        Ok(())
+    }
+
+    fn adopt(&mut self, at: Position, cluster: ClusterId) {
+        if self.adopted_by(cluster).is_some() {
+            return;
+        }
+        self.owner = Some(OwningCluster { cluster, since: at });
+        for broker in &mut self.brokers {
+            if broker.renewed.take().is_some() {
+                broker.ended = Some(at);
+            }
+        }
+        for group in self.groups.values_mut() {
+            if !group.generation.members.is_empty() {
+                group.generation = SavedGeneration {
+                    number: group.generation.number.saturating_add(1),
+                    protocol_type: group.generation.protocol_type.clone(),
+                    ..SavedGeneration::default()
+                };
+                group.changed = at;
+            }
+        }
+    }
+
+    fn create(
+        &mut self,
+        created: Position,
+        name: String,
+        partitions: i32,
+        settings: BTreeMap<String, String>,
+    ) -> Result<(), KafkaError> {
+        if self.topics.contains_key(&name) {
+            return Err(KafkaError::TopicExists);
+        }
+        let topic = TopicEntry {
+            created,
+            partitions,
+            settings,
+        };
+        self.refused.remove(&name);
+        self.topics.insert(name, topic);
+        Ok(())
+    }
+
+    fn refuse(&mut self, at: Position, name: String) {
+        if !self.topics.contains_key(&name) {
+            self.refused.insert(name, at);
+        }
+        if self.refused.len() > REFUSED_MAX {
+            let oldest = self.refused.values().min().copied();
+            self.refused.retain(|_, refused| Some(*refused) != oldest);
+        }
+    }
+
+    fn topic(&mut self, name: &str) -> Result<&mut TopicEntry, KafkaError> {
+        self.topics.get_mut(name).ok_or(KafkaError::UnknownTopic)
+    }
+
+    fn join(
+        &mut self,
+        at: Position,
+        address: BrokerAddress,
+        incarnation: u64,
+        is_start: bool,
+    ) -> CatalogResult {
+        let known = self
+            .brokers
+            .iter()
+            .position(|known| known.address == address);
+        let number = known.unwrap_or(self.brokers.len());
+        if let Some(known) = self.brokers.get(number)
+            && known.incarnation != incarnation
+            && known.renewed.is_some()
+            && !is_start
+        {
+            return Err(KafkaError::NotCoordinator);
+        }
+        let broker = BrokerEntry {
+            address,
+            incarnation,
+            renewed: Some(at),
+            ended: None,
+        };
+        match self.brokers.get_mut(number) {
+            Some(known) => {
+                let ended = known.ended;
+                *known = BrokerEntry { ended, ..broker };
+            }
+            None => self.brokers.push(broker),
+        }
+        Ok(CatalogOutcome::Joined {
+            broker: i32::try_from(number).unwrap_or(i32::MAX),
+        })
+    }
+
+    fn leave(&mut self, at: Position, broker: i32, renewed: Position) {
+        let broker = usize::try_from(broker).ok();
+        let broker = broker.and_then(|number| self.brokers.get_mut(number));
+        if let Some(broker) = broker.filter(|broker| broker.renewed == Some(renewed)) {
+            broker.renewed = None;
+            broker.ended = Some(at);
+        }
+    }
+
+    fn save(
+        &mut self,
+        at: Position,
+        group: String,
+        generation: SavedGeneration,
+    ) -> Result<(), KafkaError> {
+        let saved = self.groups.entry(group).or_default();
+        // A repeated request changes nothing.
+        if generation.number <= saved.generation.number && generation != saved.generation {
+            return Err(KafkaError::NotCoordinator);
+        }
+        saved.generation = generation;
+        saved.changed = at;
+        Ok(())
+    }
+
+    fn rename(&mut self, group: &str, generation: i32, from: &str, to: &str) {
+        let saved = self
+            .groups
+            .get_mut(group)
+            .map(|group| &mut group.generation);
+        let Some(saved) = saved.filter(|saved| saved.number == generation) else {
+            return;
+        };
+        for member in saved.members.iter_mut().filter(|member| member.id == from) {
+            to.clone_into(&mut member.id);
+        }
+        if saved.leader.as_deref() == Some(from) {
+            saved.leader = Some(to.to_owned());
+        }
+    }
+
+    fn commit(
+        &mut self,
+        at: Position,
+        group: String,
+        generation: Option<i32>,
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    ) -> Result<(), KafkaError> {
+        let saved = self.groups.entry(group).or_default();
+        let is_member = match generation {
+            Some(generation) => generation == saved.generation.number,
+            None => saved.generation.members.is_empty(),
+        };
+        if !is_member {
+            return Err(KafkaError::IllegalGeneration);
+        }
+        saved.offsets.extend(offsets);
+        saved.changed = at;
+        Ok(())
+    }
+
+    fn delete_group(&mut self, group: &str, since: Option<Position>) -> Result<(), KafkaError> {
+        let saved = self.groups.get(group).ok_or(KafkaError::GroupNotFound)?;
+        let is_changed = since.is_some_and(|since| saved.changed >= since);
+        if is_changed || !saved.generation.members.is_empty() {
+            return Err(KafkaError::NonEmptyGroup);
+        }
+        self.groups.remove(group);
+        Ok(())
+    }
+}
+
+impl Object for Catalog {
+    const KIND: &'static str = "kafka";
+    type Update = CatalogUpdate;
+    type Outcome = CatalogResult;
+
+    fn apply(&mut self, at: Position, update: CatalogUpdate) -> CatalogResult {
+        match update {
+            CatalogUpdate::CreateTopic {
+                name,
+                partitions,
+                settings,
+            } => self.create(at, name, partitions, settings)?,
+            CatalogUpdate::Adopt { cluster } => self.adopt(at, cluster),
+            CatalogUpdate::RefuseTopic { name } => self.refuse(at, name),
+            CatalogUpdate::CreateOnUse { name, partitions } => {
+                self.check_not_refused(&name)?;
+                self.create(at, name, partitions, BTreeMap::new())?;
+            }
+            CatalogUpdate::DeleteTopic { name } => {
+                self.topics.remove(&name).ok_or(KafkaError::UnknownTopic)?;
+                for group in self.groups.values_mut() {
+                    group.offsets.retain(|(topic, _), _| *topic != name);
+                }
+            }
+            CatalogUpdate::AddPartitions { name, partitions } => {
+                let topic = self.topic(&name)?;
+                topic.check_growth(partitions)?;
+                topic.partitions = partitions;
+            }
+            CatalogUpdate::Configure { name, settings } => {
+                let topic = self.topic(&name)?;
+                for (setting, value) in settings {
+                    match value {
+                        Some(value) => topic.settings.insert(setting, value),
+                        None => topic.settings.remove(&setting),
+                    };
+                }
+            }
+            CatalogUpdate::Join {
+                address,
+                incarnation,
+                is_start,
+            } => return self.join(at, address, incarnation, is_start),
+            CatalogUpdate::Leave { broker, renewed } => self.leave(at, broker, renewed),
+            CatalogUpdate::SaveGeneration { group, generation } => {
+                self.save(at, group, generation)?;
+            }
+            CatalogUpdate::RenameMember {
+                group,
+                generation,
+                from,
+                to,
+            } => self.rename(&group, generation, &from, &to),
+            CatalogUpdate::Commit {
+                broker,
+                received,
+                group,
+                generation,
+                mut offsets,
+            } => {
+                let mut all = (0..).zip(&self.brokers);
+                if all.any(|(id, it)| id == broker && it.ended >= Some(received)) {
+                    return Err(KafkaError::NotCoordinator);
+                }
+                // The group would skip the first records of the next topic with that name.
+                offsets.retain(|((topic, _), _)| self.topics.contains_key(topic));
+                self.commit(at, group, generation, offsets)?;
+            }
+            CatalogUpdate::DeleteGroup {
+                group,
+                unchanged_since,
+            } => self.delete_group(&group, unchanged_since)?,
+            CatalogUpdate::CommitTransaction { group, offsets } => {
+                let saved = self.groups.entry(group).or_default();
+                saved.offsets.extend(offsets);
+                saved.changed = at;
+            }
+        }
+        Ok(CatalogOutcome::Applied)
+    }
+
+    fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&CatalogSnapshot::V1 {
+            owner: self.owner,
+            brokers: self.brokers.clone(),
+            topics: self.topics.len() as u64,
+            refused: self.refused.len() as u64,
+        });
+        self.topics.iter().for_each(|topic| to.write(&topic));
+        self.refused.iter().for_each(|topic| to.write(&topic));
+        for (name, group) in &self.groups {
+            to.write(&(
+                name,
+                group.changed,
+                &group.generation,
+                group.offsets.len() as u64,
+            ));
+            group.offsets.iter().for_each(|offset| to.write(&offset));
+        }
+    }
+
+    fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let CatalogSnapshot::V1 {
+            owner,
+            brokers,
+            topics,
+            refused,
+        } = from.read_required()?;
+        let mut restored = Self {
+            owner,
+            brokers,
+            topics: read_entries(from, topics)?,
+            refused: read_entries(from, refused)?,
+            groups: BTreeMap::new(),
+        };
+        while let Some((name, changed, generation, offsets)) = from.read::<(String, _, _, u64)>()? {
+            let group = SavedGroup {
+                changed,
+                generation,
+                offsets: read_entries(from, offsets)?,
+            };
+            restored.groups.insert(name, group);
+        }
+        Ok(restored)
+    }
+}
+
+/// Reads so many items of a snapshot, each a key and its value.
+fn read_entries<K: DeserializeOwned + Ord, V: DeserializeOwned>(
+    from: &mut ImageReader,
+    count: u64,
+) -> Result<BTreeMap<K, V>, ImageError> {
+    (0..count).map(|_| from.read_required()).collect()
+}
+
+/// Name of a partition, unique among all topics.
+pub(crate) fn name_of(topic: &str, partition: i32) -> String {
+    format!("{topic}/{partition}")
+}
+
+/// Name of the object that holds a partition. Another topic of the same name has others.
+pub(crate) fn object_of(
+    front_ends: &str,
+    topic: &str,
+    partition: i32,
+    created: Position,
+) -> String {
+    format!("{front_ends}/{topic}/{partition}@{created}")
+}
+
+/// Checks the name of a new topic, by Kafka's rules.
+pub(crate) fn check_topic_name(name: &str) -> Result<(), KafkaError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_valid = (1..=TOPIC_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !matches!(name, "." | "..");
+    is_valid.then_some(()).ok_or(KafkaError::InvalidTopic)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CatalogOutcome::{Applied, Joined};
+    use super::*;
+
+    fn generation(number: i32, members: &[&str]) -> SavedGeneration {
+        let member = |id: &&str| SavedMember {
+            id: (*id).to_owned(),
+            instance: None,
+            client: String::new(),
+            host: String::new(),
+            session_ms: 0,
+            rebalance_ms: 0,
+            protocols: vec![],
+            assignment: Bytes::new(),
+        };
+        SavedGeneration {
+            number,
+            members: members.iter().map(member).collect(),
+            ..SavedGeneration::default()
+        }
+    }
+
+    fn save(catalog: &mut Catalog, generation: SavedGeneration) -> CatalogResult {
+        let group = "g".to_owned();
+        catalog.apply(
+            Position(1),
+            CatalogUpdate::SaveGeneration { group, generation },
+        )
+    }
+
+    fn commit(catalog: &mut Catalog, generation: Option<i32>, offset: i64) -> CatalogResult {
+        let committed = CommittedOffset {
+            offset,
+            metadata: String::new(),
+        };
+        let _ = catalog.create(Position(0), "t".to_owned(), 1, BTreeMap::new());
+        let update = CatalogUpdate::Commit {
+            broker: 0,
+            received: Position(1),
+            group: "g".to_owned(),
+            generation,
+            offsets: vec![(("t".to_owned(), 0), committed)],
+        };
+        catalog.apply(Position(1), update)
+    }
+
+    /// KAFKA-4: a coordinator that was replaced can change nothing.
+    #[test]
+    fn only_the_newest_generation_counts() {
+        let mut catalog = Catalog::default();
+        assert_eq!(commit(&mut catalog, None, 3), Ok(Applied));
+        assert_eq!(save(&mut catalog, generation(2, &["a"])), Ok(Applied));
+        assert_eq!(save(&mut catalog, generation(2, &["a"])), Ok(Applied));
+        assert_eq!(
+            save(&mut catalog, generation(2, &["b"])),
+            Err(KafkaError::NotCoordinator)
+        );
+        assert_eq!(
+            save(&mut catalog, generation(1, &[])),
+            Err(KafkaError::NotCoordinator)
+        );
+        assert_eq!(
+            commit(&mut catalog, Some(1), 4),
+            Err(KafkaError::IllegalGeneration)
+        );
+        assert_eq!(
+            commit(&mut catalog, None, 4),
+            Err(KafkaError::IllegalGeneration)
+        );
+        assert_eq!(commit(&mut catalog, Some(2), -2), Ok(Applied));
+        assert_eq!(catalog.groups["g"].offsets[&("t".to_owned(), 0)].offset, -2);
+        let delete = |since| CatalogUpdate::DeleteGroup {
+            group: "g".to_owned(),
+            unchanged_since: since,
+        };
+        assert_eq!(
+            catalog.apply(Position(2), delete(None)),
+            Err(KafkaError::NonEmptyGroup)
+        );
+        save(&mut catalog, generation(3, &[])).unwrap();
+        let unchanged = Some(Position(1));
+        assert_eq!(
+            catalog.apply(Position(3), delete(unchanged)),
+            Err(KafkaError::NonEmptyGroup)
+        );
+        assert_eq!(
+            catalog.apply(Position(4), delete(Some(Position(2)))),
+            Ok(Applied)
+        );
+    }
+
+    #[test]
+    fn a_front_end_keeps_its_number_and_ends_only_if_it_is_silent() {
+        let mut catalog = Catalog::default();
+        let join = |catalog: &mut Catalog, at, port| {
+            let host = "h".to_owned();
+            let join = CatalogUpdate::Join {
+                address: BrokerAddress { host, port },
+                incarnation: port.into(),
+                is_start: at == 1,
+            };
+            catalog.apply(Position(at), join)
+        };
+        assert_eq!(join(&mut catalog, 1, 1), Ok(Joined { broker: 0 }));
+        assert_eq!(join(&mut catalog, 2, 2), Ok(Joined { broker: 1 }));
+        assert_eq!(join(&mut catalog, 3, 1), Ok(Joined { broker: 0 }));
+        let leave = |broker, renewed| CatalogUpdate::Leave {
+            broker,
+            renewed: Position(renewed),
+        };
+        catalog.apply(Position(4), leave(0, 1)).unwrap();
+        catalog.apply(Position(5), leave(1, 2)).unwrap();
+        let running: Vec<i32> = catalog.brokers().map(|(id, ..)| id).collect();
+        assert_eq!(running, [0]);
+        let ended = |since| catalog.stopped_brokers(Position(since)).len();
+        assert_eq!((ended(5), ended(6)), (1, 0));
+        assert_eq!(join(&mut catalog, 6, 2), Ok(Joined { broker: 1 }));
+
+        // Another process at the same address takes the place of the one before.
+        let other = |is_start| CatalogUpdate::Join {
+            address: BrokerAddress {
+                host: "h".to_owned(),
+                port: 2,
+            },
+            incarnation: 9,
+            is_start,
+        };
+        assert!(catalog.apply(Position(7), other(false)).is_err());
+        assert_eq!(
+            catalog.apply(Position(8), other(true)),
+            Ok(Joined { broker: 1 })
+        );
+        assert_eq!(join(&mut catalog, 9, 2), Err(KafkaError::NotCoordinator));
+        catalog.apply(Position(10), leave(1, 8)).unwrap();
+        assert_eq!(join(&mut catalog, 11, 2), Ok(Joined { broker: 1 }));
+    }
+
+    /// KAFKA-9: front ends that start together each append an adoption.
+    #[test]
+    fn only_an_adoption_by_another_cluster_removes_front_ends_and_members() {
+        let mut catalog = Catalog::default();
+        let [original, copy] = [1, 2].map(|byte| ClusterId([byte; 16]));
+        catalog.adopt(Position(0), original);
+        let address = BrokerAddress {
+            host: "h".to_owned(),
+            port: 1,
+        };
+        catalog.join(Position(1), address, 5, true).unwrap();
+        save(&mut catalog, generation(2, &["a"])).unwrap();
+
+        for (cluster, at, since, left) in [(original, 2, 0, 1), (copy, 3, 3, 0)] {
+            catalog.adopt(Position(at), cluster);
+            assert_eq!(catalog.adopted_by(cluster), Some(Position(since)));
+            assert_eq!(catalog.brokers().count(), left);
+            assert_eq!(catalog.used_groups().len(), left);
+        }
+        assert_eq!(catalog.generation_of("g"), Some(3));
+    }
+
+    /// O2.
+    #[test]
+    fn a_snapshot_holds_everything() {
+        let mut catalog = Catalog::default();
+        let address = BrokerAddress {
+            host: "h".to_owned(),
+            port: 1,
+        };
+        let join = CatalogUpdate::Join {
+            address,
+            incarnation: 5,
+            is_start: true,
+        };
+        catalog.adopt(Position(0), ClusterId([1; 16]));
+        catalog.apply(Position(1), join).unwrap();
+        for name in ["t", "u"] {
+            let create = CatalogUpdate::CreateTopic {
+                name: name.to_owned(),
+                partitions: 3,
+                settings: BTreeMap::from([("retention.ms".to_owned(), "1".to_owned())]),
+            };
+            catalog.apply(Position(2), create).unwrap();
+        }
+        commit(&mut catalog, None, 3).unwrap();
+        save(&mut catalog, generation(2, &["a"])).unwrap();
+        let mut image = ImageWriter::default();
+        catalog.snapshot(&mut image);
+        let restored = Catalog::restore(&mut ImageReader::new(image.finish().0)).unwrap();
+        assert_eq!(restored, catalog);
+    }
+
+    #[test]
+    fn names_of_topics_are_those_of_kafka() {
+        for valid in ["a", "orders.v2", "A_b-9"] {
+            assert_eq!(check_topic_name(valid), Ok(()));
+        }
+        for invalid in ["", ".", "..", "a/b", "ü", &"a".repeat(201)] {
+            assert_eq!(check_topic_name(invalid), Err(KafkaError::InvalidTopic));
+        }
+    }
+}

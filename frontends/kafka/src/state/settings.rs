@@ -1,0 +1,373 @@
+//! Settings of topics: those of Kafka 4.4, their valid values, and their meaning here. Pure.
+//!
+//! - KAFKA-11 A setting that is accepted has its effect, or its value makes no difference to the
+//!   records that clients write and read. All others are refused by name.
+//!
+//! Source: Kafka's documentation, "Topic Configs". `tests/clients/mirror_maker.py` compares names,
+//! defaults and valid values with those of a real broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use milonga_objects::directory::INTERNAL_PREFIX;
+
+use self::Support::{Harmless, Limited, Works};
+use self::ValueKind::{Boolean, GzipLevel, ListOf, Number, OneOf, Ratio, Replicas};
+use crate::protocol::batch::BatchLimits;
+use crate::protocol::error::{AdminError, KafkaError};
+use crate::state::partition::{CompactionRules, RetentionLimits};
+
+/// The setting that makes a topic a change feed: `map:NAME`, or `etcd:PREFIX`.
+pub(crate) const CHANGES: &str = "milonga.changes";
+
+const INT: i64 = i32::MAX as i64;
+const LONG: i64 = i64::MAX;
+const UNLIMITED: &str = "9223372036854775807";
+/// The highest `max.decompressed.message.bytes`, which stands for no limit.
+const RECORD_BYTES_MAX: i64 = INT - 8;
+const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
+
+/// Name, default, valid values and support of each setting. `docs/kafka.md` says why the harmless
+/// ones are so.
+#[rustfmt::skip] // One row for each.
+const SETTINGS: [(&str, &str, ValueKind, Support); 37] = [
+    ("cleanup.policy", "delete", ListOf(&["compact", "delete"]), Works),
+    ("compression.gzip.level", "-1", GzipLevel, Harmless),
+    ("compression.lz4.level", "9", Number(1, 17), Harmless),
+    ("compression.type", "producer", OneOf(CODECS), Harmless),
+    ("compression.zstd.level", "3", Number(-131_072, 22), Harmless),
+    ("delete.retention.ms", "86400000", Number(0, LONG), Works),
+    ("errors.deadletterqueue.group.enable", "false", Boolean, Harmless),
+    ("file.delete.delay.ms", "60000", Number(0, LONG), Harmless),
+    ("flush.messages", UNLIMITED, Number(1, LONG), Harmless),
+    ("flush.ms", UNLIMITED, Number(0, LONG), Harmless),
+    ("follower.replication.throttled.replicas", "", Replicas, Harmless),
+    ("index.interval.bytes", "4096", Number(0, INT), Harmless),
+    ("leader.replication.throttled.replicas", "", Replicas, Harmless),
+    ("local.retention.bytes", "-2", Number(-2, LONG), Harmless),
+    ("local.retention.ms", "-2", Number(-2, LONG), Harmless),
+    ("max.compaction.lag.ms", UNLIMITED, Number(1, LONG), Works),
+    ("max.decompressed.message.bytes", "2147483639", Number(1, RECORD_BYTES_MAX), Works),
+    ("max.message.bytes", "1048588", Number(0, INT),
+        Limited(Number(0, 1_048_588), "a record of the log has at most 1 MiB")),
+    ("message.timestamp.after.max.ms", "3600000", Number(0, LONG), Works),
+    ("message.timestamp.before.max.ms", UNLIMITED, Number(0, LONG), Works),
+    ("message.timestamp.type", "CreateTime", OneOf(&["CreateTime", "LogAppendTime"]),
+        Limited(OneOf(&["CreateTime"]), "records keep the times of their producers")),
+    ("min.cleanable.dirty.ratio", "0.5", Ratio, Works),
+    ("min.compaction.lag.ms", "0", Number(0, LONG), Works),
+    ("min.insync.replicas", "1", Number(1, INT), Works),
+    ("preallocate", "false", Boolean, Harmless),
+    ("remote.copy.lag.bytes", "-1", Number(-1, LONG), Harmless),
+    ("remote.copy.lag.ms", "0", Number(-1, LONG), Harmless),
+    ("remote.log.copy.disable", "false", Boolean, Harmless),
+    ("remote.log.delete.on.disable", "false", Boolean, Harmless),
+    ("remote.storage.enable", "false", Boolean,
+        Limited(OneOf(&["false"]), "all records stay on the disks of the log")),
+    ("retention.bytes", "-1", Number(i64::MIN, LONG), Works),
+    ("retention.ms", "604800000", Number(-1, LONG), Works),
+    ("segment.bytes", "1073741824", Number(1 << 20, INT), Harmless),
+    ("segment.index.bytes", "10485760", Number(4, INT), Harmless),
+    ("segment.jitter.ms", "0", Number(0, LONG), Harmless),
+    ("segment.ms", "604800000", Number(1, LONG), Harmless),
+    ("unclean.leader.election.enable", "false", Boolean, Harmless),
+];
+
+/// The settings that were given to a topic, by name, as [`apply_changes`] returns them.
+pub(crate) type TopicSettings = BTreeMap<String, String>;
+
+/// The meaning of a setting here.
+#[derive(Clone, Copy)]
+enum Support {
+    Works,
+    /// It is stored and shown, and has no effect.
+    Harmless,
+    /// Only these values work. Others are refused, with this reason.
+    Limited(ValueKind, &'static str),
+}
+
+/// A set of valid values.
+#[derive(Clone, Copy)]
+enum ValueKind {
+    /// Whole numbers from the first to the second, inclusive.
+    Number(i64, i64),
+    GzipLevel,
+    Ratio,
+    Boolean,
+    OneOf(&'static [&'static str]),
+    ListOf(&'static [&'static str]),
+    Replicas,
+}
+
+/// A change of one setting.
+#[derive(Clone, Debug)]
+pub(crate) enum SettingChange {
+    Set(String),
+    /// Restores the default.
+    Reset,
+    /// Adds items to a list.
+    Append(String),
+    /// Removes items from a list.
+    Subtract(String),
+}
+
+/// Checks changes of settings, and returns all settings after them. `log_replicas` is the number of
+/// copies that the log guarantees for each acknowledged record.
+pub(crate) fn apply_changes(
+    mut settings: TopicSettings,
+    changes: impl IntoIterator<Item = (String, SettingChange)>,
+    log_replicas: u16,
+) -> Result<TopicSettings, AdminError> {
+    let replicas_before = replicas_min(&settings);
+    for (name, change) in changes {
+        let value = match change {
+            SettingChange::Reset => {
+                settings.remove(&name);
+                continue;
+            }
+            SettingChange::Set(value) => value,
+            SettingChange::Append(added) => {
+                let mut list = list_of(&settings, &name)?;
+                list.extend(items(&added));
+                list.join(",")
+            }
+            SettingChange::Subtract(removed) => {
+                let mut list = list_of(&settings, &name)?;
+                list.retain(|item| !items(&removed).any(|it| it == *item));
+                list.join(",")
+            }
+        };
+        let value = check_value(&name, &value)?;
+        settings.insert(name, value);
+    }
+    let lag_min_ms: i64 = number(&settings, "min.compaction.lag.ms");
+    if lag_min_ms > number(&settings, "max.compaction.lag.ms") {
+        let why = "must not exceed `max.compaction.lag.ms`";
+        return Err(refuse("min.compaction.lag.ms", why));
+    }
+    if replicas_min(&settings) > replicas_before.max(log_replicas.into()) {
+        let why = format!(
+            "must not exceed {log_replicas}, the copies that the log guarantees; \
+             raise those with `milonga cluster set min-replicas=N`"
+        );
+        return Err(refuse("min.insync.replicas", &why));
+    }
+    Ok(settings)
+}
+
+/// The refusal of a setting. `why` continues a sentence that begins with its name.
+pub(crate) fn refuse(name: &str, why: &str) -> AdminError {
+    KafkaError::InvalidConfig.because(format!("`{name:.100}` {why}"))
+}
+
+/// Names and defaults of all settings of Kafka.
+pub(crate) fn defaults() -> impl Iterator<Item = (&'static str, &'static str)> {
+    SETTINGS.iter().map(|(name, default, ..)| (*name, *default))
+}
+
+/// Retention of a topic. Without the policy `delete`, records stay however old they are.
+pub(crate) fn retention_limits(settings: &TopicSettings) -> RetentionLimits {
+    if !has_policy(settings, "delete") {
+        return RetentionLimits::default();
+    }
+    RetentionLimits {
+        age_ms: Some(number(settings, "retention.ms")).filter(|ms| *ms >= 0),
+        bytes: number::<i64>(settings, "retention.bytes").try_into().ok(),
+    }
+}
+
+/// The rules of a compacted topic; `None` for other topics.
+pub(crate) fn compaction_rules(settings: &TopicSettings) -> Option<CompactionRules> {
+    has_policy(settings, "compact").then(|| CompactionRules {
+        lag_min_ms: number(settings, "min.compaction.lag.ms"),
+        lag_max_ms: number(settings, "max.compaction.lag.ms"),
+        dirty_ratio_min: number(settings, "min.cleanable.dirty.ratio"),
+        tombstones_kept_ms: number(settings, "delete.retention.ms"),
+    })
+}
+
+/// True if records of a topic are removed by compaction alone.
+pub(crate) fn is_only_compacted(settings: &TopicSettings) -> bool {
+    has_policy(settings, "compact") && !has_policy(settings, "delete")
+}
+
+/// The demands of a topic on the batches of producers.
+pub(crate) fn batch_limits(settings: &TopicSettings) -> BatchLimits {
+    let limit = |name, unlimited| Some(number::<i64>(settings, name)).filter(|it| *it != unlimited);
+    let record_bytes_max = limit("max.decompressed.message.bytes", RECORD_BYTES_MAX);
+    BatchLimits {
+        needs_keys: has_policy(settings, "compact"),
+        bytes_max: Some(number(settings, "max.message.bytes")),
+        record_bytes_max: record_bytes_max.and_then(|bytes| bytes.try_into().ok()),
+        before_max_ms: limit("message.timestamp.before.max.ms", LONG),
+        after_max_ms: limit("message.timestamp.after.max.ms", LONG),
+    }
+}
+
+/// The copies that a batch needs before it is acknowledged with `acks=all`.
+pub(crate) fn replicas_min(settings: &TopicSettings) -> u32 {
+    number(settings, "min.insync.replicas")
+}
+
+fn has_policy(settings: &TopicSettings, policy: &str) -> bool {
+    let own = settings.get("cleanup.policy").map(String::as_str);
+    items(own.unwrap_or_else(|| default_of("cleanup.policy"))).any(|it| it == policy)
+}
+
+fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> T {
+    let own = settings.get(name).and_then(|value| value.parse().ok());
+    let value = own.or_else(|| default_of(name).parse().ok());
+    value.expect("the table has a number for it")
+}
+
+fn default_of(name: &str) -> &'static str {
+    let found = defaults().find(|(known, _)| *known == name);
+    found.expect("the table has the settings that are read").1
+}
+
+fn list_of<'a>(settings: &'a TopicSettings, name: &str) -> Result<Vec<&'a str>, AdminError> {
+    match SETTINGS.iter().find(|(known, ..)| *known == name) {
+        Some((_, default, ListOf(_) | Replicas, _)) => {
+            Ok(items(settings.get(name).map_or(default, String::as_str)).collect())
+        }
+        Some(_) | None => Err(refuse(name, "is not a list")),
+    }
+}
+
+/// The items of a list with commas. An empty text has none.
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|_| !list.is_empty())
+}
+
+/// Checks one value, and returns it in the form in which Kafka shows it.
+fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
+    if name == CHANGES {
+        return check_source(value).map(|()| value.to_owned());
+    }
+    let Some((.., kind, support)) = SETTINGS.iter().find(|(known, ..)| *known == name) else {
+        return Err(refuse(
+            name,
+            "is not a setting of topics in Kafka 4.4; omit it",
+        ));
+    };
+    let Some(value) = kind.parse(value.trim()) else {
+        return Err(refuse(name, &format!("must be {}", kind.describe())));
+    };
+    match support {
+        Limited(kind, why) if kind.parse(&value).is_none() => Err(refuse(
+            name,
+            &format!("must be {} here: {why}", kind.describe()),
+        )),
+        Works | Harmless | Limited(..) => Ok(value),
+    }
+}
+
+fn check_source(source: &str) -> Result<(), AdminError> {
+    match source.split_once(':') {
+        Some(("map", name)) if name.starts_with(INTERNAL_PREFIX) => {
+            let why = "must be a user's map: names that begin with `milonga/` are reserved";
+            Err(refuse(CHANGES, why))
+        }
+        Some(("map" | "etcd", _)) => Ok(()),
+        Some(_) | None => Err(refuse(CHANGES, "must be `map:NAME` or `etcd:PREFIX`")),
+    }
+}
+
+impl ValueKind {
+    /// The usual form of a value, if it is valid.
+    fn parse(self, value: &str) -> Option<String> {
+        match self {
+            Number(least, most) => {
+                let number: i64 = value.parse().ok()?;
+                (least..=most).contains(&number).then(|| number.to_string())
+            }
+            GzipLevel => Number(-1, 9).parse(value).filter(|level| level != "0"),
+            Ratio => {
+                let ratio: f64 = value.parse().ok()?;
+                (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
+            }
+            Boolean => OneOf(&["true", "false"]).parse(&value.to_ascii_lowercase()),
+            OneOf(words) => words.contains(&value).then(|| value.to_owned()),
+            ListOf(words) => parse_list(value, |item| words.contains(&item)),
+            Replicas => parse_list(value, |item| value == "*" || is_replica(item)),
+        }
+    }
+
+    fn describe(self) -> String {
+        match self {
+            Number(i64::MIN, LONG) => "a whole number".to_owned(),
+            Number(least, LONG) => format!("a whole number, at least {least}"),
+            Number(least, most) => format!("a whole number from {least} to {most}"),
+            GzipLevel => "a whole number from 1 to 9, or -1".to_owned(),
+            Ratio => "a number from 0 to 1".to_owned(),
+            Boolean => "`true` or `false`".to_owned(),
+            OneOf(words) => format!("`{}`", words.join("` or `")),
+            ListOf(words) => format!("a list of `{}`", words.join("` and `")),
+            Replicas => "`*`, or a list of `PARTITION:BROKER`".to_owned(),
+        }
+    }
+}
+
+/// A list without blanks and repetitions, if its items are valid and it fits into a response.
+fn parse_list(list: &str, is_valid: impl Fn(&str) -> bool) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let distinct: Vec<_> = items(list).filter(|item| seen.insert(*item)).collect();
+    let joined = distinct.join(",");
+    let fits = i16::try_from(joined.len()).is_ok();
+    (fits && distinct.into_iter().all(is_valid)).then_some(joined)
+}
+
+fn is_replica(item: &str) -> bool {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let numbers = item.split_once(':');
+    item.is_empty()
+        || numbers.is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_decide_how_much_a_topic_keeps() {
+        const WEEK_MS: i64 = 7 * 24 * 3_600_000;
+        for (name, value, age_ms, bytes) in [
+            ("retention.ms", "-1", None, None),
+            ("retention.bytes", "5", Some(WEEK_MS), Some(5)),
+            ("cleanup.policy", "compact", None, None),
+            ("cleanup.policy", "compact, delete", Some(WEEK_MS), None),
+        ] {
+            let settings = [(name.to_owned(), check_value(name, value).unwrap())].into();
+            assert_eq!(
+                retention_limits(&settings),
+                RetentionLimits { age_ms, bytes }
+            );
+            assert_eq!(
+                compaction_rules(&settings).is_some(),
+                name == "cleanup.policy"
+            );
+        }
+    }
+
+    /// Tools send back all that they were shown.
+    #[test]
+    fn every_default_is_accepted_as_it_is_shown() {
+        for (name, default) in defaults() {
+            assert_eq!(check_value(name, default).unwrap(), default);
+        }
+    }
+
+    #[test]
+    fn the_guide_lists_every_setting_under_its_support() {
+        let guide = include_str!("../../../../docs/kafka.md");
+        for (name, _, _, support) in SETTINGS {
+            let title = match support {
+                Works => "Settings that work",
+                Limited(..) => "Settings with values that are refused",
+                Harmless => "Settings that are harmless",
+            };
+            let section = guide.split("## ").find(|it| it.starts_with(title));
+            assert!(section.unwrap().contains(&format!("`{name}`")), "{name}");
+        }
+    }
+}

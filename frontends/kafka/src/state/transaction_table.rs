@@ -1,0 +1,338 @@
+//! Transactions of producers: a replicated object with one entry for each transactional id. Pure.
+//!
+//! ```text
+//! batches ──▶ partitions        offsets ──▶ the entry
+//!                  └──── one record of the log ends all of it: markers in the partitions, offsets in
+//!                        their group, and the entry
+//! ```
+//! - KAFKA-5 A transaction ends in one record: all its batches and offsets count from there on, or
+//!   none ever does.
+//! - KAFKA-6 A producer aborts the transaction of the previous one with the same transactional id,
+//!   and fences it.
+//! - KAFKA-9 A restored backup or a promoted mirror fences the producers and group members of the
+//!   original cluster: it may lack some of their batches, their aborts, or the records below their
+//!   offsets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion};
+use milonga_wire::Position;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::error::KafkaError;
+use crate::state::catalog::{CommittedOffset, PartitionName};
+
+/// A producer, as the partitions know it.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ProducerName {
+    pub(crate) id: i64,
+    /// A higher epoch fences earlier producers.
+    pub(crate) epoch: i16,
+}
+
+impl ProducerName {
+    pub(crate) fn first(id: i64) -> Self {
+        Self { id, epoch: 0 }
+    }
+
+    /// The producer that replaces this one. `fresh` is for the rare case that the epochs are used
+    /// up.
+    pub(crate) fn next(self, fresh: i64) -> Self {
+        match self.epoch.checked_add(1) {
+            Some(epoch) if epoch < i16::MAX => Self { epoch, ..self },
+            Some(_) | None => Self::first(fresh),
+        }
+    }
+}
+
+/// Offsets to commit for groups.
+pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<PartitionName, CommittedOffset>>;
+
+/// The last transaction with a transactional id.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ProducerTransaction {
+    pub(crate) producer: ProducerName,
+    timeout_ms: u32,
+    /// The producer's previous epoch, if it has asked for a new one and not used that yet.
+    pub(crate) before: Option<ProducerName>,
+    /// Position at which it began, until it ends.
+    pub(crate) began: Option<Position>,
+    pub(crate) partitions: BTreeSet<PartitionName>,
+    pub(crate) offsets: GroupOffsets,
+    /// True if the previous transaction was committed.
+    pub(crate) committed: Option<bool>,
+    changed: Position,
+}
+
+impl ProducerTransaction {
+    /// True if its last change lies below a position.
+    pub(crate) fn is_older_than(&self, position: Position) -> bool {
+        self.changed < position
+    }
+
+    /// The producer that replaces this entry's. An entry from before the position `adopted` gets
+    /// the id `fresh`: the original cluster may have issued its next epoch, too (KAFKA-9).
+    pub(crate) fn next_producer(&self, adopted: Position, fresh: i64) -> ProducerName {
+        if self.is_older_than(adopted) {
+            ProducerName::first(fresh)
+        } else {
+            self.producer.next(fresh)
+        }
+    }
+
+    /// True if nothing has happened since a position.
+    pub(crate) fn is_idle(&self, since: Position) -> bool {
+        self.began.is_none() && self.is_older_than(since)
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms.into())
+    }
+}
+
+/// Update of the transactions, as encoded in the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum TransactionUpdate {
+    /// Replaces the previous producer.
+    Begin {
+        id: String,
+        producer: ProducerName,
+        timeout_ms: u32,
+        /// The same producer, if it asks for its next epoch.
+        before: Option<ProducerName>,
+    },
+    /// Adds partitions and offsets to the transaction of a producer.
+    Extend {
+        id: String,
+        producer: ProducerName,
+        partitions: Vec<PartitionName>,
+        group: Option<(String, Vec<(PartitionName, CommittedOffset)>)>,
+    },
+    /// Ends the transaction.
+    End { id: String, committed: bool },
+    /// Forgets an id that was not used since a position.
+    Forget {
+        id: String,
+        unchanged_since: Position,
+    },
+}
+
+impl TransactionUpdate {
+    pub(crate) fn id(&self) -> &String {
+        let (Self::Begin { id, .. }
+        | Self::Extend { id, .. }
+        | Self::End { id, .. }
+        | Self::Forget { id, .. }) = self;
+        id
+    }
+}
+
+/// The first item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum TransactionsSnapshot {
+    /// Followed by each transactional id with its entry.
+    V1,
+}
+
+/// All transactions, by transactional id.
+#[derive(Debug, Default, Eq, PartialEq)]
+pub(crate) struct TransactionTable(BTreeMap<String, ProducerTransaction>);
+
+impl TransactionTable {
+    pub(crate) fn get(&self, id: &str) -> Option<&ProducerTransaction> {
+        self.0.get(id)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&String, &ProducerTransaction)> {
+        self.0.iter()
+    }
+
+    /// The entry of a producer that was not replaced.
+    pub(crate) fn of(
+        &self,
+        id: &str,
+        producer: ProducerName,
+    ) -> Result<&ProducerTransaction, KafkaError> {
+        match self.0.get(id) {
+            Some(found) if found.producer == producer => Ok(found),
+            Some(found) if found.producer.id == producer.id => {
+                Err(KafkaError::InvalidProducerEpoch)
+            }
+            Some(_) | None => Err(KafkaError::UnknownProducer),
+        }
+    }
+}
+
+impl Object for TransactionTable {
+    const KIND: &'static str = "kafka-transactions";
+    type Update = TransactionUpdate;
+    type Outcome = Result<(), KafkaError>;
+
+    fn apply(&mut self, at: Position, update: TransactionUpdate) -> Result<(), KafkaError> {
+        match update {
+            TransactionUpdate::Begin {
+                id,
+                producer,
+                timeout_ms,
+                before,
+            } => {
+                let begun = ProducerTransaction {
+                    producer,
+                    timeout_ms,
+                    before,
+                    changed: at,
+                    ..ProducerTransaction::default()
+                };
+                self.0.insert(id, begun);
+            }
+            TransactionUpdate::Extend {
+                id,
+                producer,
+                partitions,
+                group,
+            } => {
+                self.of(&id, producer)?;
+                let extended = self.0.entry(id).or_default();
+                extended.changed = at;
+                extended.before = None;
+                extended.began.get_or_insert(at);
+                extended.partitions.extend(partitions);
+                if let Some((group, offsets)) = group {
+                    extended.offsets.entry(group).or_default().extend(offsets);
+                }
+            }
+            TransactionUpdate::End { id, committed } => {
+                if let Some(ended) = self.0.get_mut(&id) {
+                    *ended = ProducerTransaction {
+                        producer: ended.producer,
+                        timeout_ms: ended.timeout_ms,
+                        committed: Some(committed),
+                        changed: at,
+                        ..ProducerTransaction::default()
+                    };
+                }
+            }
+            TransactionUpdate::Forget {
+                id,
+                unchanged_since,
+            } => {
+                let found = self.0.get(&id);
+                if found.is_some_and(|found| found.is_idle(unchanged_since)) {
+                    self.0.remove(&id);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&TransactionsSnapshot::V1);
+        self.0.iter().for_each(|entry| to.write(&entry));
+    }
+
+    fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let TransactionsSnapshot::V1 = from.read_required()?;
+        from.read_rest().map(Self)
+    }
+
+    fn part(update: &TransactionUpdate) -> ObjectPart {
+        part_of(update.id())
+    }
+
+    fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
+        match part {
+            ObjectPart::Key(id) => {
+                let entry = std::str::from_utf8(id).ok().and_then(|id| self.0.get(id));
+                Some(PartVersion::one(entry.map(|entry| entry.changed)))
+            }
+            ObjectPart::Keys(_) => {
+                Some(PartVersion::all(self.0.values().map(|entry| entry.changed)))
+            }
+            ObjectPart::Whole | ObjectPart::Lease(_) => None,
+        }
+    }
+}
+
+/// The part of the transactions that belongs to one transactional id.
+pub(crate) fn part_of(id: &str) -> ObjectPart {
+    ObjectPart::Key(Bytes::copy_from_slice(id.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: ProducerName = ProducerName { id: 7, epoch: 0 };
+
+    fn begin(producer: ProducerName) -> TransactionUpdate {
+        TransactionUpdate::Begin {
+            id: "t".to_owned(),
+            producer,
+            timeout_ms: 1_000,
+            before: None,
+        }
+    }
+
+    fn extend(producer: ProducerName, partition: i32) -> TransactionUpdate {
+        TransactionUpdate::Extend {
+            id: "t".to_owned(),
+            producer,
+            partitions: vec![("a".to_owned(), partition)],
+            group: None,
+        }
+    }
+
+    /// KAFKA-6.
+    #[test]
+    fn a_replaced_producer_cannot_go_on() {
+        let mut all = TransactionTable::default();
+        let mut apply = |at, update| all.apply(Position(at), update);
+        assert_eq!(apply(1, extend(FIRST, 0)), Err(KafkaError::UnknownProducer));
+        apply(2, begin(FIRST)).unwrap();
+        apply(3, extend(FIRST, 0)).unwrap();
+        apply(4, begin(FIRST.next(0))).unwrap();
+        assert_eq!(
+            apply(5, extend(FIRST, 1)),
+            Err(KafkaError::InvalidProducerEpoch)
+        );
+        apply(6, extend(FIRST.next(0), 1)).unwrap();
+        let entry = all.get("t").unwrap();
+        assert_eq!(
+            (entry.partitions.len(), entry.began),
+            (1, Some(Position(6)))
+        );
+        assert_eq!(
+            ProducerName {
+                id: 7,
+                epoch: i16::MAX - 1
+            }
+            .next(9)
+            .id,
+            9
+        );
+    }
+
+    /// O2, and the version that ends of transactions depend on.
+    #[test]
+    fn entries_have_versions_and_survive_a_snapshot() {
+        let mut all = TransactionTable::default();
+        all.apply(Position(2), begin(FIRST)).unwrap();
+        let seen = |all: &TransactionTable| all.seen(&part_of("t"));
+        let before = seen(&all);
+        all.apply(Position(3), extend(FIRST, 0)).unwrap();
+        assert_ne!(seen(&all), before);
+        let mut image = ImageWriter::default();
+        all.snapshot(&mut image);
+        let restored = TransactionTable::restore(&mut ImageReader::new(image.finish().0)).unwrap();
+        assert_eq!(restored, all);
+        let end = TransactionUpdate::End {
+            id: "t".to_owned(),
+            committed: true,
+        };
+        all.apply(Position(4), end).unwrap();
+        let entry = all.get("t").unwrap();
+        assert_eq!((entry.committed, entry.began), (Some(true), None));
+    }
+}

@@ -1,0 +1,23 @@
+//! The parts that all front ends share, whatever their protocol.
+//!
+//! A front end serves programs that have no Milonga client, and keeps its state in the log. Its own
+//! crate has the protocol. This one has the rest:
+//!
+//! - [`listener`] accepts connections, checks certificates, and limits the number of clients.
+//! - [`http`] serves HTTP/1.1 and HTTP/2 on a listener, and drains it.
+//! - [`roles`] decides what a client's certificate permits.
+//! - [`quota`] and [`request_memory`] limit the bytes that clients send.
+//! - [`registry`] lists the front ends that run.
+//! - [`entries`], [`refusal`] and [`terminal`] present the log alike over HTTP and in commands.
+//!
+//! Nothing here reads flags or files, handles signals, or prints.
+
+pub mod entries;
+pub mod http;
+pub mod listener;
+pub mod quota;
+pub mod refusal;
+pub mod registry;
+pub mod request_memory;
+pub mod roles;
+pub mod terminal;

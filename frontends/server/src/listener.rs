@@ -1,0 +1,264 @@
+//! TCP listeners for the clients of front ends.
+
+mod tls;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::serve::Listener;
+use futures_util::future::{BoxFuture, pending};
+use milonga_client::Log;
+use milonga_host::Credentials;
+use milonga_wire::{Caller, Role, ServerName};
+use rustix::process::{Resource, getrlimit};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
+
+use self::tls::{HANDSHAKES_MAX, TlsListener, prepare};
+
+/// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
+const DESCRIPTORS_RESERVED: usize = 64;
+
+/// The reason why a front end does not listen. Nothing was written to the log.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    /// The front end's own certificate may not append.
+    #[error("a front end needs a writer certificate; try `milonga certs issue --role writer`")]
+    NotWriter,
+    /// The certificate names no host, so every client would refuse it.
+    #[error(
+        "the certificate of {name} has no host name for clients to verify; issue one \
+         with `milonga certs issue --dir DIR --role {role} --name {name} --host HOST --force`, or serve \
+         without encryption: `--plaintext`, without `--tls`"
+    )]
+    NoHostName {
+        /// The role in the certificate.
+        role: Role,
+        /// The name in the certificate.
+        name: ServerName,
+    },
+    /// The address is in use, or is not one of this machine.
+    #[error("cannot listen at {0}: {1}; choose another address")]
+    Bind(SocketAddr, io::Error),
+}
+
+/// The port of a front end. It accepts as many clients as the limit of open files allows.
+pub struct ClientListener {
+    address: SocketAddr,
+    /// Clients without encryption, or with certificates of the cluster.
+    incoming: Either<TcpListener, TlsListener>,
+    limit: ConnectionLimit,
+}
+
+/// Counts open connections: each holds a clone of `all`, and one of its client's entry.
+#[derive(Default)]
+struct ConnectionLimit {
+    connections_max: usize,
+    all: Arc<()>,
+    by_client: BTreeMap<ServerName, Arc<()>>,
+    is_refusing: bool,
+}
+
+impl ConnectionLimit {
+    fn new(descriptors: usize, reserved: usize) -> Self {
+        Self {
+            connections_max: descriptors.saturating_sub(reserved).max(descriptors / 4),
+            ..Self::default()
+        }
+    }
+
+    /// Returns what a new connection holds, if there is room. One certificate's name gets three
+    /// quarters, so that others still get in.
+    fn admit(&mut self, client: Option<&ServerName>) -> Option<impl Send + use<>> {
+        if self.by_client.len() > 2 * self.connections_max {
+            self.by_client.retain(|_, it| Arc::strong_count(it) > 1);
+        }
+        let own = client.map(|name| self.by_client.entry(name.clone()).or_default().clone());
+        let open = Arc::strong_count(&self.all) - 1;
+        let own_open = own.as_ref().map_or(0, |it| Arc::strong_count(it) - 2);
+        let is_refused = open >= self.connections_max || own_open >= self.connections_max / 4 * 3;
+        if !std::mem::replace(&mut self.is_refusing, is_refused) && is_refused {
+            let client = client.map(tracing::field::display);
+            tracing::warn!(
+                open,
+                client,
+                "connections are refused; raise the limit of open files"
+            );
+        }
+        (!is_refused).then(|| (self.all.clone(), own))
+    }
+}
+
+/// A client's connection, in plain text or with TLS.
+pub type ClientStream = Either<TcpStream, TlsStream<TcpStream>>;
+
+/// A client, with the identity in its certificate, if it had to prove one.
+pub struct AcceptedClient {
+    /// The connection, after its handshake.
+    pub stream: ClientStream,
+    /// The address from which the client connected.
+    pub address: SocketAddr,
+    /// The identity in its certificate; `None` without TLS.
+    pub caller: Option<Arc<Caller>>,
+    /// The reason why that certificate is no longer accepted, once there is one. The connection
+    /// counts as open until this is dropped.
+    pub distrusted: BoxFuture<'static, String>,
+}
+
+/// Serves a client until its connection ends, or its certificate is no longer accepted (TLS-5).
+pub async fn serve_while_trusted<E: std::fmt::Display>(
+    distrusted: BoxFuture<'static, String>,
+    address: SocketAddr,
+    serving: impl Future<Output = Result<(), E>>,
+) {
+    tokio::select! {
+        biased;
+        why = distrusted => tracing::info!(why, %address, "a connection is closed"),
+        served = serving => if let Err(why) = served {
+            tracing::debug!(%why, %address, "a connection ended");
+        },
+    }
+}
+
+impl ClientListener {
+    /// Listens at `asked` for a front end of `log`.
+    ///
+    /// With `tls`, the listener presents that certificate, and accepts only clients with one of the
+    /// same cluster. Without it, each client that reaches the port may do what `log` may.
+    ///
+    /// # Errors
+    /// [`ListenError`].
+    pub async fn bind(
+        asked: SocketAddr,
+        tls: Option<Credentials>,
+        log: &Log,
+    ) -> Result<Self, ListenError> {
+        if !log.caller().may(Role::Writer) {
+            return Err(ListenError::NotWriter);
+        }
+        if let Some(credentials) = &tls
+            && credentials.hosts().is_empty()
+        {
+            let Caller { role, name, .. } = credentials.identity();
+            return Err(ListenError::NoHostName { role, name });
+        }
+        let failed = |why| ListenError::Bind(asked, why);
+        let tcp = TcpListener::bind(asked).await.map_err(failed)?;
+        let address = tcp.local_addr().map_err(failed)?;
+        let incoming = match tls {
+            None => Either::Left(tcp),
+            Some(credentials) => {
+                Either::Right(TlsListener::new(tcp, credentials, log.host().clock.clone()))
+            }
+        };
+        let descriptors = getrlimit(Resource::Nofile)
+            .current
+            .unwrap_or(u32::MAX.into());
+        let handshakes = HANDSHAKES_MAX * usize::from(matches!(incoming, Either::Right(_)));
+        Ok(Self {
+            address,
+            incoming,
+            limit: ConnectionLimit::new(descriptors as usize, DESCRIPTORS_RESERVED + handshakes),
+        })
+    }
+
+    /// The bound address. It has the actual port if port 0 was asked for.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The bound address as a URL for clients of HTTP.
+    pub fn url(&self) -> String {
+        let scheme = if self.is_encrypted() { "https" } else { "http" };
+        format!("{scheme}://{}", self.address)
+    }
+
+    /// True if clients need TLS and a certificate.
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self.incoming, Either::Right(_))
+    }
+
+    /// Waits for a client for which there is room. Others are closed.
+    pub async fn accept(&mut self) -> AcceptedClient {
+        loop {
+            let client = self.accept_any().await;
+            if let Some(counted) = self.limit.admit(client.caller.as_ref().map(|it| &it.name)) {
+                let distrusted = Box::pin(async move {
+                    let _counted = counted;
+                    client.distrusted.await
+                });
+                return AcceptedClient {
+                    distrusted,
+                    ..client
+                };
+            }
+        }
+    }
+
+    async fn accept_any(&mut self) -> AcceptedClient {
+        match &mut self.incoming {
+            Either::Left(tcp) => {
+                let (stream, address) = Listener::accept(tcp).await;
+                prepare(&stream);
+                AcceptedClient {
+                    stream: Either::Left(stream),
+                    address,
+                    caller: None,
+                    distrusted: Box::pin(pending()),
+                }
+            }
+            Either::Right(tls) => {
+                let (client, address) = tls.accept().await;
+                AcceptedClient {
+                    stream: Either::Right(client.stream),
+                    address,
+                    caller: Some(client.caller),
+                    distrusted: client.distrusted,
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::future::ready;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// TLS-5. Regression: one client took all descriptors, and so kept its certificate from being
+    /// revoked.
+    #[test]
+    fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
+        let mut limit = ConnectionLimit::new(464, 64);
+        let mut connect = |name: &str| {
+            let name = name.parse().unwrap();
+            let admitted = (0..1_000).filter_map(|_| limit.admit(Some(&name)));
+            admitted.collect::<Vec<_>>()
+        };
+
+        let (first, second) = (connect("first"), connect("second"));
+
+        assert_eq!((first.len(), second.len()), (300, 100));
+        drop(first);
+        assert_eq!(connect("third").len(), 300);
+    }
+
+    /// TLS-5.
+    #[test]
+    fn a_client_is_served_no_more_once_its_certificate_is_not_accepted() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let serving = || pending::<Result<(), Infallible>>();
+        let distrusted = Box::pin(ready("its authority was removed".to_owned()));
+        let ended = serve_while_trusted(distrusted, address, serving()).now_or_never();
+        assert!(ended.is_some());
+        let ended = serve_while_trusted(Box::pin(pending()), address, serving()).now_or_never();
+        assert!(ended.is_none());
+    }
+}

@@ -1,0 +1,186 @@
+//! A TCP listener for the clients of a front end, with certificates of the cluster.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::serve::Listener;
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use milonga_host::tls::verified_member;
+use milonga_host::{Clock, Credentials, Moment};
+use milonga_wire::Caller;
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+/// Concurrent handshakes; above that, the oldest are aborted.
+pub(super) const HANDSHAKES_MAX: usize = 256;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Shortest interval between two warnings about refused clients.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+/// Idle time before the first TCP keepalive.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+
+type Accepted = (TlsConnection, SocketAddr);
+
+/// Accepts clients that prove a certificate of the cluster.
+pub(super) struct TlsListener {
+    tcp: TcpListener,
+    credentials: Credentials,
+    acceptor: TlsAcceptor,
+    clock: Clock,
+    handshakes: PendingHandshakes<Accepted>,
+    warned: Option<Moment>,
+}
+
+/// Handshakes in progress, numbered in the order in which they began.
+struct PendingHandshakes<T> {
+    running: FuturesUnordered<BoxFuture<'static, (u64, io::Result<T>)>>,
+    handles: BTreeMap<u64, AbortHandle>,
+    begun: u64,
+}
+
+impl<T: 'static> PendingHandshakes<T> {
+    fn new() -> Self {
+        Self {
+            running: FuturesUnordered::new(),
+            handles: BTreeMap::new(),
+            begun: 0,
+        }
+    }
+
+    fn begin(&mut self, handshake: BoxFuture<'static, io::Result<T>>) {
+        let ((handshake, handle), number) = (abortable(handshake), self.begun);
+        let aborted = |_| Err(io::Error::other("too many handshakes are in progress"));
+        let handshake = handshake.map(move |result| (number, result.unwrap_or_else(aborted)));
+        self.running.push(Box::pin(handshake));
+        self.handles.insert(number, handle);
+        self.begun += 1;
+        if self.handles.len() > HANDSHAKES_MAX
+            && let Some((_, oldest)) = self.handles.pop_first()
+        {
+            oldest.abort();
+        }
+    }
+
+    async fn next(&mut self) -> Option<io::Result<T>> {
+        let (number, result) = self.running.next().await?;
+        self.handles.remove(&number);
+        Some(result)
+    }
+}
+
+/// A client's connection.
+pub(super) struct TlsConnection {
+    pub(super) stream: TlsStream<TcpStream>,
+    pub(super) caller: Arc<Caller>,
+    /// The reason why the client's certificate is no longer accepted, once there is one.
+    pub(super) distrusted: BoxFuture<'static, String>,
+}
+
+impl TlsListener {
+    pub(super) fn new(tcp: TcpListener, credentials: Credentials, clock: Clock) -> Self {
+        Self {
+            tcp,
+            acceptor: TlsAcceptor::from(Arc::new(credentials.http_config())),
+            credentials,
+            clock,
+            handshakes: PendingHandshakes::new(),
+            warned: None,
+        }
+    }
+
+    fn handshake(
+        &self,
+        tcp: TcpStream,
+        address: SocketAddr,
+    ) -> BoxFuture<'static, io::Result<Accepted>> {
+        let (clock, credentials) = (self.clock.clone(), self.credentials.clone());
+        let accepted = self.acceptor.accept(tcp);
+        Box::pin(async move {
+            let stream = clock.within(HANDSHAKE_TIMEOUT, accepted).await;
+            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            let stream =
+                stream.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let caller = verified_member(chain).ok_or(io::ErrorKind::PermissionDenied)?;
+            let chain: Vec<_> = chain.iter().map(|part| part.clone().into_owned()).collect();
+            let distrusted = async move { credentials.until_distrusted(&chain).await };
+            let connection = TlsConnection {
+                stream,
+                caller: Arc::new(caller),
+                distrusted: Box::pin(distrusted),
+            };
+            Ok((connection, address))
+        })
+    }
+
+    /// The client may see only a closed connection. Probes of the port are no reason for a warning.
+    fn report_refusal(&mut self, why: &io::Error) {
+        let now = self.clock.now();
+        let is_due = self.warned.is_none_or(|at| now.since(at) >= WARN_EVERY);
+        if is_due && why.kind() == io::ErrorKind::InvalidData {
+            self.warned = Some(now);
+            tracing::warn!(%why, "a TLS handshake with a client failed");
+        } else {
+            tracing::debug!(%why, "a client was refused");
+        }
+    }
+
+    /// Waits for the next client with a valid certificate.
+    pub(super) async fn accept(&mut self) -> Accepted {
+        loop {
+            tokio::select! {
+                biased;
+                Some(accepted) = self.handshakes.next() => match accepted {
+                    Ok(accepted) => return accepted,
+                    Err(why) => self.report_refusal(&why),
+                },
+                (tcp, address) = Listener::accept(&mut self.tcp) => {
+                    prepare(&tcp);
+                    self.handshakes.begin(self.handshake(tcp, address));
+                }
+            }
+        }
+    }
+}
+
+/// Sets `TCP_NODELAY` for small answers, and keepalives to detect dead clients.
+pub(super) fn prepare(stream: &TcpStream) {
+    let set = stream.set_nodelay(true).and_then(|()| {
+        sockopt::set_socket_keepalive(stream, true)?;
+        sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+        Ok(sockopt::set_tcp_keepintvl(stream, KEEPALIVE_IDLE / 4)?)
+    });
+    if let Err(why) = set {
+        tracing::debug!(%why, "cannot set socket options");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    /// Regression: finished ones counted, so health checks and port scans aborted slow clients.
+    #[tokio::test]
+    async fn a_handshake_is_aborted_only_for_others_that_are_in_progress() {
+        let mut handshakes = PendingHandshakes::new();
+        handshakes.begin(Box::pin(pending()));
+        for _ in 0..2 * HANDSHAKES_MAX {
+            handshakes.begin(Box::pin(ready(Ok(()))));
+            handshakes.next().await.unwrap().unwrap();
+        }
+        assert_eq!(handshakes.running.len(), 1);
+
+        (0..HANDSHAKES_MAX).for_each(|_| handshakes.begin(Box::pin(pending())));
+
+        handshakes.next().await.unwrap().unwrap_err();
+    }
+}

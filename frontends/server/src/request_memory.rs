@@ -1,0 +1,170 @@
+//! Reads the bodies of requests, within a limit for all of them together.
+//!
+//! - BODY-1 Large requests that wait for their answer have [`BYTES_MAX`] together. One that does
+//!   not fit is refused without effect. Small ones, such as those of leases and locks, and the
+//!   messages of streams are not counted.
+//!
+//! Requests do not wait for memory: their unread parts would fill the window of their connection,
+//! and block those that have been admitted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use http_body_util::BodyExt;
+use milonga_host::Clock;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The bytes of all large requests together. Each has several copies on its way to the log.
+pub const BYTES_MAX: usize = 256 << 20;
+/// Largest request that is not counted: a frame of HTTP/2.
+const SMALL_BYTES: usize = 16 << 10;
+/// Longest pause of a sender whose request holds memory.
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// Memory for the requests of one front end. Clones share it.
+#[derive(Clone)]
+pub struct RequestMemory {
+    free: Arc<Semaphore>,
+    clock: Clock,
+}
+
+/// The share of one request in a [`RequestMemory`]. Keep it until the request is answered.
+#[derive(Debug, Default)]
+pub struct MemoryShare(Option<OwnedSemaphorePermit>);
+
+/// Reason why a body was not read.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum BodyError {
+    /// It exceeds this number of bytes.
+    #[error("the body has more than {0} bytes; send less")]
+    TooLarge(usize),
+    /// Other requests hold the memory. A later attempt may succeed.
+    #[error("too many large requests are in flight; try again")]
+    Busy,
+    /// Its sender stopped or stalled before its end.
+    #[error("the body is incomplete")]
+    Incomplete,
+}
+
+impl RequestMemory {
+    /// Creates memory that no request holds yet.
+    pub fn new(clock: &Clock) -> Self {
+        let (free, clock) = (Arc::new(Semaphore::new(BYTES_MAX)), clock.clone());
+        Self { free, clock }
+    }
+
+    /// Reads a body of up to `bytes_max`. It is counted as it arrives.
+    ///
+    /// # Errors
+    /// [`BodyError`].
+    pub async fn read(
+        &self,
+        mut body: Body,
+        bytes_max: usize,
+    ) -> Result<(Bytes, MemoryShare), BodyError> {
+        let (mut length, mut kept) = (0, Ok((vec![], MemoryShare::default())));
+        loop {
+            let frame = if length > SMALL_BYTES {
+                let frame = Box::pin(self.clock.within(STALL_MAX, body.frame())).await;
+                frame.or(Err(BodyError::Incomplete))?
+            } else {
+                body.frame().await
+            };
+            let Some(frame) = frame else { break };
+            let frame = frame.or(Err(BodyError::Incomplete))?;
+            let part = frame.into_data().unwrap_or_default();
+            length += part.len();
+            if length > bytes_max {
+                return Err(BodyError::TooLarge(bytes_max));
+            }
+            // A refused body is read to its end: HTTP/2 closes a connection after many interrupted
+            // ones.
+            kept = kept.and_then(|(mut parts, mut share)| {
+                self.grow(&mut share, length)?;
+                parts.extend(Some(part).filter(|part| !part.is_empty()));
+                Ok((parts, share))
+            });
+        }
+        let (parts, share) = kept?;
+        let whole = <[Bytes; 1]>::try_from(parts);
+        let whole = whole.map_or_else(|parts| parts.concat().into(), |[only]| only);
+        Ok((whole, share))
+    }
+
+    /// Makes `share` cover a request of `bytes`.
+    ///
+    /// # Errors
+    /// [`BodyError::Busy`]. The share stays as it was.
+    pub fn grow(&self, share: &mut MemoryShare, bytes: usize) -> Result<(), BodyError> {
+        if bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        let held = share
+            .0
+            .as_ref()
+            .map_or(0, OwnedSemaphorePermit::num_permits);
+        let missing = u32::try_from(bytes.saturating_sub(held)).unwrap_or(u32::MAX);
+        let more = Arc::clone(&self.free).try_acquire_many_owned(missing);
+        let more = more.or(Err(BodyError::Busy))?;
+        match &mut share.0 {
+            Some(held) => held.merge(more),
+            None => share.0 = Some(more),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::stream::{StreamExt, iter, pending};
+
+    use super::*;
+
+    fn memory() -> RequestMemory {
+        RequestMemory::new(&Clock::simulated(0, 0))
+    }
+
+    /// A few clients that hang would lock all large requests out.
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_that_stalls_loses_its_share() {
+        let (memory, start) = (memory(), [Ok::<_, Infallible>(vec![0; SMALL_BYTES + 1])]);
+        let read = memory.read(Body::from_stream(iter(start).chain(pending())), 1 << 20);
+
+        let read = memory.clock.within(2 * STALL_MAX, read).await;
+
+        assert_eq!(read.unwrap().unwrap_err(), BodyError::Incomplete);
+        assert_eq!(memory.free.available_permits(), BYTES_MAX);
+    }
+
+    /// BODY-1.
+    #[tokio::test]
+    async fn a_body_that_does_not_fit_is_read_to_its_end_and_holds_nothing() {
+        let (memory, sent) = (memory(), Arc::new(AtomicUsize::new(0)));
+        let mut others = MemoryShare::default();
+        memory
+            .grow(&mut others, BYTES_MAX - 3 * SMALL_BYTES)
+            .unwrap();
+        let read = |count: u8| {
+            let sent = Arc::clone(&sent);
+            let parts = (0..count).map(move |number| {
+                sent.fetch_add(1, Ordering::Relaxed);
+                Ok::<_, Infallible>(vec![number; SMALL_BYTES])
+            });
+            memory.read(Body::from_stream(iter(parts)), 1 << 20)
+        };
+
+        assert_eq!(read(9).await.unwrap_err(), BodyError::Busy);
+        assert_eq!(sent.load(Ordering::Relaxed), 9);
+
+        let (whole, share) = read(3).await.unwrap();
+        assert_eq!(whole, [0, 1, 2].map(|it| [it; SMALL_BYTES]).concat());
+        assert_eq!(read(2).await.unwrap_err(), BodyError::Busy);
+        read(1).await.unwrap();
+        drop(share);
+        read(2).await.unwrap();
+    }
+}

@@ -1,0 +1,38 @@
+//! The commands that run a front end. A build has those of its cargo features.
+
+#[cfg(feature = "etcd")]
+mod etcd;
+#[cfg(feature = "http")]
+mod http;
+#[cfg(feature = "kafka")]
+mod kafka;
+
+use super::context::{CommandContext, block_on};
+use crate::failure::Outcome;
+use crate::serve::front_ends;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum FrontEndCommand {
+    /// Serves the etcd API, for `etcdctl`, Patroni and client libraries.
+    #[cfg(feature = "etcd")]
+    Etcd(front_ends::etcd::EtcdOptions),
+    /// Serves the Kafka protocol, for producers, consumers and tools.
+    #[cfg(feature = "kafka")]
+    Kafka(front_ends::kafka::KafkaOptions),
+    /// Serves the log over HTTP, for scripts and for languages without a client.
+    #[cfg(feature = "http")]
+    Http(front_ends::http::HttpOptions),
+}
+
+impl FrontEndCommand {
+    pub(super) fn run(self, context: &CommandContext) -> Outcome {
+        match self {
+            #[cfg(feature = "etcd")]
+            Self::Etcd(options) => block_on(context, etcd::run(context, options)),
+            #[cfg(feature = "kafka")]
+            Self::Kafka(options) => block_on(context, kafka::run(context, options)),
+            #[cfg(feature = "http")]
+            Self::Http(options) => block_on(context, http::run(context, options)),
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! A layout as `-o json` prints it, apart from its encoding.
+
+use milonga_wire::Layout;
+use serde::Serialize;
+
+use crate::output::printed;
+
+/// The fields of `layout`. Settings show the values in effect, as an operator would write them.
+pub(super) fn printed_layout(layout: &Layout) -> impl Serialize {
+    let settings = printed! {
+        replicas: layout.settings.replicas,
+        min_replicas: layout.settings.needed(),
+        trust_restarted: layout.settings.trust_restarted,
+        spread: layout.settings.spread.to_string(),
+        mode: layout.settings.mode,
+    };
+    printed! {
+        cluster: layout.cluster,
+        term: layout.term,
+        layout_servers: &layout.layout_servers,
+        sequencer: &layout.sequencer,
+        standbys: &layout.standbys,
+        units: &layout.units,
+        segments: &layout.segments,
+        spares: &layout.spares,
+        lost: &layout.lost,
+        found_lost: &layout.found_lost,
+        removed: &layout.removed,
+        settings,
+        origin: &layout.origin,
+    }
+}

@@ -1,0 +1,61 @@
+//! Combines the restore of a log with that of Kafka's topics, which have a retention of their own.
+
+use std::sync::Arc;
+
+use milonga_admin::Observer;
+use milonga_admin::restore::PendingRestore;
+use milonga_client::Log;
+use milonga_client::control::Genesis;
+use milonga_objects::Objects;
+use milonga_wire::DecidedLayout;
+
+use crate::failure::Outcome;
+use crate::output::notice;
+use crate::serve::front_ends::topics::namespace_admin;
+
+/// Runs `pending`, and prints its notices. Returns `None` if an earlier run had copied all records.
+pub(crate) async fn restore_with_topics(
+    pending: &mut PendingRestore,
+    log: &Log,
+    genesis: &Genesis,
+    progress: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Outcome<Option<Arc<DecidedLayout>>> {
+    let observer = Observer {
+        progress,
+        notice: &notice,
+    };
+    let restored = pending.run(log, genesis, &observer).await?;
+    let objects = Objects::new(log);
+    let kafka = namespace_admin::parts(&objects).await;
+    if pending.keeps_all() {
+        let kept = Box::pin(keep_old_records(&objects, restored.layout.is_none())).await;
+        if let Err(why) = kept {
+            notice(format_args!(
+                "warning: Kafka's topics may have kept their `retention.ms` ({why}); repeat the command before a front end deletes their old records"
+            ));
+        }
+    }
+    if restored.has_retention_limit || !pending.keeps_all() && kafka.is_ok_and(|it| !it.is_empty())
+    {
+        notice(format_args!(
+            "the restored retention, of the log or of Kafka's topics, may delete old records within seconds; to keep them, restore to blank servers with --keep-all"
+        ));
+    }
+    Ok(restored.layout)
+}
+
+/// Removes the age limits of Kafka's topics. A repeated restore skips the namespaces that are in
+/// use: their limits may have been set since, on purpose.
+async fn keep_old_records(objects: &Objects, is_repeated: bool) -> Outcome {
+    let mut served = vec![];
+    if is_repeated {
+        served = namespace_admin::served_namespaces(objects).await?;
+    }
+    for name in &served {
+        notice(format_args!(
+            "the Kafka namespace `{name}` is in use; its topics keep their `retention.ms`"
+        ));
+    }
+    namespace_admin::keep_old_records(objects, &served).await?;
+    Ok(())
+}

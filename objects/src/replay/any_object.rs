@@ -1,0 +1,328 @@
+//! One loaded object: its state, its position, and the reason why it stopped.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use milonga_wire::{Position, StreamId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::Object;
+use crate::codec::{IdempotencyKey, ObjectId, OperationError, bytes_of, decode};
+use crate::error::PlayError;
+use crate::idempotency::{KeyTable, KeyedUpdate};
+use crate::image::{ImageError, ImageReader, ImageWriter};
+use crate::replay::pending_outcomes::PendingOutcomes;
+use crate::transaction::part::{ObjectPart, PartVersion};
+
+/// Outcome of an update, or of an earlier one with the same idempotency key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum UpdateOutcome<T> {
+    /// The update took place.
+    First(T),
+    /// The update did not take place, since one with its key had.
+    Repeated {
+        /// Position of the earlier update.
+        first: Position,
+        /// Outcome of the earlier update; `None` if it was too long to be remembered.
+        outcome: Option<T>,
+    },
+}
+
+/// A loaded object of any type.
+pub(crate) trait AnyObject: Any + Send {
+    fn kind(&self) -> &'static str;
+    /// Updates below this position were in the snapshot that the object started from, if there are
+    /// any.
+    fn start(&self) -> Position;
+    /// Position of the last update.
+    fn changed(&self) -> Option<Position>;
+    /// Reason why the object cannot go on, if it has stopped.
+    fn stopped(&self) -> Option<&PlayError>;
+    fn stop(&mut self, why: PlayError);
+    /// Applies an update, unless one with its idempotency key took place before. Keeps the outcome
+    /// for waiting callers if the update is `mine`.
+    fn update(&mut self, at: Position, mine: bool, once: Option<&IdempotencyKey>, update: &[u8]);
+    /// Resets the state to a snapshot.
+    fn reset(&mut self, at: Position, image: ImageReader);
+    fn version_of(&self, part: &ObjectPart) -> PartVersion;
+    /// True if the update changes something of `part`, or may.
+    fn may_change(&self, update: &[u8], part: &ObjectPart) -> bool;
+    fn find_key(&self, at: Position, key: &[u8]) -> Option<Position>;
+    fn remember_key(&mut self, at: Position, once: &IdempotencyKey);
+    /// Updates applied since the newest snapshot that this process knows of.
+    fn unsaved(&self) -> UpdateVolume;
+    /// Notes that a snapshot now covers this many updates.
+    fn mark_saved(&mut self, unsaved: UpdateVolume);
+    fn snapshot(&self) -> ImageWriter;
+    fn refers_to(&self) -> Option<Position>;
+}
+
+/// Number and size of applied updates.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct UpdateVolume {
+    /// Their number.
+    pub updates: u64,
+    /// Their size, as encoded.
+    pub bytes: u64,
+}
+
+/// Constructors of an object type.
+#[derive(Clone, Copy)]
+pub(crate) struct ObjectKind {
+    pub(crate) name: &'static str,
+    /// An empty object without updates below a position.
+    pub(crate) fresh: fn(Position) -> Box<dyn AnyObject>,
+    pub(crate) restored: fn(Position, ImageReader) -> Result<Box<dyn AnyObject>, ImageError>,
+}
+
+impl ObjectKind {
+    pub(crate) fn of<O: Object>() -> Self {
+        Self {
+            name: O::KIND,
+            fresh: |from| {
+                Box::new(TypedObject::<O> {
+                    from,
+                    ..TypedObject::default()
+                })
+            },
+            restored: |as_of, image| Ok(Box::new(TypedObject::<O>::restored(as_of, image)?)),
+        }
+    }
+
+    /// The object of this kind that `stream` feeds.
+    pub(crate) fn named(&self, stream: StreamId) -> ObjectId {
+        let kind = self.name.to_owned();
+        ObjectId { stream, kind }
+    }
+}
+
+/// A loaded object of a known type.
+pub(crate) struct TypedObject<O: Object> {
+    pub(crate) state: O,
+    from: Position,
+    /// Position of the last update.
+    pub(crate) changed: Option<Position>,
+    stopped: Option<PlayError>,
+    unsaved: UpdateVolume,
+    once: KeyTable,
+    pub(crate) outcomes: PendingOutcomes<UpdateOutcome<O::Outcome>>,
+}
+
+impl<O: Object> Default for TypedObject<O> {
+    fn default() -> Self {
+        Self::new(O::default())
+    }
+}
+
+impl<O: Object> TypedObject<O> {
+    fn new(state: O) -> Self {
+        Self {
+            state,
+            from: Position::FIRST,
+            changed: None,
+            stopped: None,
+            unsaved: UpdateVolume::default(),
+            once: KeyTable::default(),
+            outcomes: PendingOutcomes::default(),
+        }
+    }
+
+    /// Makes an object with `state`, derived from a copy of this one, to be replayed from `from`
+    /// on.
+    pub(crate) fn copy_with<P: Object>(&self, state: P, from: Position) -> TypedObject<P> {
+        TypedObject {
+            from,
+            changed: self.changed,
+            once: self.once.clone(),
+            ..TypedObject::new(state)
+        }
+    }
+
+    fn restored(from: Position, mut image: ImageReader) -> Result<Self, ImageError> {
+        let (changed, once) = read_header(&mut image)?;
+        let state = confined(|| Ok(O::restore(&mut image)));
+        let state = state.map_err(|why| ImageError {
+            why: why.to_string(),
+        })??;
+        Ok(Self {
+            from,
+            changed,
+            once,
+            ..Self::new(state)
+        })
+    }
+
+    /// Decodes and applies an update. If the object's code panics, the object stops there, on all
+    /// replicas alike.
+    fn apply(&mut self, at: Position, update: &[u8]) -> Option<O::Outcome> {
+        self.unsaved.updates += 1;
+        self.unsaved.bytes += update.len() as u64;
+        let applied = confined(|| Ok(self.state.apply(at, decode(update)?)));
+        match applied {
+            Ok(outcome) => {
+                self.changed = Some(at);
+                Some(outcome)
+            }
+            Err(why) => {
+                self.stop(PlayError::Operation { position: at, why });
+                None
+            }
+        }
+    }
+}
+
+/// Runs code of an object's type, and turns its panic into an error.
+fn confined<T>(code: impl FnOnce() -> Result<T, OperationError>) -> Result<T, OperationError> {
+    let result = catch_unwind(AssertUnwindSafe(code));
+    result.map_err(|panic| OperationError::Panicked(panic_message(panic.as_ref())))?
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().map(ToString::to_string);
+    text.or_else(|| panic.downcast_ref::<String>().cloned())
+        .unwrap_or_default()
+}
+
+/// Reads the runtime's own part, which precedes the object's items.
+fn read_header(image: &mut ImageReader) -> Result<(Option<Position>, KeyTable), ImageError> {
+    let RuntimeHead::V1 { changed, keys } = image.read_required()?;
+    let mut once = KeyTable::default();
+    for _ in 0..keys {
+        let (key, entry): (Bytes, KeyedUpdate) = image.read_required()?;
+        once.insert(key, entry);
+    }
+    Ok((changed, once))
+}
+
+/// First item of every snapshot, before those of the object's own type.
+#[derive(Serialize, Deserialize)]
+enum RuntimeHead {
+    /// The position of the last change. This number of idempotency `keys` follows.
+    V1 {
+        changed: Option<Position>,
+        keys: u64,
+    },
+}
+
+impl<O: Object> AnyObject for TypedObject<O> {
+    fn kind(&self) -> &'static str {
+        O::KIND
+    }
+
+    fn start(&self) -> Position {
+        self.from
+    }
+
+    fn changed(&self) -> Option<Position> {
+        self.changed
+    }
+
+    fn stopped(&self) -> Option<&PlayError> {
+        self.stopped.as_ref()
+    }
+
+    fn stop(&mut self, why: PlayError) {
+        self.stopped.get_or_insert(why);
+    }
+
+    fn update(&mut self, at: Position, mine: bool, once: Option<&IdempotencyKey>, update: &[u8]) {
+        let outcome = if let Some(entry) = once.and_then(|once| self.once.find(at, &once.key)) {
+            let outcome = entry.outcome.as_ref();
+            UpdateOutcome::Repeated {
+                first: entry.position,
+                outcome: outcome.and_then(|bytes| decode_outcome(bytes)),
+            }
+        } else if let Some(outcome) = self.apply(at, update) {
+            if let Some(once) = once {
+                let encoded = confined(|| Ok(bytes_of(&outcome)));
+                self.once.remember(at, once, encoded.ok());
+            }
+            UpdateOutcome::First(outcome)
+        } else {
+            return;
+        };
+        if mine {
+            self.outcomes.add(at, outcome);
+        }
+    }
+
+    fn reset(&mut self, at: Position, image: ImageReader) {
+        let mut image = image;
+        let reset = confined(|| {
+            let restored = read_header(&mut image).and_then(|_| O::restore(&mut image));
+            // Idempotency keys survive a roll-back: a retry must not take place again.
+            self.state
+                .reset(at, restored.map_err(OperationError::malformed)?);
+            Ok(())
+        });
+        match reset {
+            Ok(()) => self.changed = Some(at),
+            Err(why) => self.stop(PlayError::Operation { position: at, why }),
+        }
+    }
+
+    fn version_of(&self, part: &ObjectPart) -> PartVersion {
+        let whole = PartVersion {
+            count: 0,
+            newest: self.changed,
+        };
+        match part {
+            ObjectPart::Whole => whole,
+            ObjectPart::Key(_) | ObjectPart::Keys(_) | ObjectPart::Lease(_) => {
+                self.state.seen(part).unwrap_or(whole)
+            }
+        }
+    }
+
+    fn may_change(&self, update: &[u8], part: &ObjectPart) -> bool {
+        let Ok(update) = decode(update) else {
+            return false;
+        };
+        match (part, O::part(&update)) {
+            (ObjectPart::Key(one), ObjectPart::Key(other)) => *one == other,
+            (ObjectPart::Keys(keys), ObjectPart::Key(key)) => keys.contains(&key),
+            (ObjectPart::Whole, _) | (_, ObjectPart::Whole) => true,
+            (_, ObjectPart::Keys(keys)) => keys.bounds().is_some(),
+            // The keys removed with a lease are no longer known.
+            (ObjectPart::Lease(_), _) | (_, ObjectPart::Lease(_)) => false,
+        }
+    }
+
+    fn find_key(&self, at: Position, key: &[u8]) -> Option<Position> {
+        self.once.find(at, key).map(|entry| entry.position)
+    }
+
+    fn remember_key(&mut self, at: Position, once: &IdempotencyKey) {
+        self.once.remember(at, once, None);
+    }
+
+    fn unsaved(&self) -> UpdateVolume {
+        self.unsaved
+    }
+
+    fn mark_saved(&mut self, unsaved: UpdateVolume) {
+        self.unsaved.updates = self.unsaved.updates.saturating_sub(unsaved.updates);
+        self.unsaved.bytes = self.unsaved.bytes.saturating_sub(unsaved.bytes);
+    }
+
+    fn snapshot(&self) -> ImageWriter {
+        let mut image = ImageWriter::default();
+        image.write(&RuntimeHead::V1 {
+            changed: self.changed,
+            keys: self.once.len() as u64,
+        });
+        self.once.all().for_each(|entry| image.write(&entry));
+        self.state.snapshot(&mut image);
+        image
+    }
+
+    fn refers_to(&self) -> Option<Position> {
+        self.state.refers_to()
+    }
+}
+
+fn decode_outcome<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::from_bytes(bytes).ok()
+}

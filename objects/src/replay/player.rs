@@ -1,0 +1,568 @@
+//! Replays the objects of a [`ReplayState`]: feeds it records, and whatever else it needs to go on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use milonga_client::{Appended, End, Entry, EntryKind, Log, StreamsBefore};
+use milonga_host::sync::Mutex;
+use milonga_host::{BoxFuture, Moment};
+use milonga_wire::{Backpointers, Position, Session, Span, StreamId, StreamLink, Term};
+
+use crate::codec::{
+    CommitRecord, ObjectId, ObjectRecord, TransactionDecision, TransactionOutcome, decision,
+};
+use crate::error::{PlayError, UpdateError};
+use crate::replay::any_object::{AnyObject, ObjectKind};
+use crate::replay::record_feed::Playback;
+use crate::replay::state::{MissingInput, ReplayState};
+use crate::snapshot;
+
+/// Records applied before the replay state is unlocked for readers.
+const RECORDS_PER_LOCK: usize = 256;
+/// Time for the writer of a transaction to publish its outcome. After this time, or up to twice as
+/// long, other replicas decide it.
+pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Shortest and longest pause between two searches for a decision. The pause doubles.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+
+/// Facts that all players of a process share.
+pub(crate) struct ObjectRegistry {
+    /// Kinds of this crate, and those that this process opened.
+    pub(crate) kinds: Mutex<BTreeMap<&'static str, ObjectKind>>,
+    /// The position at which the object of a stream got its name, if the loaded directory lists it.
+    pub(crate) created: Box<dyn Fn(StreamId) -> Option<Position> + Send + Sync>,
+}
+
+/// Objects that are replayed together, at one position of the log.
+pub(crate) struct Player {
+    log: Log,
+    known: Arc<ObjectRegistry>,
+    pub(crate) replay_state: Arc<Mutex<ReplayState>>,
+    pub(crate) playback: Playback,
+    scan: DecisionScan,
+    /// If an object cannot go on, stop it alone. Otherwise replay fails, and may be tried again.
+    isolates_failures: bool,
+}
+
+/// Result of deciding a transaction in its writer's place.
+pub(crate) enum ReplayedDecision {
+    Decided(TransactionOutcome),
+    /// The checked objects were trimmed.
+    Trimmed,
+    /// The checked objects cannot be replayed here, for this reason.
+    Impossible(String),
+}
+
+/// Progress of the search for decisions.
+#[derive(Default)]
+struct DecisionScan {
+    stream: Option<StreamId>,
+    term: Term,
+    scanned_to: Position,
+    /// The transaction that blocks replay, and the end of its writer's time to publish the outcome.
+    stuck: Option<(Position, Moment)>,
+}
+
+/// Records that this process has appended together.
+pub(crate) struct OwnRecords {
+    appended: Appended,
+    streams: Vec<StreamId>,
+    records: Vec<Bytes>,
+}
+
+impl OwnRecords {
+    pub(crate) fn new(appended: Appended, streams: &[StreamId], records: Vec<Bytes>) -> Self {
+        Self {
+            appended,
+            streams: streams.to_vec(),
+            records,
+        }
+    }
+
+    fn first(&self) -> Position {
+        self.appended.positions[0]
+    }
+}
+
+impl Player {
+    /// Creates a player without objects. With `session`, it serves a process: it keeps the outcomes
+    /// of that client's updates, and an object that cannot go on stops alone. Without, it keeps all
+    /// outcomes.
+    pub(crate) fn new(log: &Log, known: &Arc<ObjectRegistry>, session: Option<Session>) -> Self {
+        Self {
+            log: log.clone(),
+            known: Arc::clone(known),
+            replay_state: Arc::new(Mutex::new(ReplayState::new(session))),
+            playback: Playback::new(log),
+            scan: DecisionScan::default(),
+            isolates_failures: session.is_some(),
+        }
+    }
+
+    /// Adds an object, before anything is replayed.
+    pub(crate) fn add(&mut self, stream: StreamId, object: Box<dyn AnyObject>) {
+        let mut state = self.replay_state.lock();
+        state.insert(stream, object);
+        self.playback.set_streams(state.streams());
+    }
+
+    /// Adds an object from its newest snapshot that holds nothing at or above `limit`, or else from
+    /// its start.
+    pub(crate) async fn add_restored(
+        &mut self,
+        stream: StreamId,
+        kind: ObjectKind,
+        limit: Position,
+    ) -> Result<(), PlayError> {
+        let object = self.restored(stream, kind, limit).await?;
+        self.add(stream, object);
+        Ok(())
+    }
+
+    /// Adds objects as of their newest snapshots, each of a stream of its own.
+    pub(crate) async fn add_newest(
+        &mut self,
+        objects: &BTreeMap<ObjectId, ObjectKind>,
+    ) -> Result<(), PlayError> {
+        let restored = objects
+            .iter()
+            .map(|(object, kind)| self.restored(object.stream, *kind, Position(u64::MAX)));
+        let restored = try_join_all(restored).await?;
+        for (object, state) in objects.keys().zip(restored) {
+            self.add(object.stream, state);
+        }
+        Ok(())
+    }
+
+    async fn restored(
+        &self,
+        stream: StreamId,
+        kind: ObjectKind,
+        limit: Position,
+    ) -> Result<Box<dyn AnyObject>, PlayError> {
+        // O11.
+        let created = (self.known.created)(stream).unwrap_or_default();
+        Ok(
+            match snapshot::newest(&self.log, stream, kind, created, limit).await {
+                Err(why @ (PlayError::Snapshot { .. } | PlayError::Lost(_)))
+                    if self.isolates_failures =>
+                {
+                    let mut object = (kind.fresh)(Position::FIRST);
+                    object.stop(why);
+                    object
+                }
+                found => found?.unwrap_or_else(|| (kind.fresh)(created)),
+            },
+        )
+    }
+
+    /// Takes over the objects of `other`. Both must have been replayed up to the same end.
+    pub(crate) fn merge(&mut self, other: Self) {
+        let theirs = std::mem::replace(&mut *other.replay_state.lock(), ReplayState::new(None));
+        let mut state = self.replay_state.lock();
+        state.merge(theirs);
+        self.playback.merge(&other.playback);
+        self.playback.set_streams(state.streams());
+    }
+
+    /// Stops reading streams of unloaded objects. Only the player adds streams, so comparing the
+    /// counts is enough.
+    pub(crate) fn refresh_streams(&mut self) {
+        let state = self.replay_state.lock();
+        if self.playback.stream_count() != state.streams().len() {
+            self.playback.set_streams(state.streams());
+        }
+    }
+
+    /// Queries the end and replays up to it.
+    pub(crate) async fn play_to_end(&mut self) -> Result<End, PlayError> {
+        let queried = self.playback.queried_streams().unwrap_or_default();
+        let end = self.log.end_of(&queried).await?;
+        self.play(&end).await?;
+        Ok(end)
+    }
+
+    /// Replays up to a confirmed end.
+    pub(crate) async fn play(&mut self, end: &End) -> Result<(), PlayError> {
+        self.playback.begin(end);
+        while self.play_batch().await? {}
+        Ok(())
+    }
+
+    /// Replays up to `position`, which must lie below a confirmed end of `term`.
+    pub(crate) async fn play_to(
+        &mut self,
+        position: Position,
+        term: Term,
+    ) -> Result<(), PlayError> {
+        self.playback.begin_to(position, term, BTreeMap::new());
+        while self.play_batch().await? {}
+        Ok(())
+    }
+
+    /// Applies records that this process has appended, after all earlier ones. Returns false if
+    /// that needs a confirmed end.
+    pub(crate) async fn apply_own(
+        &mut self,
+        own: &OwnRecords,
+        term: Term,
+    ) -> Result<bool, PlayError> {
+        if let Some(before) = &own.appended.before
+            && before.term == term
+            && self.playback.is_behind(own.first(), term)
+        {
+            self.play_before(own.first(), before).await?;
+        }
+        let links = own.streams.iter().map(|stream| StreamLink {
+            stream: *stream,
+            backpointers: Backpointers::Unknown,
+        });
+        let links: Vec<StreamLink> = links.collect();
+        let numbered = own.appended.positions.iter().zip(&own.records).zip(0..);
+        let numbered: Vec<_> = numbered.collect();
+        for batch in numbered.chunks(RECORDS_PER_LOCK) {
+            let mut state = self.replay_state.lock();
+            for ((position, record), number) in batch {
+                // Then its token was of that term, too: in a later one, others may have written
+                // below it.
+                if !self.playback.is_at(**position, term) {
+                    return Ok(false);
+                }
+                let stamp = own.appended.stamp.plus(*number);
+                if state.apply(**position, stamp, &links, record).is_err() {
+                    return Ok(false);
+                }
+                state.played = position.next();
+                self.playback.pass(**position);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Replays other clients' records in the loaded streams below `own`, which this process has
+    /// appended. A later term begins above it and changes nothing below, so no end is confirmed.
+    async fn play_before(
+        &mut self,
+        own: Position,
+        before: &StreamsBefore,
+    ) -> Result<(), PlayError> {
+        let links = before.streams.iter();
+        let mut last: BTreeMap<_, _> = links
+            .map(|link| (link.stream, link.backpointers.clone()))
+            .collect();
+        let Some(mut others) = self.playback.queried_streams() else {
+            return Ok(());
+        };
+        others.retain(|stream| !last.contains_key(stream));
+        if !others.is_empty() {
+            let now = self.log.unconfirmed_end_of(&others).await?;
+            let is_below = |link: &StreamLink| match &link.backpointers {
+                Backpointers::Known(named) => named.first().is_none_or(|newest| *newest < own),
+                Backpointers::Unknown => false,
+            };
+            let known = now.streams.into_iter().filter(is_below);
+            last.extend(known.map(|link| (link.stream, link.backpointers)));
+        }
+        self.playback.begin_to(own, before.term, last);
+        while self.play_batch().await? {}
+        Ok(())
+    }
+
+    /// Replays one batch. Returns false at the end that was asked for. Dropping this future loses
+    /// nothing.
+    pub(crate) async fn play_batch(&mut self) -> Result<bool, PlayError> {
+        if !self.playback.fetch().await? {
+            return Ok(false);
+        }
+        while self.playback.next_ready().is_some() {
+            if let Some(missing) = self.apply_ready()? {
+                self.provide(missing).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Applies some of the records that were read, until an input is missing.
+    fn apply_ready(&mut self) -> Result<Option<MissingInput>, PlayError> {
+        let mut state = self.replay_state.lock();
+        for _ in 0..RECORDS_PER_LOCK {
+            let Some(found) = self.playback.next_ready() else {
+                return Ok(None);
+            };
+            let position = found.entry.position;
+            match &found.entry.kind {
+                EntryKind::Data {
+                    stamp,
+                    streams,
+                    payload,
+                    ..
+                } => {
+                    if let Err(missing) = state.apply(position, *stamp, streams, payload) {
+                        return Ok(Some(missing));
+                    }
+                    state.played = state.played.max(position.next());
+                }
+                EntryKind::Trimmed => state.stop_trimmed(found.of, position),
+                EntryKind::Unknown | EntryKind::Unwritten => {
+                    drop(state);
+                    self.playback.stop();
+                    return Err(PlayError::Lost(position));
+                }
+                EntryKind::Junk { .. } => {}
+            }
+            self.playback.advance();
+        }
+        Ok(None)
+    }
+
+    fn provide(&mut self, missing: MissingInput) -> BoxFuture<'_, Result<(), PlayError>> {
+        // Boxed, since this may replay another player.
+        Box::pin(async move {
+            match missing {
+                MissingInput::Image(manifest) => {
+                    let image = snapshot::image(&self.log, manifest).await?;
+                    let mut state = self.replay_state.lock();
+                    match (image, self.playback.next_ready()) {
+                        (Some(image), _) => state.add_image(manifest, image),
+                        // Later snapshots contain the effect of this roll-back.
+                        (None, Some(found)) => {
+                            let trimmed = PlayError::Trimmed(found.entry.position);
+                            state.stop_affected(&found.entry, &trimmed);
+                        }
+                        (None, None) => {}
+                    }
+                    Ok(())
+                }
+                MissingInput::Decision(of, streams) => self.await_decision(of, &streams).await,
+                MissingInput::Object(of, object) => match self.find_kind(&object.kind) {
+                    Ok(kind) => self.load_decider(of, object.stream, kind).await,
+                    Err(why) => self.stop_undecided(of, why),
+                },
+            }
+        })
+    }
+
+    /// Stops the objects that the next transaction may have changed, since it cannot be decided
+    /// here.
+    fn stop_undecided(&self, position: Position, why: String) -> Result<(), PlayError> {
+        let undecided = PlayError::Undecided { position, why };
+        match self.playback.next_ready() {
+            Some(found) if self.isolates_failures => {
+                self.replay_state
+                    .lock()
+                    .stop_affected(&found.entry, &undecided);
+                Ok(())
+            }
+            Some(_) | None => Err(undecided),
+        }
+    }
+
+    /// Adds an object that is needed to decide the transactions of a loaded one.
+    async fn load_decider(
+        &mut self,
+        of: Position,
+        stream: StreamId,
+        kind: ObjectKind,
+    ) -> Result<(), PlayError> {
+        let target = self.playback.target();
+        let (end, term) = target.expect("a record was just read");
+        let mut decider = Self::new(&self.log, &self.known, None);
+        decider.isolates_failures = self.isolates_failures;
+        decider.add_restored(stream, kind, of).await?;
+        decider.play_to(of, term).await?;
+        self.merge(decider);
+        // No applied record lies between both positions, so replay continues from the common one.
+        self.playback.begin_to(end, term, BTreeMap::new());
+        Ok(())
+    }
+
+    /// Looks up the kind of an object that is needed for a decision.
+    fn find_kind(&self, kind: &str) -> Result<ObjectKind, String> {
+        let known = self.known.kinds.lock().get(kind).copied();
+        known.ok_or_else(|| format!("this program does not know the object kind {kind}"))
+    }
+
+    /// Searches the first of `streams` for the outcome of the transaction at `of`. Decides it here
+    /// if the writer does not publish it in time.
+    async fn await_decision(
+        &mut self,
+        of: Position,
+        streams: &[StreamId],
+    ) -> Result<(), PlayError> {
+        let stream = streams[0];
+        let host = self.log.host().clone();
+        let begun = host.clock.now();
+        let deadline = self.log.options().deadline;
+        let overdue = || PlayError::Undecided {
+            position: of,
+            why: "waiting for its writer".to_owned(),
+        };
+        let mut pause = BACKOFF.0;
+        loop {
+            let end = self.log.end_of(&[stream]).await?;
+            let is_complete = self.scan_decisions(of, stream, &end, begun).await?;
+            if self.replay_state.lock().decision(of, streams).is_some() {
+                self.scan.stuck = None;
+                return Ok(());
+            }
+            if !is_complete {
+                return Err(overdue());
+            }
+            let now = host.clock.now();
+            let until = match self.scan.stuck {
+                Some((stuck, until)) if stuck == of => until,
+                Some(_) | None => {
+                    let timeout = WRITER_TIMEOUT + host.random.jittered(WRITER_TIMEOUT);
+                    now.plus(timeout)
+                }
+            };
+            self.scan.stuck = Some((of, until));
+            if now >= until {
+                let entry = self.playback.log().read(of).await?;
+                return match self.replay_decision(&entry, end.term).await? {
+                    ReplayedDecision::Decided(verdict) => {
+                        let decision = TransactionDecision { of, verdict };
+                        publish_decision(&self.log, streams, decision.clone()).await;
+                        self.replay_state
+                            .lock()
+                            .add_replayed_decision(streams, decision);
+                        Ok(())
+                    }
+                    // Later snapshots contain the outcome (R4).
+                    ReplayedDecision::Trimmed => {
+                        self.replay_state
+                            .lock()
+                            .stop_affected(&entry, &PlayError::Trimmed(of));
+                        Ok(())
+                    }
+                    ReplayedDecision::Impossible(why) => self.stop_undecided(of, why),
+                };
+            }
+            if now.since(begun) >= deadline {
+                return Err(overdue());
+            }
+            host.clock.sleep(host.random.jittered(pause)).await;
+            pause = (pause * 2).min(BACKOFF.1);
+        }
+    }
+
+    /// Collects the decisions that `stream` holds above `of` and below `end`. Does not read the
+    /// same part twice. Returns false if it gave up: each unknown position takes a whole deadline,
+    /// and a deadline has passed since `begun`.
+    async fn scan_decisions(
+        &mut self,
+        of: Position,
+        stream: StreamId,
+        end: &End,
+        begun: Moment,
+    ) -> Result<bool, PlayError> {
+        let scan = &self.scan;
+        let continues = scan.stream == Some(stream) && scan.term == end.term;
+        let from = if continues {
+            of.next().max(scan.scanned_to)
+        } else {
+            of.next()
+        };
+        let last = end.streams.first().map(|link| &link.backpointers);
+        let span = Span::new(from.min(end.counter), end.counter);
+        let mut reader = self.playback.log().stream_reader(stream, span, last);
+        let (clock, deadline) = (&self.log.host().clock, self.log.options().deadline);
+        self.scan.stream = Some(stream);
+        self.scan.term = end.term;
+        self.scan.scanned_to = span.start;
+        while let Some(entries) = reader.next().await? {
+            let is_stuck = entries.iter().any(|entry| entry.kind == EntryKind::Unknown);
+            let last = entries.last().map(|last| last.position.next());
+            let mut state = self.replay_state.lock();
+            for entry in entries {
+                if let EntryKind::Data { streams, .. } = &entry.kind
+                    && let Some(Ok(ObjectRecord::Decision(decision))) =
+                        entry.payload().map(|bytes| ObjectRecord::parse(bytes))
+                {
+                    let streams = streams.iter().map(|link| link.stream).collect();
+                    state.add_decision(streams, decision);
+                }
+            }
+            drop(state);
+            self.scan.scanned_to = last.unwrap_or(span.start);
+            if is_stuck && clock.now().since(begun) >= deadline {
+                return Ok(false);
+            }
+        }
+        self.scan.scanned_to = end.counter;
+        Ok(true)
+    }
+
+    /// Decides a transaction in its writer's place, by replaying the checked objects up to there.
+    pub(crate) async fn replay_decision(
+        &self,
+        entry: &Entry,
+        term: Term,
+    ) -> Result<ReplayedDecision, PlayError> {
+        let of = entry.position;
+        let Some(commit) = parse_commit(entry) else {
+            return Ok(ReplayedDecision::Impossible(
+                "its record is not readable".to_owned(),
+            ));
+        };
+        let mut replay = Self::new(&self.log, &self.known, None);
+        // If a checked object stops, its reason explains why there is no decision.
+        replay.isolates_failures = true;
+        for ObjectId { stream, kind } in commit.decided_by() {
+            match self.find_kind(kind) {
+                Ok(kind) => replay.add_restored(*stream, kind, of).await?,
+                Err(why) => return Ok(ReplayedDecision::Impossible(why)),
+            }
+        }
+        replay.play_to(of, term).await?;
+        let state = replay.replay_state.lock();
+        if let Some(verdict) = state.decide(of, &commit) {
+            return Ok(ReplayedDecision::Decided(verdict));
+        }
+        let needed = commit.decided_by().into_iter();
+        let mut stopped = needed.filter_map(|object| state.stopped(object));
+        Ok(match stopped.next() {
+            Some(PlayError::Trimmed(_)) => ReplayedDecision::Trimmed,
+            Some(why) => ReplayedDecision::Impossible(format!(
+                "the checked objects cannot be replayed: {why}"
+            )),
+            None => {
+                ReplayedDecision::Impossible("the checked objects cannot be replayed".to_owned())
+            }
+        })
+    }
+}
+
+pub(crate) fn parse_commit(entry: &Entry) -> Option<CommitRecord> {
+    match ObjectRecord::parse(entry.payload()?) {
+        Ok(ObjectRecord::Commit(commit)) => Some(commit),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+/// Publishes the outcome of a transaction in all streams that it writes. Returns false after a
+/// failure: other replicas decide it again.
+pub(crate) async fn publish_decision(
+    log: &Log,
+    streams: &[StreamId],
+    found: TransactionDecision,
+) -> bool {
+    let appended = append_decision(log, streams, found).await;
+    if let Err(error) = &appended {
+        tracing::debug!(%error, "could not publish a decision");
+    }
+    appended.is_ok()
+}
+
+/// Like [`publish_decision`], but returns the error.
+pub(crate) async fn append_decision(
+    log: &Log,
+    streams: &[StreamId],
+    found: TransactionDecision,
+) -> Result<(), UpdateError> {
+    log.append_to(decision(found)?, streams).await?;
+    Ok(())
+}

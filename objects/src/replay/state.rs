@@ -1,0 +1,516 @@
+//! Objects that are replayed together, and the effect of each record on them. Pure.
+//!
+//! - O7 All objects here are at the same position of the log, so they decide a transaction like
+//!   every other replica.
+//! - O8 A transaction takes place in all objects that it writes, or in none.
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_client::{Entry, EntryKind};
+use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink};
+
+use crate::Object;
+use crate::codec::{
+    AbortReason, CommitRecord, EncodedChange, ObjectId, ObjectRecord, TransactionDecision,
+    TransactionOutcome,
+};
+use crate::error::PlayError;
+use crate::image::ImageReader;
+use crate::replay::any_object::{AnyObject, TypedObject};
+use crate::replay::pending_outcomes::PendingOutcomes;
+
+/// Loaded objects at one position of the log.
+pub(crate) struct ReplayState {
+    /// Session whose outcomes are kept for waiting callers; `None` keeps all.
+    session: Option<Session>,
+    objects: BTreeMap<StreamId, Vec<Box<dyn AnyObject>>>,
+    /// Streams whose objects may have changed since the last [`ReplayState::take_changed`].
+    changed: BTreeSet<StreamId>,
+    /// Published outcomes of transactions further on, with the streams that each was published in.
+    /// Only one that was published in all streams of its transaction counts, since a client without
+    /// access to all of them must not decide it.
+    decisions: BTreeMap<Position, Vec<(Vec<StreamId>, TransactionOutcome)>>,
+    /// Outcomes decided here that other replicas may need, and that are not published yet.
+    unpublished: BTreeMap<Position, (Vec<StreamId>, TransactionOutcome)>,
+    /// Snapshots for roll-backs further on, by the position of their manifests.
+    images: BTreeMap<Position, ImageReader>,
+    /// Outcomes of this client's transactions.
+    pub(crate) verdicts: PendingOutcomes<TransactionOutcome>,
+    /// Position of the last applied record.
+    pub(crate) applied: Option<Position>,
+    /// All records below it were replayed, except those that a later term wrote at positions that
+    /// were issued before but never written.
+    pub(crate) played: Position,
+}
+
+/// Input that is missing to apply the next record.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum MissingInput {
+    /// The outcome of the transaction at this position, since not all checked objects are loaded.
+    /// It is published in these streams; the first one feeds a loaded object.
+    Decision(Position, Vec<StreamId>),
+    /// The snapshot with this manifest.
+    Image(Position),
+    /// The object that alone decides the transaction at this position. Only another one of the same
+    /// stream is loaded.
+    Object(Position, ObjectId),
+}
+
+impl ReplayState {
+    pub(crate) fn new(session: Option<Session>) -> Self {
+        Self {
+            session,
+            objects: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            decisions: BTreeMap::new(),
+            unpublished: BTreeMap::new(),
+            images: BTreeMap::new(),
+            verdicts: PendingOutcomes::default(),
+            applied: None,
+            played: Position::FIRST,
+        }
+    }
+
+    pub(crate) fn insert(&mut self, stream: StreamId, object: Box<dyn AnyObject>) {
+        self.remove(&ObjectId {
+            stream,
+            kind: object.kind().to_owned(),
+        });
+        self.objects.entry(stream).or_default().push(object);
+    }
+
+    pub(crate) fn remove(&mut self, named: &ObjectId) {
+        if let Some(all) = self.objects.get_mut(&named.stream) {
+            all.retain(|object| object.kind() != named.kind);
+            if all.is_empty() {
+                self.objects.remove(&named.stream);
+            }
+        }
+    }
+
+    /// Takes over the objects of another replay state at the same position.
+    pub(crate) fn merge(&mut self, other: Self) {
+        for (stream, objects) in other.objects {
+            self.changed.insert(stream);
+            for object in objects {
+                let own = self.objects.get(&stream).into_iter().flatten();
+                let mut same = own.filter(|own| own.kind() == object.kind());
+                // Keeps the present object unless it has stopped, since callers may wait for its
+                // outcomes.
+                if !same.any(|own| own.stopped().is_none()) {
+                    self.insert(stream, object);
+                }
+            }
+        }
+        self.unpublished.extend(other.unpublished);
+        self.applied = self.applied.max(other.applied);
+        self.played = self.played.max(other.played);
+    }
+
+    /// Streams whose objects were loaded or got a record since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<StreamId> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Streams of all objects, each with the position from which it is needed.
+    pub(crate) fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, Position)> {
+        let from =
+            |objects: &Vec<Box<dyn AnyObject>>| objects.iter().map(|object| object.start()).min();
+        let all = self.objects.iter();
+        all.map(move |(stream, objects)| (*stream, from(objects).unwrap_or(Position::FIRST)))
+    }
+
+    /// Everything below this position is in `object`, and nothing at or above it.
+    pub(crate) fn next_position(&self, object: &dyn AnyObject) -> Position {
+        let applied = self.applied.map_or(Position::FIRST, Position::next);
+        // A snapshot may hold more than what was applied here, if no object got a record after it.
+        applied.max(object.start())
+    }
+
+    pub(crate) fn object(&self, named: &ObjectId) -> Option<&dyn AnyObject> {
+        let all = self.objects.get(&named.stream)?;
+        let mut all = all.iter().filter(|object| object.kind() == named.kind);
+        all.next().map(|object| &**object)
+    }
+
+    pub(crate) fn object_mut(&mut self, named: &ObjectId) -> Option<&mut Box<dyn AnyObject>> {
+        let mut all = self.objects.get_mut(&named.stream)?.iter_mut();
+        all.find(|object| object.kind() == named.kind)
+    }
+
+    /// The object of any type, unless it has stopped.
+    pub(crate) fn any_playable(&self, object: &ObjectId) -> Result<&dyn AnyObject, PlayError> {
+        let found = self.object(object);
+        let found = found.ok_or_else(|| PlayError::Unopened(object.clone()))?;
+        found.stopped().map_or(Ok(found), |why| Err(why.clone()))
+    }
+
+    /// Reason why `object` has stopped, if it has.
+    pub(crate) fn stopped(&self, object: &ObjectId) -> Option<&PlayError> {
+        self.object(object).and_then(AnyObject::stopped)
+    }
+
+    /// The object, unless it has stopped.
+    pub(crate) fn playable<O: Object>(
+        &self,
+        object: &ObjectId,
+    ) -> Result<&TypedObject<O>, PlayError> {
+        let typed = self.typed::<O>(object.stream);
+        let typed = typed.ok_or_else(|| PlayError::Unopened(object.clone()))?;
+        typed.stopped().map_or(Ok(typed), |why| Err(why.clone()))
+    }
+
+    pub(crate) fn typed<O: Object>(&self, stream: StreamId) -> Option<&TypedObject<O>> {
+        let mut all = self.objects.get(&stream)?.iter();
+        all.find_map(|object| typed_ref(&**object))
+    }
+
+    pub(crate) fn typed_mut<O: Object>(&mut self, stream: StreamId) -> Option<&mut TypedObject<O>> {
+        let mut all = self.objects.get_mut(&stream)?.iter_mut();
+        all.find_map(|object| (&mut **object as &mut dyn Any).downcast_mut())
+    }
+
+    pub(crate) fn take<O: Object>(&mut self, stream: StreamId) -> Option<Box<TypedObject<O>>> {
+        let all = self.objects.get_mut(&stream)?;
+        let mut typed = all.iter().map(|object| typed_ref::<O>(&**object));
+        let place = typed.position(|found| found.is_some())?;
+        let object: Box<dyn Any> = all.swap_remove(place);
+        object.downcast().ok()
+    }
+
+    /// Applies the record at `position`, which belongs to the streams of `links`.
+    ///
+    /// # Errors
+    /// [`MissingInput`]: nothing was changed. Provide the input and try again.
+    pub(crate) fn apply(
+        &mut self,
+        position: Position,
+        stamp: Stamp,
+        links: &[StreamLink],
+        payload: &[u8],
+    ) -> Result<(), MissingInput> {
+        assert!(
+            self.applied.is_none_or(|applied| applied < position),
+            "O3: {position} comes behind {:?}",
+            self.applied
+        );
+        let mine = self.session.is_none_or(|session| session == stamp.session);
+        match ObjectRecord::parse(payload) {
+            Ok(ObjectRecord::Update(update)) => {
+                self.for_each_object(links, position, |object| {
+                    object.update(position, mine, None, update);
+                });
+            }
+            Ok(ObjectRecord::Once(once, update)) => {
+                self.for_each_object(links, position, |object| {
+                    object.update(position, mine, Some(&once), update);
+                });
+            }
+            Ok(ObjectRecord::Commit(commit)) => {
+                self.apply_commit(position, mine, links, &commit)?;
+            }
+            // Replicas that need the decision have searched for it ahead of replay.
+            Ok(ObjectRecord::Decision(decision)) => {
+                let published: Vec<StreamId> = links.iter().map(|link| link.stream).collect();
+                let unpublished = self.unpublished.get(&decision.of);
+                if unpublished.is_some_and(|(streams, _)| is_same_set(&published, streams)) {
+                    self.unpublished.remove(&decision.of);
+                }
+            }
+            Ok(ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_) | ObjectRecord::Value(_)) => {
+                self.for_each_object(links, position, |object| {
+                    let why = crate::OperationError::malformed("a part of a snapshot, or a value");
+                    object.stop(PlayError::Operation { position, why });
+                });
+            }
+            Err(_) if !crate::codec::has_format_version(payload) => {}
+            Err(why) => self.for_each_object(links, position, |object| {
+                let why = why.clone();
+                object.stop(PlayError::Operation { position, why });
+            }),
+        }
+        let streams = links.iter().map(|link| link.stream);
+        let loaded = streams.filter(|stream| self.objects.contains_key(stream));
+        self.changed.extend(loaded);
+        self.applied = Some(position);
+        while self
+            .decisions
+            .first_key_value()
+            .is_some_and(|(of, _)| *of <= position)
+        {
+            self.decisions.pop_first();
+        }
+        Ok(())
+    }
+
+    /// Stops the objects of `stream`, or all, since records from `position` on were trimmed.
+    pub(crate) fn stop_trimmed(&mut self, stream: Option<StreamId>, position: Position) {
+        let all = self.objects.iter_mut();
+        let affected = all.filter(|(own, _)| stream.is_none_or(|stream| stream == **own));
+        for object in affected.flat_map(|(_, objects)| objects) {
+            object.stop(PlayError::Trimmed(position));
+        }
+    }
+
+    /// The running objects whose replay began below `end`, each with the position of its last
+    /// update.
+    pub(crate) fn loaded_below(&self, end: Position) -> Vec<(ObjectId, Option<Position>)> {
+        let mut loaded = vec![];
+        for (stream, objects) in &self.objects {
+            for object in objects
+                .iter()
+                .filter(|it| it.start() < end && it.stopped().is_none())
+            {
+                let (stream, kind) = (*stream, object.kind().to_owned());
+                loaded.push((ObjectId { stream, kind }, object.changed()));
+            }
+        }
+        loaded
+    }
+
+    /// Stops the objects that `entry` may change, since an input for it is not available.
+    pub(crate) fn stop_affected(&mut self, entry: &Entry, why: &PlayError) {
+        if let EntryKind::Data { streams, .. } = &entry.kind {
+            self.for_each_object(streams, entry.position, |object| object.stop(why.clone()));
+        }
+    }
+
+    /// Notes the outcome of a transaction that was published in `streams`. The first one counts.
+    pub(crate) fn add_decision(&mut self, streams: Vec<StreamId>, decision: TransactionDecision) {
+        if self.applied.is_some_and(|applied| applied >= decision.of) {
+            return;
+        }
+        let published = self.decisions.entry(decision.of).or_default();
+        if published.iter().all(|(others, _)| *others != streams) {
+            published.push((streams, decision.verdict));
+        }
+    }
+
+    /// Notes the outcome of a transaction of `streams` that was decided in its writer's place, and
+    /// may be unpublished (R5).
+    pub(crate) fn add_replayed_decision(
+        &mut self,
+        streams: &[StreamId],
+        decision: TransactionDecision,
+    ) {
+        let outcome = (streams.to_vec(), decision.verdict.clone());
+        self.unpublished.insert(decision.of, outcome);
+        self.add_decision(streams.to_vec(), decision);
+    }
+
+    /// Notes that this process has published the outcome of the transaction at `of`.
+    pub(crate) fn note_published(&mut self, of: Position) {
+        self.unpublished.remove(&of);
+    }
+
+    /// Forgets the unpublished outcomes of transactions on streams that are no longer replayed:
+    /// their publication would never be seen here.
+    pub(crate) fn forget_unloaded_outcomes(&mut self) {
+        let is_loaded = |stream: &StreamId| self.objects.contains_key(stream);
+        (self.unpublished).retain(|_, (streams, _)| streams.iter().any(is_loaded));
+    }
+
+    /// Unpublished outcomes of transactions below `as_of`, in `stream` or in any.
+    pub(crate) fn unpublished(
+        &self,
+        stream: Option<StreamId>,
+        as_of: Position,
+    ) -> Vec<(Vec<StreamId>, TransactionDecision)> {
+        let below = self.unpublished.range(..as_of);
+        let own =
+            below.filter(|(_, (streams, _))| stream.is_none_or(|stream| streams.contains(&stream)));
+        own.map(|(of, (streams, verdict))| {
+            let (of, verdict) = (*of, verdict.clone());
+            (streams.clone(), TransactionDecision { of, verdict })
+        })
+        .collect()
+    }
+
+    /// Published outcome of the transaction at `of`, which belongs to `streams`.
+    pub(crate) fn decision(
+        &self,
+        of: Position,
+        streams: &[StreamId],
+    ) -> Option<&TransactionOutcome> {
+        let mut published = self.decisions.get(&of)?.iter();
+        published
+            .find(|(published, _)| is_same_set(published, streams))
+            .map(|(_, verdict)| verdict)
+    }
+
+    pub(crate) fn add_image(&mut self, manifest: Position, image: ImageReader) {
+        self.images.insert(manifest, image);
+    }
+
+    /// The first stream of `links` with a loaded object that this position concerns.
+    fn affected_stream(&self, position: Position, links: &[StreamLink]) -> Option<StreamId> {
+        let mut streams = links.iter().map(|link| link.stream);
+        streams.find(|stream| {
+            let mut all = self.objects.get(stream).into_iter().flatten();
+            all.any(|object| must_apply(&**object, position))
+        })
+    }
+
+    fn for_each_object(
+        &mut self,
+        links: &[StreamLink],
+        position: Position,
+        mut visit: impl FnMut(&mut dyn AnyObject),
+    ) {
+        for link in links {
+            for object in self.objects.get_mut(&link.stream).into_iter().flatten() {
+                if must_apply(&**object, position) {
+                    visit(&mut **object);
+                }
+            }
+        }
+    }
+
+    fn apply_commit(
+        &mut self,
+        position: Position,
+        mine: bool,
+        links: &[StreamLink],
+        commit: &CommitRecord,
+    ) -> Result<(), MissingInput> {
+        let mut streams: Vec<StreamId> = links.iter().map(|link| link.stream).collect();
+        let published = self.decision(position, &streams).cloned();
+        let verdict = match self.decide(position, commit) {
+            Some(verdict) => {
+                let is_published = commit.needs_no_decision() || published.is_some();
+                if !is_published && self.affected_stream(position, links).is_some() {
+                    self.unpublished
+                        .insert(position, (streams, verdict.clone()));
+                }
+                verdict
+            }
+            None => match (published, self.affected_stream(position, links)) {
+                (Some(verdict), _) => verdict,
+                (None, Some(stream)) => {
+                    let alone = commit.sole_object().filter(|it| self.object(it).is_none());
+                    return Err(if let Some(object) = alone {
+                        MissingInput::Object(position, object.clone())
+                    } else {
+                        streams.sort_by_key(|one| *one != stream);
+                        MissingInput::Decision(position, streams)
+                    });
+                }
+                (None, None) => return Ok(()),
+            },
+        };
+        if verdict == TransactionOutcome::Committed {
+            self.apply_writes(position, links, commit)?;
+        }
+        if mine {
+            self.verdicts.add(position, verdict);
+        }
+        Ok(())
+    }
+
+    /// Decides the transaction at `position`; `None` if it cannot be decided here.
+    pub(crate) fn decide(
+        &self,
+        position: Position,
+        commit: &CommitRecord,
+    ) -> Option<TransactionOutcome> {
+        if commit.is_late(position) {
+            return Some(TransactionOutcome::Aborted(AbortReason::Late));
+        }
+        let loaded = |number: u32| {
+            let object = self.object(commit.object(number))?;
+            must_apply(object, position).then_some(object)
+        };
+        if let Some(once) = &commit.once {
+            let key_holder = loaded(commit.writes[0].object)?;
+            if let Some(first) = key_holder.find_key(position, &once.key) {
+                return Some(TransactionOutcome::Aborted(AbortReason::Repeated(first)));
+            }
+        }
+        let mut conflict = None;
+        for check in &commit.checks {
+            let found = loaded(check.object)?.version_of(&check.part);
+            if found != check.seen && conflict.is_none() {
+                conflict = Some(AbortReason::Changed {
+                    object: commit.object(check.object).clone(),
+                    part: check.part.clone(),
+                    found,
+                });
+            }
+        }
+        Some(conflict.map_or(TransactionOutcome::Committed, TransactionOutcome::Aborted))
+    }
+
+    /// O8: checks that all inputs are present before it changes anything.
+    fn apply_writes(
+        &mut self,
+        position: Position,
+        links: &[StreamLink],
+        commit: &CommitRecord,
+    ) -> Result<(), MissingInput> {
+        let named = |stream: StreamId| links.iter().any(|link| link.stream == stream);
+        for write in &commit.writes {
+            let object = commit.object(write.object);
+            if let EncodedChange::Reset(manifest) = &write.change
+                && self
+                    .object(object)
+                    .is_some_and(|object| must_apply(object, position))
+                && !self.images.contains_key(manifest)
+            {
+                return Err(MissingInput::Image(*manifest));
+            }
+        }
+        for (number, write) in commit.writes.iter().enumerate() {
+            let named_object = commit.object(write.object);
+            if !named(named_object.stream) {
+                continue;
+            }
+            let mut image = match &write.change {
+                EncodedChange::Reset(manifest) => self.images.remove(manifest),
+                EncodedChange::Update(_) => None,
+            };
+            let objects = self.objects.get_mut(&named_object.stream);
+            for object in objects.into_iter().flatten() {
+                if !must_apply(&**object, position) {
+                    continue;
+                }
+                match &write.change {
+                    EncodedChange::Update(update) => object.update(position, false, None, update),
+                    EncodedChange::Reset(_) if object.kind() == named_object.kind => {
+                        if let Some(image) = image.take() {
+                            object.reset(position, image);
+                        }
+                    }
+                    EncodedChange::Reset(_) => {
+                        let why = crate::OperationError::malformed("its history was rolled back");
+                        object.stop(PlayError::Operation { position, why });
+                    }
+                }
+                // All objects of the stream remember the key, or they would differ on repeated
+                // updates.
+                if number == 0
+                    && let Some(once) = &commit.once
+                {
+                    object.remember_key(position, once);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn typed_ref<O: Object>(object: &dyn AnyObject) -> Option<&TypedObject<O>> {
+    (object as &dyn Any).downcast_ref()
+}
+
+/// True if a decision in the streams `published` is valid for a transaction of `streams`: readers
+/// of any of these streams must find the same decisions, in the same order.
+fn is_same_set(published: &[StreamId], streams: &[StreamId]) -> bool {
+    published.len() == streams.len() && streams.iter().all(|stream| published.contains(stream))
+}
+
+/// True if `object` has to apply the record at `position`: it has not stopped, and its snapshot
+/// does not contain the record.
+fn must_apply(object: &dyn AnyObject, position: Position) -> bool {
+    object.stopped().is_none() && position >= object.start()
+}

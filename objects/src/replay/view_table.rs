@@ -1,0 +1,155 @@
+//! The objects that have views in this process, and those among them that wait to be loaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use milonga_wire::StreamId;
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::codec::ObjectId;
+use crate::replay::any_object::ObjectKind;
+
+/// Limit of objects loaded together, since one query for the end names all their streams.
+const LOADED_TOGETHER: usize = 60;
+
+/// Views of each object. An object without views is unloaded.
+#[derive(Default)]
+pub(crate) struct ViewTable {
+    open: BTreeMap<ObjectId, OpenObject>,
+    /// Objects with views that have not caught up. All others are in the replay state.
+    pending: BTreeMap<ObjectId, ObjectKind>,
+    /// Pending objects that a caller waits for.
+    awaited: BTreeSet<ObjectId>,
+}
+
+/// An object with views.
+#[derive(Default)]
+struct OpenObject {
+    views: usize,
+    is_permanent: bool,
+    changed: Arc<Notify>,
+    /// Ends its background task.
+    task: Option<DropGuard>,
+    /// Tells its last load that it was closed.
+    load: Option<DropGuard>,
+}
+
+impl ViewTable {
+    /// Counts a new view of `object`. Returns the signal of its changes.
+    pub(crate) fn add(&mut self, object: &ObjectId, kind: ObjectKind) -> Arc<Notify> {
+        if !self.open.contains_key(object) {
+            self.pending.insert(object.clone(), kind);
+        }
+        let open = self.open.entry(object.clone()).or_default();
+        open.views += 1;
+        Arc::clone(&open.changed)
+    }
+
+    /// Counts a dropped view of `object`. Returns true if the object must be unloaded.
+    pub(crate) fn remove(&mut self, object: &ObjectId) -> bool {
+        let Some(open) = self.open.get_mut(object) else {
+            return false;
+        };
+        open.views -= 1;
+        let is_unused = open.views == 0 && !open.is_permanent;
+        if is_unused {
+            self.open.remove(object);
+            self.pending.remove(object);
+        }
+        is_unused
+    }
+
+    /// Keeps `object` open after its last view.
+    pub(crate) fn keep(&mut self, object: &ObjectId) {
+        if let Some(open) = self.open.get_mut(object) {
+            open.is_permanent = true;
+        }
+    }
+
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &ObjectId> {
+        self.open.keys()
+    }
+
+    /// Wakes the waiters of the objects that `stream` feeds.
+    pub(crate) fn wake(&self, stream: StreamId) {
+        let kind = String::new();
+        let above = self.open.range(ObjectId { stream, kind }..);
+        for (_, object) in above.take_while(|(object, _)| object.stream == stream) {
+            object.changed.notify_waiters();
+        }
+    }
+
+    /// True if the given object, or any, has not caught up.
+    pub(crate) fn is_pending(&self, which: Option<&ObjectId>) -> bool {
+        which.map_or(!self.pending.is_empty(), |it| self.pending.contains_key(it))
+    }
+
+    /// Has objects loaded again.
+    pub(crate) fn mark_pending(&mut self, objects: Vec<(ObjectId, ObjectKind)>) {
+        self.pending.extend(objects);
+    }
+
+    /// Notes that a caller waits for an object, so that it joins the next load.
+    pub(crate) fn mark_awaited(&mut self, which: Option<&ObjectId>) {
+        self.awaited.extend(which.cloned());
+    }
+
+    /// Notes that `object` has caught up. Returns false if it has no view any more.
+    pub(crate) fn mark_loaded(&mut self, object: &ObjectId) -> bool {
+        self.pending.remove(object);
+        self.open.contains_key(object)
+    }
+
+    /// The objects to load next for a caller that waits for the given one, or for all. `None` if it
+    /// need not wait.
+    pub(crate) fn next_load(
+        &mut self,
+        which: Option<&ObjectId>,
+    ) -> Option<BTreeMap<ObjectId, ObjectKind>> {
+        if !self.is_pending(which) {
+            return None;
+        }
+        self.awaited.retain(|it| self.pending.contains_key(it));
+        // Callers may wait for hundreds of objects. Loading them in turn would take seconds.
+        let others = self.pending.iter();
+        let others = others.filter(|(it, _)| which.is_none() || self.awaited.contains(*it));
+        let asked = which.and_then(|it| self.pending.get_key_value(it));
+        let batch = others.take(LOADED_TOGETHER).chain(asked);
+        let mut batch: BTreeMap<_, _> = batch.map(|(it, kind)| (it.clone(), *kind)).collect();
+        // Objects of one stream may start at different positions. One would then wait for decisions
+        // on records that the other's snapshot covers. So they are loaded one after the other.
+        let mut streams = BTreeSet::new();
+        batch.retain(|object, _| streams.insert(object.stream));
+        Some(batch)
+    }
+
+    /// Tokens for a load, one for each of `objects` that is open. Each is cancelled with the last
+    /// view.
+    pub(crate) fn notice_closing<'a>(
+        &mut self,
+        objects: impl Iterator<Item = &'a ObjectId>,
+    ) -> Vec<CancellationToken> {
+        let token_for = |object| {
+            let closed = CancellationToken::new();
+            self.open.get_mut(object)?.load = Some(closed.clone().drop_guard());
+            Some(closed)
+        };
+        objects.filter_map(token_for).collect()
+    }
+
+    /// Notes a task for `object`, unless it has one or is not open. The token is cancelled with the
+    /// last view.
+    pub(crate) fn start_task(&mut self, object: &ObjectId) -> Option<CancellationToken> {
+        let open = self.open.get_mut(object).filter(|it| it.task.is_none())?;
+        let unneeded = CancellationToken::new();
+        open.task = Some(unneeded.clone().drop_guard());
+        Some(unneeded)
+    }
+
+    pub(crate) fn end_task(&mut self, object: &ObjectId) {
+        if let Some(open) = self.open.get_mut(object) {
+            open.task = None;
+        }
+    }
+}

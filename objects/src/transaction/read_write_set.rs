@@ -1,0 +1,343 @@
+//! Reads and writes of a transaction, and the record made from them. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
+use milonga_wire::{Position, StreamId};
+
+use crate::codec::{
+    self, CommitRecord, EncodedChange, IdempotencyKey, ObjectId, ObjectWrite, VersionCheck,
+    bytes_of,
+};
+use crate::error::{PlayError, UpdateError};
+use crate::map::value::{ValueDigest, ValueRef};
+use crate::replay::state::ReplayState;
+use crate::{Object, ObjectPart, PartVersion, View};
+
+/// Isolation level of a transaction.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Isolation {
+    /// The transaction takes place as if alone: everything that it read is unchanged at its
+    /// position.
+    #[default]
+    Serializable,
+    /// It reads one state, and no other client changed what it writes since. Two transactions may
+    /// both commit if each reads what the other writes.
+    Snapshot,
+    /// It reads this process's copies, however old, without a request. Parts that it both read and
+    /// wrote were not changed by others since.
+    WriteWrite,
+}
+
+/// Writes to several objects that take place together, or not at all.
+#[derive(Clone, Debug, Default)]
+pub struct Writes {
+    objects: Vec<ObjectId>,
+    numbers: BTreeMap<ObjectId, u32>,
+    all: Vec<ObjectWrite>,
+    pub(crate) refused: Option<UpdateError>,
+}
+
+impl Writes {
+    /// Creates an empty list.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Updates `object`.
+    pub fn update<O: Object>(&mut self, object: &View<O>, update: &O::Update) {
+        let (number, encoded) = (self.number(object.named()), bytes_of(update));
+        if let Err(why) = codec::decode::<O::Update>(&encoded) {
+            self.refused.get_or_insert(UpdateError::undecodable(why));
+        }
+        let change = EncodedChange::Update(encoded.into());
+        self.all.push(ObjectWrite {
+            object: number,
+            change,
+        });
+    }
+
+    /// Resets `object` to the snapshot whose manifest is at `manifest`.
+    pub(crate) fn reset(&mut self, object: &ObjectId, manifest: Position) {
+        let number = self.number(object);
+        self.all.push(ObjectWrite {
+            object: number,
+            change: EncodedChange::Reset(manifest),
+        });
+    }
+
+    fn object(&self, number: u32) -> ObjectId {
+        self.objects[number as usize].clone()
+    }
+
+    pub(crate) fn number(&mut self, object: &ObjectId) -> u32 {
+        if let Some(number) = self.numbers.get(object) {
+            return *number;
+        }
+        let number = self.objects.len() as u32;
+        self.objects.push(object.clone());
+        self.numbers.insert(object.clone(), number);
+        number
+    }
+
+    /// Updates an object without a view.
+    #[cfg(test)]
+    pub(crate) fn push_for_test<U: serde::Serialize>(
+        &mut self,
+        stream: StreamId,
+        kind: &str,
+        update: &U,
+    ) {
+        let kind = kind.to_owned();
+        let object = self.number(&ObjectId { stream, kind });
+        let change = EncodedChange::Update(Bytes::from(bytes_of(update)));
+        self.all.push(ObjectWrite { object, change });
+    }
+
+    /// True if there are no writes.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Encodes the record, and collects its streams.
+    pub(crate) fn encode(
+        self,
+        checks: Vec<VersionCheck>,
+        once: Option<IdempotencyKey>,
+    ) -> Result<TransactionRecord, UpdateError> {
+        if let Some(refused) = self.refused {
+            return Err(refused);
+        }
+        let written = self.all.iter().map(|write| write.object as usize);
+        let streams: BTreeSet<StreamId> = written.map(|it| self.objects[it].stream).collect();
+        let (asked, limit) = (streams.len(), STREAMS_PER_ENTRY_MAX);
+        if asked > limit {
+            return Err(UpdateError::TooMany { asked, limit });
+        }
+        let commit = CommitRecord {
+            objects: self.objects,
+            checks,
+            writes: self.all,
+            once,
+        };
+        let needs_decision = !commit.needs_no_decision();
+        Ok(TransactionRecord {
+            record: codec::commit(commit)?,
+            streams: streams.into_iter().collect(),
+            needs_decision,
+        })
+    }
+}
+
+/// A transaction that is ready to be appended.
+pub(crate) struct TransactionRecord {
+    pub(crate) record: Bytes,
+    pub(crate) streams: Vec<StreamId>,
+    /// True if some replicas of the written objects may be unable to decide it.
+    pub(crate) needs_decision: bool,
+}
+
+/// Access to objects for the body of a transaction. All reads are as of one position.
+pub struct Transaction<'a> {
+    pub(crate) replay_state: &'a ReplayState,
+    isolation: Isolation,
+    /// Versions of the keys that were read, by object.
+    keys: BTreeMap<(u32, Bytes), PartVersion>,
+    others: Vec<VersionCheck>,
+    /// Checks on parts that were not read.
+    expected: Vec<VersionCheck>,
+    /// Written parts, which some isolation levels check.
+    touched: Vec<(u32, ObjectPart, PartVersion)>,
+    writes: Writes,
+    /// Written keys of maps, for later reads in the same transaction.
+    pub(crate) own: BTreeMap<StreamId, BTreeMap<Bytes, Option<Bytes>>>,
+    /// Fetched values that are stored in the log, and those still to be fetched.
+    pub(crate) values: BTreeMap<ValueDigest, Bytes>,
+    pub(crate) wanted: Vec<ValueRef>,
+    /// False once something was read that no check protects.
+    pub(crate) is_checked: bool,
+}
+
+impl<'a> Transaction<'a> {
+    pub(crate) fn new(replay_state: &'a ReplayState, isolation: Isolation) -> Self {
+        Self {
+            replay_state,
+            isolation,
+            keys: BTreeMap::new(),
+            others: vec![],
+            expected: vec![],
+            touched: vec![],
+            writes: Writes::default(),
+            own: BTreeMap::new(),
+            values: BTreeMap::new(),
+            wanted: vec![],
+            is_checked: true,
+        }
+    }
+
+    /// The transaction sees all updates below this position.
+    pub fn as_of(&self) -> Position {
+        self.replay_state
+            .applied
+            .map_or(Position::FIRST, Position::next)
+    }
+
+    /// Reads a whole object as it was before this transaction, without its own writes.
+    ///
+    /// # Errors
+    /// [`PlayError`] if the object cannot be replayed.
+    pub fn read<O: Object, T>(
+        &mut self,
+        object: &View<O>,
+        read: impl FnOnce(&O) -> T,
+    ) -> Result<T, PlayError> {
+        self.read_part(object, ObjectPart::Whole, read)
+    }
+
+    /// Reads a part of an object as it was before this transaction. `read` must access nothing
+    /// else.
+    ///
+    /// # Errors
+    /// [`PlayError`] if the object cannot be replayed.
+    pub fn read_part<O: Object, T>(
+        &mut self,
+        object: &View<O>,
+        part: ObjectPart,
+        read: impl FnOnce(&O) -> T,
+    ) -> Result<T, PlayError> {
+        let replay_state = self.replay_state;
+        let typed = replay_state.playable::<O>(object.named())?;
+        let seen = self.version_of(object.named(), &part);
+        let number = self.writes.number(object.named());
+        match part {
+            ObjectPart::Key(key) => drop(self.keys.insert((number, key), seen)),
+            part @ (ObjectPart::Whole | ObjectPart::Keys(_) | ObjectPart::Lease(_)) => {
+                self.others.push(VersionCheck {
+                    object: number,
+                    part,
+                    seen,
+                });
+            }
+        }
+        Ok(read(&typed.state))
+    }
+
+    /// Commits the transaction only if a part of an object has the version `seen`, whatever it is
+    /// now, and at every isolation level.
+    pub(crate) fn expect<O: Object>(
+        &mut self,
+        object: &View<O>,
+        part: ObjectPart,
+        seen: PartVersion,
+    ) {
+        let object = self.writes.number(object.named());
+        self.expected.push(VersionCheck { object, part, seen });
+    }
+
+    /// Reads an object without recording that: the transaction commits even if it changes
+    /// meanwhile.
+    ///
+    /// # Errors
+    /// [`PlayError`] if the object cannot be replayed.
+    pub fn peek<O: Object, T>(
+        &mut self,
+        object: &View<O>,
+        read: impl FnOnce(&O) -> T,
+    ) -> Result<T, PlayError> {
+        self.is_checked = false;
+        Ok(read(
+            &self.replay_state.playable::<O>(object.named())?.state,
+        ))
+    }
+
+    fn version_of(&self, object: &ObjectId, part: &ObjectPart) -> PartVersion {
+        let found = self.replay_state.object(object);
+        found.map(|it| it.version_of(part)).unwrap_or_default()
+    }
+
+    /// Updates an object if the transaction commits.
+    pub fn update<O: Object>(&mut self, object: &View<O>, update: &O::Update) {
+        let part = O::part(update);
+        let seen = self.version_of(object.named(), &part);
+        let number = self.writes.number(object.named());
+        self.touched.push((number, part, seen));
+        self.writes.update(object, update);
+    }
+
+    /// Makes the transaction fail with an invalid write.
+    pub(crate) fn refuse(&mut self, why: UpdateError) {
+        self.writes.refused.get_or_insert(why);
+    }
+
+    /// Expected parts. A conflict there is final: another attempt would not change it.
+    pub(crate) fn expected(&self) -> Vec<(ObjectId, ObjectPart)> {
+        let all = self.expected.iter();
+        all.map(|check| (self.writes.object(check.object), check.part.clone()))
+            .collect()
+    }
+
+    /// Returns the checks and writes to append; `None` without writes.
+    pub(crate) fn finish(mut self) -> Option<(Vec<VersionCheck>, Writes)> {
+        if self.writes.is_empty() && self.writes.refused.is_none() {
+            return None;
+        }
+        let mut keys = self.keys;
+        let is_read = |number: u32, part: &ObjectPart| match part {
+            ObjectPart::Key(key) => {
+                let covers = |other: &VersionCheck| {
+                    other.object == number
+                        && match &other.part {
+                            ObjectPart::Whole => true,
+                            ObjectPart::Key(read) => read == key,
+                            ObjectPart::Keys(read) => read.contains(key),
+                            ObjectPart::Lease(_) => false,
+                        }
+                };
+                keys.contains_key(&(number, key.clone())) || self.others.iter().any(covers)
+            }
+            ObjectPart::Lease(_) => false,
+            ObjectPart::Whole | ObjectPart::Keys(_) => {
+                keys.keys().any(|(read, _)| *read == number)
+                    || self.others.iter().any(|other| other.object == number)
+            }
+        };
+        let protected: Vec<(u32, ObjectPart, PartVersion)> = match self.isolation {
+            Isolation::Serializable => vec![],
+            Isolation::Snapshot => self.touched,
+            Isolation::WriteWrite => {
+                let touched = self.touched.into_iter();
+                touched
+                    .filter(|(number, part, _)| is_read(*number, part))
+                    .collect()
+            }
+        };
+        let mut checks = match self.isolation {
+            Isolation::Serializable => self.others,
+            Isolation::Snapshot | Isolation::WriteWrite => {
+                keys.clear();
+                vec![]
+            }
+        };
+        for (object, part, seen) in protected {
+            match part {
+                ObjectPart::Key(key) => drop(keys.insert((object, key), seen)),
+                part @ (ObjectPart::Whole | ObjectPart::Keys(_) | ObjectPart::Lease(_)) => {
+                    let check = VersionCheck { object, part, seen };
+                    if !checks.contains(&check) {
+                        checks.push(check);
+                    }
+                }
+            }
+        }
+        let keys = keys.into_iter().map(|((object, key), seen)| VersionCheck {
+            object,
+            part: ObjectPart::Key(key),
+            seen,
+        });
+        checks.extend(keys);
+        // Expected parts come first, since the first conflict is the one reported.
+        self.expected.extend(checks);
+        Some((self.expected, self.writes))
+    }
+}

@@ -1,0 +1,37 @@
+//! Object types that come with this crate.
+
+use crate::Objects;
+use crate::counter::CounterState;
+use crate::cursors::CursorsState;
+use crate::directory::DirectoryState;
+use crate::lock::LockState;
+use crate::map::MapState;
+use crate::queue::QueueState;
+use crate::register::RegisterState;
+use crate::replay::any_object::ObjectKind;
+use crate::retention::RetentionState;
+use crate::set::SetState;
+use milonga_client::Log;
+
+impl Objects {
+    /// Creates the runtime with no object loaded. Sends nothing before the first read.
+    pub fn new(log: &Log) -> Self {
+        let kinds = [
+            ObjectKind::of::<MapState>(),
+            ObjectKind::of::<CursorsState>(),
+            ObjectKind::of::<DirectoryState>(),
+            ObjectKind::of::<CounterState>(),
+            ObjectKind::of::<RegisterState>(),
+            ObjectKind::of::<SetState>(),
+            ObjectKind::of::<QueueState>(),
+            ObjectKind::of::<LockState>(),
+            ObjectKind::of::<RetentionState>(),
+        ];
+        Self::with_kinds(
+            log,
+            kinds,
+            Self::spawn_lease_expiry,
+            DirectoryState::created,
+        )
+    }
+}

@@ -1,0 +1,196 @@
+//! Encodings of the structs that may gain fields: settings, layouts and descriptions (W3).
+//!
+//! Postcard stores no names of fields, so each of these structs is encoded as an enum with one
+//! variant for each list of fields that it has had. The rest of the code knows only the present
+//! struct. A new field does not compile until the lists here account for it; `docs/formats.md` has
+//! the steps.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::{
+    CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, Identity, Incarnation, Layout,
+    LayoutOrigin, Position, Segment, ServerDescription, ServerEntry, ServerKind, ServerName,
+    ServerState, Span, Spread, Term, TokenRequests,
+};
+
+/// A directory in a format that this program does not read. It is not damaged, and must be left as
+/// it is.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "the directory has format {found}, and this program reads format {known}; nothing was changed; \
+     use the program that wrote it, or another directory"
+)]
+pub struct UnreadableFormat {
+    /// The format of the directory.
+    pub found: u32,
+    /// The format that this program reads and writes.
+    pub known: u32,
+}
+
+/// Encodes a struct as its versioned enum, through their conversions.
+macro_rules! encode_as {
+    ($plain:ty, $versioned:ty) => {
+        impl Serialize for $plain {
+            fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+                <$versioned>::from(self.clone()).serialize(to)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $plain {
+            fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                <$versioned>::deserialize(from).map(Self::from)
+            }
+        }
+    };
+}
+
+encode_as!(ClusterSettings, VersionedSettings);
+encode_as!(Layout, VersionedLayout);
+encode_as!(ServerDescription, VersionedDescription);
+
+/// The settings of a cluster, as encoded.
+#[derive(Serialize, Deserialize)]
+enum VersionedSettings {
+    V1(#[serde(with = "SettingsV1")] ClusterSettings),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ClusterSettings")]
+struct SettingsV1 {
+    replicas: u16,
+    min_replicas: Option<u16>,
+    trust_restarted: bool,
+    spread: Spread,
+    mode: ClusterMode,
+}
+
+impl From<ClusterSettings> for VersionedSettings {
+    fn from(settings: ClusterSettings) -> Self {
+        Self::V1(settings)
+    }
+}
+
+impl From<VersionedSettings> for ClusterSettings {
+    fn from(versioned: VersionedSettings) -> Self {
+        match versioned {
+            VersionedSettings::V1(settings) => settings,
+        }
+    }
+}
+
+/// A layout, as encoded.
+#[derive(Serialize, Deserialize)]
+enum VersionedLayout {
+    V1(#[serde(with = "LayoutV1")] Layout),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Layout")]
+struct LayoutV1 {
+    cluster: ClusterId,
+    term: Term,
+    layout_servers: Vec<ServerEntry>,
+    sequencer: ServerEntry,
+    standbys: Vec<ServerEntry>,
+    units: Vec<ServerEntry>,
+    segments: Vec<Segment>,
+    spares: Vec<ServerEntry>,
+    placeholders: Vec<Identity>,
+    lost: Vec<Span>,
+    found_lost: Vec<Span>,
+    removed: Vec<ServerEntry>,
+    settings: ClusterSettings,
+    origin: LayoutOrigin,
+}
+
+impl From<Layout> for VersionedLayout {
+    fn from(layout: Layout) -> Self {
+        Self::V1(layout)
+    }
+}
+
+impl From<VersionedLayout> for Layout {
+    fn from(versioned: VersionedLayout) -> Self {
+        match versioned {
+            VersionedLayout::V1(layout) => layout,
+        }
+    }
+}
+
+/// The description of a server, as encoded.
+#[derive(Serialize, Deserialize)]
+enum VersionedDescription {
+    V1(#[serde(with = "DescriptionV1")] ServerDescription),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ServerDescription")]
+struct DescriptionV1 {
+    kind: ServerKind,
+    name: ServerName,
+    identity: Identity,
+    incarnation: Incarnation,
+    term: Term,
+    blank: bool,
+    end: Position,
+    trimmed: Position,
+    bytes: u64,
+    reads: u64,
+    state: ServerState,
+    version: String,
+    damaged: u64,
+    busy_per_mille: u32,
+    clock_ms: u64,
+    latest_record_ms: u64,
+    unissued_writers: Vec<ServerName>,
+    token_requests: TokenRequests,
+    certificate_ends_in: Option<Duration>,
+    caretaker: CaretakerStatus,
+}
+
+impl From<ServerDescription> for VersionedDescription {
+    fn from(description: ServerDescription) -> Self {
+        Self::V1(description)
+    }
+}
+
+impl From<VersionedDescription> for ServerDescription {
+    fn from(versioned: VersionedDescription) -> Self {
+        match versioned {
+            VersionedDescription::V1(description) => description,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::tests::{layout, server};
+
+    /// W3: a version that this program does not know is an error, never other values.
+    #[test]
+    fn an_encoding_begins_with_its_version_and_an_unknown_one_is_refused() {
+        fn check<T: Serialize + serde::de::DeserializeOwned + PartialEq + std::fmt::Debug>(
+            value: T,
+        ) {
+            let mut bytes = postcard::to_stdvec(&value).unwrap();
+            assert_eq!(bytes[0], 0);
+            assert_eq!(postcard::from_bytes(&bytes), Ok(value));
+            bytes[0] = 99;
+            assert!(postcard::from_bytes::<T>(&bytes).is_err());
+        }
+        let unit = server(10);
+
+        check(ClusterSettings::new(3));
+        check(layout());
+        check(ServerDescription::new(
+            ServerKind::LogUnit,
+            unit.name,
+            unit.identity,
+            unit.incarnation,
+            7,
+        ));
+    }
+}
