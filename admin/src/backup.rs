@@ -91,14 +91,15 @@ impl BackupSummary {
 
     /// Replaces the file, atomically and durably.
     fn write(&self, dir: &Path) -> Result<(), BackupFileError> {
-        let (next, path) = (dir.join(NEXT_SUMMARY), dir.join(SUMMARY));
+        let next = dir.join(NEXT_SUMMARY);
+        let path = dir.join(SUMMARY);
         // A FIFO would block the write.
         if fs::metadata(&next).is_ok_and(|found| !found.is_file()) {
             return Err(BackupFileError::NotRegular(next));
         }
         let text = serde_json::to_string(self).expect("a summary has no maps");
-        let written = fs::write(&next, text + "\n");
-        let written = written.and_then(|()| fs::File::open(&next)?.sync_all());
+        let written =
+            fs::write(&next, text + "\n").and_then(|()| fs::File::open(&next)?.sync_all());
         written.map_err(|why| BackupFileError::io(&next, why))?;
         let renamed = fs::rename(&next, &path).and_then(|()| fs::File::open(dir)?.sync_all());
         renamed.map_err(|why| BackupFileError::io(&path, why))
@@ -205,7 +206,8 @@ async fn recover_summary(
     store: &UnitStore,
     observer: &Observer<'_, BackupNotice>,
 ) -> Result<Option<BackupSummary>, BackupFileError> {
-    let (from, end) = (store.durable().trimmed.0, store.durable().watermark.0);
+    let from = store.durable().trimmed.0;
+    let end = store.durable().watermark.0;
     if end <= from {
         return Ok(None);
     }
@@ -238,7 +240,8 @@ async fn check_same_log(
         let above = Span::new(end, rest.end);
         return Err(BackupError::AboveEnd(dir.to_owned(), above));
     }
-    let (mut last_record, mut last_junk) = (None, None);
+    let mut last_record = None;
+    let mut last_junk = None;
     while !rest.is_empty() {
         let (slot, run) = store.run(rest);
         let last = Some(Position(run.end.0 - 1));
@@ -454,7 +457,8 @@ impl PendingBatch {
                 span.end = position.next();
             }
             Some(_) | None => {
-                let (span, term) = (Span::one(position), Term::GENESIS);
+                let span = Span::one(position);
+                let term = Term::GENESIS;
                 self.changes.push(StorageChange::Junk { span, term });
             }
         }

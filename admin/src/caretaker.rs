@@ -175,7 +175,8 @@ impl Caretaker {
 
 /// Separates the suspected servers, each once, from the holes.
 fn split_reports(all: impl Iterator<Item = ReceivedReport>) -> (BTreeSet<ServerName>, Vec<Span>) {
-    let (mut suspects, mut holes) = (BTreeSet::new(), vec![]);
+    let mut suspects = BTreeSet::new();
+    let mut holes = vec![];
     for received in all {
         match received.report {
             HealthReport::Suspect { server, .. } => {
@@ -206,8 +207,9 @@ async fn export_status(log: &Log) {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let quick = log.with_deadline(REPORTED_AFTER);
     loop {
-        let status = ClusterStatus::of(&quick).await;
-        let status = status.unwrap_or_else(|error| ClusterStatus::unreadable(error.to_string()));
+        let status = ClusterStatus::of(&quick)
+            .await
+            .unwrap_or_else(|error| ClusterStatus::unreadable(error.to_string()));
         counts.values_mut().for_each(|count| *count = 0);
         for issue in &status.issues {
             *counts.entry(issue.code).or_default() += 1;

@@ -125,8 +125,11 @@ impl MirrorProcess {
             match copier.copy().await {
                 Ok(entries) => {
                     self.note(&copier);
-                    let bytes = entries.iter().filter_map(|entry| entry.payload());
-                    let bytes = bytes.map(|payload| payload.len() as u64).sum();
+                    let bytes = entries
+                        .iter()
+                        .filter_map(|entry| entry.payload())
+                        .map(|payload| payload.len() as u64)
+                        .sum();
                     self.pause_after(bytes, self.bytes_per_second).await;
                 }
                 Err(error) => {
@@ -149,8 +152,10 @@ impl MirrorProcess {
         };
         let compared = metrics::gauge!("milonga_mirror_compared_position");
         let mut comparison = MirrorComparison::new(&self.source, &self.mirror, from);
-        let limit = self.bytes_per_second.unwrap_or(u64::MAX);
-        let limit = limit.min(COMPARED_BYTES_PER_SECOND);
+        let limit = self
+            .bytes_per_second
+            .unwrap_or(u64::MAX)
+            .min(COMPARED_BYTES_PER_SECOND);
         let mut bytes = 0;
         loop {
             let at = comparison.position();
@@ -163,7 +168,8 @@ impl MirrorProcess {
                     if let Err(failure) = self.pause_or_fail(error).await {
                         return failure;
                     }
-                    let (source, mirror) = (&self.source, &self.mirror);
+                    let source = &self.source;
+                    let mirror = &self.mirror;
                     comparison = MirrorComparison::new(source, mirror, at);
                 }
             }

@@ -104,7 +104,8 @@ impl PendingRestore {
         genesis: &Genesis,
         observer: &Observer<'_, RestoreNotice>,
     ) -> Result<RestoredLog, RestoreBackupError> {
-        let (saved, end) = (&mut self.saved, self.end);
+        let saved = &mut self.saved;
+        let end = self.end;
         // Only the cluster's id tells clients and front ends that their state is of another
         // history.
         if saved.summary.cluster == log.caller().cluster {

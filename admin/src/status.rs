@@ -441,11 +441,14 @@ pub fn segments(layout: &Layout) -> Vec<SegmentRow> {
         let units = layout.units_of(chain);
         units.map(|unit| unit.name.to_string()).collect()
     };
-    let segments = layout.segments.iter().map(|segment| SegmentRow {
-        start: segment.start.0,
-        end: segment.end.map(|end| end.0),
-        stripe_width: segment.stripe_width,
-        chains: segment.chains.iter().map(names).collect(),
-    });
-    segments.collect()
+    layout
+        .segments
+        .iter()
+        .map(|segment| SegmentRow {
+            start: segment.start.0,
+            end: segment.end.map(|end| end.0),
+            stripe_width: segment.stripe_width,
+            chains: segment.chains.iter().map(names).collect(),
+        })
+        .collect()
 }

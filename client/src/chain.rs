@@ -178,11 +178,13 @@ impl<'a> ChainClient<'a> {
             } else {
                 WriteKind::Follow
             };
-            let put = self.put(unit, kind, vec![slice.clone()], payload.clone());
-            let outcomes = put.await.map_err(|error| WriteFailure {
-                is_absent: index == 0 && proves_unwritten(&error),
-                error,
-            })?;
+            let outcomes = self
+                .put(unit, kind, vec![slice.clone()], payload.clone())
+                .await
+                .map_err(|error| WriteFailure {
+                    is_absent: index == 0 && proves_unwritten(&error),
+                    error,
+                })?;
             let error = match outcomes.first() {
                 Some(WriteOutcome::Stored | WriteOutcome::InReserve) => continue,
                 Some(WriteOutcome::Taken { position, .. }) if index == 0 => {
@@ -220,7 +222,8 @@ impl<'a> ChainClient<'a> {
             .copied()
             .filter(|span| !span.is_empty())
             .collect();
-        let (mut found, mut bytes) = (vec![], 0);
+        let mut found = vec![];
+        let mut bytes = 0;
         while !rest.is_empty() && bytes <= bytes_max {
             let asked = rest.iter().copied().take(SPANS_MAX).collect();
             let part = self.read(unit, asked, READ_BYTES_MAX).await?;
@@ -384,7 +387,9 @@ impl<'a> ChainClient<'a> {
         end: ConfirmedEnd,
     ) -> BoxFuture<'b, Result<(), Interruption>> {
         Box::pin(async move {
-            let (mut slices, mut payload, mut heads) = (vec![], Payload::new(), 0);
+            let mut slices = vec![];
+            let mut payload = Payload::new();
+            let mut heads = 0;
             let mut junk: BTreeMap<Term, Vec<Span>> = BTreeMap::new();
             let mut unknown = None;
             for found in entries {
@@ -512,20 +517,24 @@ impl<'a> ChainClient<'a> {
         request: UnitRequest,
         payload: Payload,
     ) -> Result<(UnitReply, Payload), Interruption> {
-        let (calls, term) = (self.calls, self.layout.term);
-        let answer = calls.unit_with_payload(unit, term, request, payload);
-        answer.await.map_err(|failure| match failure.refusal() {
-            Some(Refusal::Unknown { span }) => Interruption::Unknown {
-                unit: unit.name.to_string(),
-                span: *span,
-            },
-            Some(_) | None => failure.into(),
-        })
+        let calls = self.calls;
+        let term = self.layout.term;
+        calls
+            .unit_with_payload(unit, term, request, payload)
+            .await
+            .map_err(|failure| match failure.refusal() {
+                Some(Refusal::Unknown { span }) => Interruption::Unknown {
+                    unit: unit.name.to_string(),
+                    span: *span,
+                },
+                Some(_) | None => failure.into(),
+            })
     }
 
     /// C2 is violated: a unit holds another entry than the head.
     fn diverged(&self, unit: &ServerEntry, position: Position) -> Interruption {
-        let (head, unit) = (&self.head().name, &unit.name);
+        let head = &self.head().name;
+        let unit = &unit.name;
         Interruption::Diverged(format!(
             "position {position} differs between {head} and {unit}; keep a copy of both directories, then replace {unit}"
         ))

@@ -65,7 +65,9 @@ impl ClusterConfig {
     /// # Errors
     /// [`ConnectError`].
     pub fn connect_with_transport(&self) -> Result<(Log, Transport), ConnectError> {
-        let (clock, random, tasks) = (Clock::real(), Random::real(), Tasks::new());
+        let clock = Clock::real();
+        let random = Random::real();
+        let tasks = Tasks::new();
         let credentials = self.credentials(&clock, &tasks)?;
         let caller = credentials.identity();
         let options = TransportOptions::default();

@@ -277,11 +277,14 @@ async fn try_read_round(
         check_current_in(log, layout)?;
         return Ok(Some(ReadRound::Ended(end)));
     }
-    let holes = found.iter().filter_map(|found| match found {
-        UnitContent::Unwritten(hole) => Some(below(*hole, end.end)),
-        _ => None,
-    });
-    let holes: Vec<Span> = holes.filter(|hole| !hole.is_empty()).collect();
+    let holes: Vec<Span> = found
+        .iter()
+        .filter_map(|found| match found {
+            UnitContent::Unwritten(hole) => Some(below(*hole, end.end)),
+            _ => None,
+        })
+        .filter(|hole| !hole.is_empty())
+        .collect();
     let Some(first) = holes.first().filter(|hole| hole.start == span.start) else {
         return Ok(None);
     };
@@ -334,7 +337,8 @@ fn read_units<'a>(
     Box::pin(async move {
         let groups = by_chain(layout, wanted);
         let turn = log.shared.reads_begun.fetch_add(1, Ordering::Relaxed) as usize;
-        let (round_trips, clock) = (&log.shared.round_trips, &log.shared.host.clock);
+        let round_trips = &log.shared.round_trips;
+        let clock = &log.shared.host.clock;
         let times = round_trips.uneven(turn, clock, &log.calls, layout);
         let times = times.as_deref();
         let reads = groups.iter().map(|(key, (chain, spans))| async move {
@@ -354,11 +358,12 @@ fn read_units<'a>(
             // Another unit may hold entries that the chain lacks, so it is read below the
             // watermark only.
             let limit = if is_final { Position(u64::MAX) } else { bound };
-            let asked = spans
+            let asked: Vec<Span> = spans
                 .iter()
                 .map(|span| below(*span, limit))
-                .filter(|span| !span.is_empty());
-            let asked: Vec<Span> = asked.take(SPANS_MAX).collect();
+                .filter(|span| !span.is_empty())
+                .take(SPANS_MAX)
+                .collect();
             let found = if chain.is_parallel() && is_final {
                 read_undamaged(log, &chain_of, &asked).await?
             } else {
@@ -375,7 +380,8 @@ fn read_units<'a>(
             }
             Ok::<_, Interruption>((found, is_final))
         });
-        let (mut all, mut only_final) = (vec![], true);
+        let mut all = vec![];
+        let mut only_final = true;
         for result in join_all(reads).await {
             let (mut found, is_final) = result?;
             only_final &= is_final;
@@ -439,7 +445,8 @@ async fn refresh_watermark(
     key: ChainKey,
     position: Position,
 ) {
-    let (watermarks, clock) = (&log.shared.watermarks, &log.shared.host.clock);
+    let watermarks = &log.shared.watermarks;
+    let clock = &log.shared.host.clock;
     if chain.units.len() < 2 || !watermarks.is_old(key, clock) {
         return;
     }
@@ -548,14 +555,16 @@ fn remove_found(rest: &mut Vec<Position>, found: &[Entry]) {
 /// The entries at `positions`, up to the first one that is missing. Both ascend.
 fn front_of(positions: &[Position], entries: Vec<Entry>) -> Vec<Entry> {
     let mut entries = entries.into_iter().peekable();
-    let wanted = positions.iter().map_while(|position| {
-        while entries
-            .next_if(|entry| entry.position < *position)
-            .is_some()
-        {}
-        entries.next_if(|entry| entry.position == *position)
-    });
-    wanted.collect()
+    positions
+        .iter()
+        .map_while(|position| {
+            while entries
+                .next_if(|entry| entry.position < *position)
+                .is_some()
+            {}
+            entries.next_if(|entry| entry.position == *position)
+        })
+        .collect()
 }
 
 /// Adds the entries of one final answer, one for each position.

@@ -44,7 +44,8 @@ impl Log {
     /// [`Unavailable`] if there is no layout, or if no unit answers.
     pub fn trimmed(&self) -> BoxFuture<'_, Result<Position, Unavailable>> {
         Box::pin(async move {
-            let (clock, began) = (&self.host().clock, self.host().clock.now());
+            let clock = &self.host().clock;
+            let began = self.host().clock.now();
             let decided = self.layout().await?;
             let trims = decided.layout.units.iter().map(|unit| async move {
                 let described = self.calls.describe_listed(unit, ServerKind::LogUnit);

@@ -117,7 +117,8 @@ fn transport(dir: &Path, name: &str, tasks: &Tasks) -> Outcome<Transport> {
         authorities: dir.join("ca.pem"),
     };
     let credentials = Credentials::load(&files, &clock)?;
-    let (options, random) = (TransportOptions::default(), Random::real());
+    let options = TransportOptions::default();
+    let random = Random::real();
     Ok(Transport::bind(options, credentials, clock, random, tasks)?)
 }
 
@@ -154,7 +155,8 @@ async fn client(
         Duration::from_millis(500),
     )
     .await?;
-    let (start, cpu) = (clock.now(), cpu_micros(std::process::id()));
+    let start = clock.now();
+    let cpu = cpu_micros(std::process::id());
     let mut micros = run(
         &transport,
         &peer,
@@ -190,7 +192,9 @@ async fn run(
     let end = clock.now().plus(time);
     let mut callers = JoinSet::new();
     for _ in 0..depth {
-        let (transport, peer, payload) = (transport.clone(), peer.clone(), payload.clone());
+        let transport = transport.clone();
+        let peer = peer.clone();
+        let payload = payload.clone();
         let clock = clock.clone();
         callers.spawn(async move {
             let mut micros = vec![];

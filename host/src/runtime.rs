@@ -77,7 +77,8 @@ mod tests {
         let (go_on, may_go_on) = channel::<()>();
         let (written, was_written) = channel();
         runtime.block_on(async {
-            let (tasks, disk) = (Tasks::new(), DiskThread::start().unwrap());
+            let tasks = Tasks::new();
+            let disk = DiskThread::start().unwrap();
             disk.spawn(&tasks, async move {
                 begun.send(()).unwrap();
                 may_go_on.recv().unwrap();

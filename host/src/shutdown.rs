@@ -76,7 +76,8 @@ mod tests {
     #[tokio::test]
     async fn the_first_signal_requests_a_shutdown_and_is_named() {
         for (number, name) in [(Number::TERM, "SIGTERM"), (Number::INT, "SIGINT")] {
-            let (shutdown, tasks) = (Shutdown::listen().unwrap(), Tasks::new());
+            let shutdown = Shutdown::listen().unwrap();
+            let tasks = Tasks::new();
             kill_process(getpid(), number).unwrap();
             assert_eq!(shutdown.requested(&tasks).await, name);
         }

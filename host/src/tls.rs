@@ -256,7 +256,8 @@ impl Credentials {
         let current = self.identity();
         let text =
             |caller: &Caller| format!("{} {} of {}", caller.role, caller.name, caller.cluster);
-        let (current, other) = (text(&current), text(&new.identity));
+        let current = text(&current);
+        let other = text(&new.identity);
         if other != current {
             return Err(CredentialsError::OtherIdentity {
                 current,
@@ -348,7 +349,8 @@ impl Credentials {
     /// Updates the metric of the expiry, and logs a warning once a day when a renewal is due.
     #[allow(clippy::cast_precision_loss)]
     fn report_expiry(&self) {
-        let (Caller { name, cluster, .. }, ends) = (self.identity(), self.not_after_ms());
+        let Caller { name, cluster, .. } = self.identity();
+        let ends = self.not_after_ms();
         metrics::describe_gauge!(
             "milonga_certificate_expiry_timestamp_seconds",
             "Expiry of the certificate."
@@ -519,7 +521,8 @@ fn member_of(cluster: ClusterId, der: &CertificateDer<'_>) -> Result<Caller, rus
 
 /// Checks role and name (TLS-2).
 fn check_peer(peer: &Peer, caller: &Caller) -> Result<(), rustls::Error> {
-    let (role, found) = (caller.role, &caller.name);
+    let role = caller.role;
+    let found = &caller.name;
     let serves = |kind| role.may_serve(kind);
     if !peer.kind.map_or(role.is_server(), serves) {
         let expected = match peer.kind {
@@ -559,7 +562,8 @@ impl CheckedCredentials {
         let CertificateSubject::Member(identity) = certificate.subject else {
             return Err(CertificateError::not_milonga("it belongs to an authority").into());
         };
-        let (not_before, not_after) = (certificate.not_before, certificate.not_after);
+        let not_before = certificate.not_before;
+        let not_after = certificate.not_after;
         let leaf = leaf.clone();
         let key =
             PrivateKeyDer::from_pem_slice(texts.key.as_bytes()).map_err(not_pem(PRIVATE_KEY))?;
@@ -850,7 +854,8 @@ mod tests {
         let clock_now = clock(NOW_MS);
         let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
         let other = new_authority(ClusterId([1; 16]), VALID).unwrap();
-        let (mine, yours) = (leaf(&ca, "a"), leaf(&ca, "b"));
+        let mine = leaf(&ca, "a");
+        let yours = leaf(&ca, "b");
         let load = |texts, clock: &Clock| Credentials::from_pem(texts, clock).map(|_| ());
 
         assert!(load(texts(&mine, &ca), &clock_now).is_ok());
@@ -915,7 +920,8 @@ mod tests {
     async fn bad_new_credentials_leave_the_old_ones_in_place() {
         let clock = clock(NOW_MS);
         let ca = new_authority(ClusterId([1; 16]), VALID).unwrap();
-        let (mine, yours) = (leaf(&ca, "a"), leaf(&ca, "b"));
+        let mine = leaf(&ca, "a");
+        let yours = leaf(&ca, "b");
         let credentials = Credentials::from_pem(texts(&mine, &ca), &clock).unwrap();
         let shown = || credentials.0.current.load().certified.cert[0].clone();
         let first = shown();

@@ -107,7 +107,8 @@ impl SuspectProber {
                 return;
             };
             let trouble = self.probe(&suspect, term).await;
-            let (name, of) = (&self.name, &suspect.server.name);
+            let name = &self.name;
+            let of = &suspect.server.name;
             if let Some(why) = &trouble {
                 tracing::info!(%name, %of, why, "suspect failed the probe");
             } else {
@@ -146,7 +147,8 @@ impl SuspectProber {
         request: Request,
         within: Duration,
     ) -> Result<net::NetworkResponse, CallError> {
-        let (began, pause) = (self.clock.now(), self.within / PAUSE_DIVISOR);
+        let began = self.clock.now();
+        let pause = self.within / PAUSE_DIVISOR;
         let peer = suspect.peer();
         loop {
             let within = net::probe_timeout(&*self.net, &peer, within);

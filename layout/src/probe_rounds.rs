@@ -73,7 +73,8 @@ impl Suspect {
                 newest: Box::new(newest.clone()),
             },
             Ordering::Equal => {
-                let (name, address) = (&of.name, &of.address);
+                let name = &of.name;
+                let address = &of.address;
                 Refusal::malformed(format!(
                     "the layout of term {term} lists no log unit or sequencer {name} at {address} with identity {}; \
                      only listed servers are probed",
@@ -262,8 +263,10 @@ impl<W> ProbeRounds<W> {
     pub(crate) fn take(&mut self) -> Vec<W> {
         self.count = 0;
         let probing = std::mem::take(&mut self.probing);
-        let waiting = self.suspects.values_mut();
-        let waiting = waiting.flat_map(|round| round.waiting.drain(..));
+        let waiting = self
+            .suspects
+            .values_mut()
+            .flat_map(|round| round.waiting.drain(..));
         probing.into_values().flatten().chain(waiting).collect()
     }
 }

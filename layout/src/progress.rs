@@ -62,7 +62,8 @@ mod tests {
     /// A6.
     #[test]
     fn progress_never_falls_and_is_reported_by_the_unit_itself() {
-        let (owner, other) = ("u-1".parse().unwrap(), "u-2".parse().unwrap());
+        let owner = "u-1".parse().unwrap();
+        let other = "u-2".parse().unwrap();
         let mut table = ProgressTable::default();
         assert!(table.note(&owner, report(1, 7, 20)));
         assert!(!table.note(&owner, report(1, 5, 30)), "a late report");

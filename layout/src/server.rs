@@ -349,8 +349,8 @@ impl LayoutService {
         state: &mut VotingState,
         decide: impl FnOnce(&Acceptor) -> Result<AcceptorStep, Refusal>,
     ) -> Result<LayoutReply, Refusal> {
-        let step = decide(&state.acceptor);
-        let step = step.inspect_err(|refusal| self.metrics.count_refusal(refusal))?;
+        let step =
+            decide(&state.acceptor).inspect_err(|refusal| self.metrics.count_refusal(refusal))?;
         state.check_disk()?;
         let AcceptorStep { durable, reply } = step;
         if let Some(change) = durable {
@@ -370,7 +370,8 @@ impl LayoutService {
             self.metrics.commits.record(took.as_secs_f64());
             self.metrics.count_change(&change);
             if let DurableChange::Decided(decided) = &change {
-                let (term, origin) = (decided.layout.term, &decided.layout.origin);
+                let term = decided.layout.term;
+                let origin = &decided.layout.origin;
                 tracing::info!(name = %self.name, %term, by = origin.by, change = origin.change, "layout decided");
                 self.prober.refuse_all(decided);
             }
@@ -481,7 +482,8 @@ impl LayoutService {
 
     async fn run_queue(self: Arc<Self>, mut requests: mpsc::UnboundedReceiver<QueuedRequest>) {
         while let Some(next) = requests.recv().await {
-            let (server, disk_use) = (Arc::clone(&self), self.disk_use(&next.request));
+            let server = Arc::clone(&self);
+            let disk_use = self.disk_use(&next.request);
             let serve = move || server.respond(&next.caller, next.term, next.request, next.respond);
             match disk_use {
                 DiskUse::Write => {
@@ -503,7 +505,8 @@ impl LayoutService {
                     return self.prober.answer_after_probe(suspect, term, respond);
                 }
                 Ok(PendingAnswer::After(wait, request)) => {
-                    let (server, clock) = (Weak::clone(&self.server), self.clock.clone());
+                    let server = Weak::clone(&self.server);
+                    let clock = self.clock.clone();
                     let caller = caller.clone();
                     return self.tasks.spawn(async move {
                         clock.sleep(wait).await;
@@ -557,7 +560,8 @@ impl LayoutMetrics {
     fn new(name: &ServerName) -> Self {
         let server = ServerMetrics::of(name);
         let ballots = |result| {
-            let (name, help) = ("milonga_layout_ballots_total", "Paxos requests by result.");
+            let name = "milonga_layout_ballots_total";
+            let help = "Paxos requests by result.";
             server.counter_of(name, help, ("result", result))
         };
         Self {

@@ -209,7 +209,8 @@ async fn requests_wait_for_a_slow_disk_in_order_without_blocking_the_server() {
     let server = start(Arc::clone(&disk), 1);
     initialise(&server).await;
     let send = |term, request| sent_by(Role::Control, &server, term, Request::Layout(request));
-    let (rank, layout) = (rank(5), Box::new(names(&server, 1, "a")));
+    let rank = rank(5);
+    let layout = Box::new(names(&server, 1, "a"));
 
     // Its answer shows that the queue is done with the first write.
     ask(&server, 0, LayoutRequest::Confirm).await.unwrap();
@@ -244,7 +245,8 @@ async fn a_leased_term_is_followed_by_no_other_until_the_lease_has_ended() {
     let disk = Handle::new();
     let (server, _tasks) = start_on(Arc::new(NoNetwork), Arc::clone(&disk), 1);
     initialise(&server).await;
-    let (lease, term) = (LayoutRequest::Lease { ms: 400 }, Term(0));
+    let lease = LayoutRequest::Lease { ms: 400 };
+    let term = Term(0);
     assert_eq!(
         ask(&server, 0, lease.clone()).await,
         Ok(LayoutReply::Leased { term })
@@ -254,7 +256,8 @@ async fn a_leased_term_is_followed_by_no_other_until_the_lease_has_ended() {
     let clock = Clock::real();
     let began = clock.now();
     for (server, wait) in [(server, 400), (again, 500)] {
-        let (rank, layout) = (rank(5), Box::new(names(&server, 1, "a")));
+        let rank = rank(5);
+        let layout = Box::new(names(&server, 1, "a"));
         let prepare = Request::Layout(LayoutRequest::Prepare { rank });
         let mut promised = sent_by(Role::Control, &server, 1, prepare);
         let propose = Request::Layout(LayoutRequest::Propose { rank, layout });
@@ -590,7 +593,8 @@ impl Network for Far {
         Box::pin(async move {
             Clock::real().sleep(self.answers_after.min(within)).await;
             if self.answers_after > within {
-                let (peer, waited) = (peer.to_string(), within);
+                let peer = peer.to_string();
+                let waited = within;
                 return Err(CallError::Deadline { peer, waited });
             }
             let reply = Ok(Reply::Sequencer(SequencerReply::Probed { serving: true }));
@@ -607,7 +611,8 @@ impl Network for Far {
 /// H29: a distant server is healthy if the measured round trip explains the delay.
 #[tokio::test(start_paused = true)]
 async fn a_distant_suspect_gets_a_longer_timeout() {
-    let (near, far) = (Duration::from_millis(1), Duration::from_millis(300));
+    let near = Duration::from_millis(1);
+    let far = Duration::from_millis(300);
     for (answers_after, round_trip, is_healthy) in [
         (far, None, true),
         (far * 3, Some(far), true),

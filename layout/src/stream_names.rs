@@ -70,7 +70,8 @@ mod tests {
             names.add(vec![format!("s{number:06}")]).unwrap();
         }
 
-        let (mut all, mut page) = (vec![], names.page(""));
+        let mut all = vec![];
+        let mut page = names.page("");
         while let Some(last) = page.last() {
             let next = names.page(last);
             all.append(&mut page);

@@ -162,10 +162,12 @@ fn fill(directory: &Path, records: usize) -> Outcome<()> {
 
 fn reopen(directory: &Path) -> Outcome<UnitStore> {
     let clock = Clock::real();
-    let (from, before) = (clock.now(), resident_bytes()?);
+    let from = clock.now();
+    let before = resident_bytes()?;
     let store = open(directory)?;
     println!("open: {:?}", clock.now().since(from));
-    let (bytes, records) = (resident_bytes()? - before, records(&store));
+    let bytes = resident_bytes()? - before;
+    let records = records(&store);
     let each = bytes / records as f64;
     println!("index of {records} records: {each:.2} B/record");
     let from = clock.now();

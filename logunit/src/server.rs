@@ -293,7 +293,8 @@ impl Service for UnitService {
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
         let NetworkRequest { head, payload } = request;
         let recipient = self.status.lock().recipient;
-        let (cluster, incarnation) = (self.cluster, Some(recipient.incarnation));
+        let cluster = self.cluster;
+        let incarnation = Some(recipient.incarnation);
         if let Err(refusal) = admit(caller, &head, cluster, recipient.identity, incarnation) {
             return respond.send(Err(refusal));
         }
@@ -329,12 +330,14 @@ impl Service for UnitService {
                     recipient,
                     respond,
                 };
-                let (now, bytes_max) = (self.clock.now(), self.config.queue_bytes_max);
+                let now = self.clock.now();
+                let bytes_max = self.config.queue_bytes_max;
                 let write = self.posted.lock().post(now, records, bytes_max);
                 write.into_iter().for_each(|write| self.enqueue(write));
             }
             WireRequest::Unit(UnitRequest::Place { by, slice }) => {
-                let (now, bytes_max) = (self.clock.now(), self.config.queue_bytes_max);
+                let now = self.clock.now();
+                let bytes_max = self.config.queue_bytes_max;
                 let write = self.posted.lock().place(now, by, term, slice, bytes_max);
                 write.into_iter().for_each(|write| self.enqueue(write));
                 respond.send(Ok(Reply::Unit(UnitReply::Noted)));
@@ -520,8 +523,10 @@ impl UnitService {
         let UnitCore { unit, storage } = core;
         recipient.check(unit)?;
         unit.check_reset(term, of)?;
-        let (identity, incarnation) = (Identity(self.random.id()), Incarnation(self.random.next()));
-        let (server, old) = (&self.config.name, unit.identity());
+        let identity = Identity(self.random.id());
+        let incarnation = Incarnation(self.random.next());
+        let server = &self.config.name;
+        let old = unit.identity();
         let reset = unit.reset(&mut **storage, identity, incarnation);
         match &reset {
             Ok(_) => {
@@ -608,7 +613,8 @@ impl UnitService {
         let mut answers = Vec::with_capacity(waiting.len());
         let replies = self.with_busy_core(core, |core| {
             let UnitCore { unit, storage } = core;
-            let (damages, failed) = (unit.damages(), unit.failure().is_some());
+            let damages = unit.damages();
+            let failed = unit.failure().is_some();
             let mut batch = unit.batch(&mut **storage);
             let distrusted = self.issue_checks.distrusted();
             for waiting in waiting {

@@ -244,10 +244,13 @@ pub trait Storage: Send + 'static {
     /// later time. 0 without such a record.
     fn latest_ms(&mut self) -> u64 {
         let DurableState { trimmed, end, .. } = self.durable();
-        let (mut to, mut step, mut searched) = (end, 1_024, 0);
+        let mut to = end;
+        let mut step = 1_024;
+        let mut searched = 0;
         while to > trimmed && searched < TIME_SEARCH_RECORDS {
             let from = Position(to.0.saturating_sub(step)).max(trimmed);
-            let (mut records, mut rest) = (vec![], Span::new(from, to));
+            let mut records = vec![];
+            let mut rest = Span::new(from, to);
             while !rest.is_empty() {
                 let (slot, run) = self.run(rest);
                 if slot == SlotContent::Data {

@@ -307,7 +307,8 @@ impl Unit {
     pub fn find_unissued(&self, term: Term, command: &UnitRequest) -> Option<UnissuedReach> {
         let start = self.state.announced_in(term).ok()?;
         let issued = self.issued.filter(|issued| issued.term == term);
-        let (mut known, mut ahead) = (start, AHEAD_MIN);
+        let mut known = start;
+        let mut ahead = AHEAD_MIN;
         if let Some(issued) = issued {
             known = known.max(issued.end);
             ahead = ahead.max(AHEAD_TIMES.saturating_mul(issued.grown));
@@ -551,8 +552,10 @@ impl Unit {
                     // If this fails, the loss is reported and accounted for again.
                     let _ = storage.accept_lacking();
                 }
-                let replies = replies.into_iter();
-                replies.map(|reply| self.finish(storage, reply)).collect()
+                replies
+                    .into_iter()
+                    .map(|reply| self.finish(storage, reply))
+                    .collect()
             }
             Err(CommitError::Full) => self.commit_storeless(batch),
             Err(error @ CommitError::Failed(_)) => {

@@ -65,7 +65,8 @@ fn a_store_that_was_reset_is_blank_and_takes_entries_again() {
 /// old identity with less data, nor the new one with old data.
 #[test]
 fn a_crash_at_any_step_of_a_reset_leaves_the_old_unit_or_a_blank_other_one() {
-    let (mut kept, mut gone) = (0, 0);
+    let mut kept = 0;
+    let mut gone = 0;
     for steps in 0..60_u32 {
         for names in [0, usize::MAX] {
             let disk = disk(12);

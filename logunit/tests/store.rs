@@ -40,7 +40,8 @@ fn a_truncated_file_does_not_prevent_a_start() {
         while store.housekeep() {}
     }
     drop(store);
-    let (mut opened, mut left) = (0, 0);
+    let mut opened = 0;
+    let mut left = 0;
     for name in whole.names() {
         for length in [0, 1, 4_095, 4_096, 5_000, 20_000] {
             let cut = disk(8);
@@ -112,8 +113,10 @@ fn a_committed_batch_is_durable_and_visible() {
 #[test]
 fn files_grow_with_the_log() {
     let sizes = |disk: &MemoryDisk| -> Vec<u64> {
-        let files = disk.names().into_iter();
-        let files = files.filter(|name| name.starts_with('0'));
+        let files = disk
+            .names()
+            .into_iter()
+            .filter(|name| name.starts_with('0'));
         files
             .map(|name| disk.bytes(&name).unwrap().len() as u64)
             .collect()
@@ -803,7 +806,8 @@ fn a_file_of_a_later_version_is_refused_and_one_of_another_unit_ignored() {
             drop((file, process));
             copy
         };
-        let (later, foreign) = (changed(8), changed(20));
+        let later = changed(8);
+        let foreign = changed(20);
         let refused = try_open(&later).err();
         assert!(
             matches!(refused, Some(OpenError::Format(_))),
@@ -950,7 +954,8 @@ fn a_stream_all_of_which_was_trimmed_is_not_taken_for_a_new_one() {
     let mut store = open(&disk);
     let mut expected = vec![];
     for round in 0..6_u64 {
-        let (stream, first) = (round as u8 + 1, 300 * round);
+        let stream = round as u8 + 1;
+        let first = 300 * round;
         let before: Vec<u64> = (0..round % 2).map(|back| first - 300 - back).collect();
         let number = if round % 2 == 0 { stream } else { stream - 1 };
         store.commit(&[in_stream(first, number, &before)]).unwrap();
@@ -1486,7 +1491,8 @@ fn a_file_with_a_damaged_record_is_not_relocated() {
 /// FILE-9. Found by review: on a full disk no trim helped.
 #[test]
 fn a_full_unit_relocates_within_its_reserve() {
-    let (disk, reserve_files) = (disk(40), 2);
+    let disk = disk(40);
+    let reserve_files = 2;
     drop(healed(&disk));
     let options = StoreOptions {
         reserve_files,
@@ -1514,7 +1520,8 @@ fn a_full_unit_relocates_within_its_reserve() {
 /// FILE-4, FILE-9. Found by review: each trim spent one file of the reserve to free one.
 #[test]
 fn a_full_unit_recovers_from_trims_that_each_pass_one_file() {
-    let (disk, reserve_files) = (disk(20), 2);
+    let disk = disk(20);
+    let reserve_files = 2;
     let options = StoreOptions {
         reserve_files,
         ..options()
@@ -1564,7 +1571,8 @@ fn a_truncated_file_without_a_successor_is_a_loss() {
     let mut store = healed(&whole);
     trim_and_tidy(&mut store, 600);
     drop(store);
-    let (cut, name) = (whole.snapshot(), &data_files(&whole)[1]);
+    let cut = whole.snapshot();
+    let name = &data_files(&whole)[1];
     let bytes = &whole.bytes(name).unwrap()[..FILE_BYTES as usize - 1];
     let attached = cut.attach();
     attached.remove(name).unwrap();
@@ -1589,7 +1597,8 @@ fn a_view_lacks_records_if_its_newest_file_is_truncated() {
     cut.kill();
     assert!(!StoreView::open(&*cut.attach()).unwrap().lacks);
     cut.kill();
-    let (attached, name) = (cut.attach(), &data_files(&cut)[0]);
+    let attached = cut.attach();
+    let name = &data_files(&cut)[0];
     let bytes = &cut.bytes(name).unwrap()[..8_192];
     // After a crash it names none of the last batches.
     attached.remove("progress").unwrap();

@@ -285,8 +285,9 @@ impl Machine {
                     .collect()
             }
             Slice::Copy { count, stream } => {
-                let holes = (model.trimmed..model.end).filter(|p| !model.is_held(*p));
-                let holes = holes.take(usize::from(*count));
+                let holes = (model.trimmed..model.end)
+                    .filter(|p| !model.is_held(*p))
+                    .take(usize::from(*count));
                 holes.map(|p| self.entry(model, p, 700, *stream)).collect()
             }
             Slice::TrimBy(count) => {
@@ -418,7 +419,8 @@ impl Machine {
         let mut after = self.model.clone();
         after.apply(batch);
         let durable = self.store().durable();
-        let (before, end) = (self.model.trimmed.min(after.trimmed), after.end);
+        let before = self.model.trimmed.min(after.trimmed);
+        let end = after.end;
         let is_after = (before..end).all(|position| {
             let slot = self.store.as_ref().unwrap().slot(Position(position));
             slot == after.slot(position)
@@ -778,7 +780,8 @@ fn stays(machine: &mut Machine, known: &BTreeMap<u64, Item>, again: &[Vec<Slice>
         let model = machine.model.clone();
         let found = observe(machine, &model);
         for position in model.trimmed..model.end {
-            let (found, expected) = (found.get(&position), model.items.get(&position));
+            let found = found.get(&position);
+            let expected = model.items.get(&position);
             assert!(
                 found == expected,
                 "{position}: found {}, expected {}",

@@ -48,7 +48,8 @@ fn server(number: u8) -> ServerEntry {
 fn serving() -> PositionCounter {
     let unit = server(2);
     let sequencer = server(1);
-    let (identity, incarnation) = (sequencer.identity, sequencer.incarnation);
+    let identity = sequencer.identity;
+    let incarnation = sequencer.incarnation;
     let layout = Layout {
         cluster: CLUSTER,
         term: Term::GENESIS,
@@ -92,8 +93,8 @@ fn serving() -> PositionCounter {
 fn writing() -> (Unit, UnitStore) {
     let disk = MemoryDisk::new(8 << 30);
     let options = StoreOptions::new(CLUSTER, "unit".parse().expect("a name"));
-    let store = UnitStore::open(disk.attach(), options, &Random::seeded(1));
-    let mut store = store.expect("an empty directory is formatted");
+    let mut store = UnitStore::open(disk.attach(), options, &Random::seeded(1))
+        .expect("an empty directory is formatted");
     let mut unit = Unit::new(&store, Incarnation(1), u32::MAX);
     let mut batch = unit.batch(&mut store);
     let start = Position::FIRST;

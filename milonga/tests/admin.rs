@@ -174,24 +174,28 @@ impl Bench {
 fn open(made: &Value) -> Vec<Vec<String>> {
     let layout = &made["layout"];
     let name = |identity: &Value| {
-        let mut units = layout["units"].as_array().unwrap().iter();
-        let unit = units.find(|unit| unit["identity"] == *identity).unwrap();
-        unit["name"].as_str().unwrap().to_owned()
-    };
-    let segments = layout["segments"].as_array().unwrap();
-    let chains = segments.last().unwrap()["chains"]
-        .as_array()
-        .unwrap()
-        .iter();
-    let chains = chains.map(|chain| {
-        chain["units"]
+        let unit = layout["units"]
             .as_array()
             .unwrap()
             .iter()
-            .map(name)
-            .collect()
-    });
-    chains.collect()
+            .find(|unit| unit["identity"] == *identity)
+            .unwrap();
+        unit["name"].as_str().unwrap().to_owned()
+    };
+    let segments = layout["segments"].as_array().unwrap();
+    segments.last().unwrap()["chains"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|chain| {
+            chain["units"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(name)
+                .collect()
+        })
+        .collect()
 }
 
 /// P10: a caretaker drops the segments of a removed chain after a trim, so a cluster can shrink.
@@ -277,7 +281,8 @@ fn every_change_request_is_previewed_then_applied_without_loss() {
     let append = ["log", "append", &next, "--stream", "orders"];
     bench.dev.run(&append).done();
     bench.records += 1;
-    let (two, three) = (bench.server("layout", "l-2"), bench.server("layout", "l-3"));
+    let two = bench.server("layout", "l-2");
+    let three = bench.server("layout", "l-3");
     let set = format!("layout-servers=layout-1,{two},{three}");
     let made = bench.change(&["set", &set]);
     assert_eq!(

@@ -32,11 +32,20 @@ fn after_a_full_stop(commands: &[&str], dead: &[&str], restarted: &[&str]) -> De
 /// The arguments of the command in the fix of the first issue with `code`, without `--plan`.
 fn advised(dev: &Dev, code: &str) -> Vec<String> {
     let status = dev.run(&["cluster", "status", "-o", "json"]).json();
-    let mut issues = status["issues"].as_array().unwrap().iter();
-    let issue = issues.find(|issue| issue["code"] == code);
+    let issue = status["issues"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|issue| issue["code"] == code);
     let fix = issue.unwrap_or_else(|| panic!("{status}"))["fix"].as_str();
-    let words = fix.unwrap().split('`').nth(1).unwrap().split(' ').skip(1);
-    let words = words.filter(|word| *word != "--plan");
+    let words = fix
+        .unwrap()
+        .split('`')
+        .nth(1)
+        .unwrap()
+        .split(' ')
+        .skip(1)
+        .filter(|word| *word != "--plan");
     let new = [dev.address("unit-5"), dev.address("unit-6")].join(",");
     words
         .map(|it| it.replace("ADDRESS,ADDRESS", &new))
@@ -54,7 +63,8 @@ fn follow_advice(dev: &Dev, code: &str) {
 /// Regression: each issue named the units of its own chain, and each command blamed the other one.
 #[test]
 fn one_command_ends_the_wait_of_two_chains() {
-    let (dead, restarted) = (["unit-2", "unit-4"], ["unit-1", "unit-3"]);
+    let dead = ["unit-2", "unit-4"];
+    let restarted = ["unit-1", "unit-3"];
     let dev = after_a_full_stop(&[], &dead, &restarted);
 
     follow_advice(&dev, "waits");
@@ -80,7 +90,8 @@ fn without_spares_new_units_replace_a_chain_that_waits_and_one_that_is_down() {
 /// Regression: its units were only `silent`, with advice that was refused.
 #[test]
 fn a_closed_chain_that_is_down_is_unreachable() {
-    let (remove, dead) = ("cluster remove chain 1", ["unit-3", "unit-4"]);
+    let remove = "cluster remove chain 1";
+    let dead = ["unit-3", "unit-4"];
     let dev = after_a_full_stop(&[remove], &dead, &[]);
 
     follow_advice(&dev, "unreachable");

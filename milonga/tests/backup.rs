@@ -41,8 +41,9 @@ fn seen(dev: &Dev, from: &str) -> Vec<String> {
 
 /// Truncates the last data file of the backup, as an interrupted copy would.
 fn cut_short(backup: &Path) {
-    let files = fs::read_dir(backup.join("log")).unwrap();
-    let files = files.map(|entry| entry.unwrap().path());
+    let files = fs::read_dir(backup.join("log"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let data = |path: &std::path::PathBuf| path.extension().is_some_and(|end| end == "data");
     let path = files.filter(data).max().unwrap();
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
@@ -138,8 +139,10 @@ fn a_cluster_that_lost_its_layout_servers_is_restored_from_one_unit_of_each_chai
         let old = dev.run(&["log", "read", "0..", "--stream", "old"]);
         (old.out, old.err, dev.run(&["log", "streams"]).done().out)
     };
-    let (then, others_then) = (seen(&dev, "50.."), others(&dev));
-    let (backup, without) = (dev.file("backup"), dev.file("without"));
+    let then = seen(&dev, "50..");
+    let others_then = others(&dev);
+    let backup = dev.file("backup");
+    let without = dev.file("without");
     let [one, other, layout] = ["unit-1", "unit-4", "layout-1"].map(|name| dev.file(name));
     let take =
         |to: &str, dirs: &[&str]| run(&[&["cluster", "backup", to, "--dirs"], dirs].concat());
@@ -163,7 +166,8 @@ fn a_cluster_that_lost_its_layout_servers_is_restored_from_one_unit_of_each_chai
 fn a_backup_is_not_continued_by_another_history_of_its_cluster() {
     let mut dev = Dev::start(&SMALL);
     let home = tempfile::tempdir().unwrap();
-    let (backup, earlier) = (home.path().join("backup"), home.path().join("earlier"));
+    let backup = home.path().join("backup");
+    let earlier = home.path().join("earlier");
     let take = ["cluster", "backup", backup.to_str().unwrap()];
     dev.run(&["log", "append", "shared"]).done();
     dev.interrupt();

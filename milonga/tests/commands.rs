@@ -309,7 +309,8 @@ fn writes_with_an_idempotency_key_are_done_once() {
             .done()
             .json()
     };
-    let (first, second) = (put("v"), put("w"));
+    let first = put("v");
+    let second = put("w");
     assert_eq!(second["position"], first["position"]);
     assert_eq!(
         (first.get("repeated"), &second["repeated"]),
@@ -379,7 +380,8 @@ fn a_lock_is_held_by_one_and_its_fence_keeps_others_from_writing() {
     std::fs::write(&read, r#"{"then": [{"get": {"key": "k"}}]}"#).unwrap();
     dev.run(&["kv", "txn", "-f", &read, "--fence", &fence])
         .refused(4, &["fence no longer holds the lock"]);
-    let (program, cluster) = (env!("CARGO_BIN_EXE_milonga"), dev.file("milonga.toml"));
+    let program = env!("CARGO_BIN_EXE_milonga");
+    let cluster = dev.file("milonga.toml");
     let release = format!("'{program}' --cluster '{cluster}' lock release l $MILONGA_FENCE");
     dev.run(&[&run[..], &["sh", "-c", &release]].concat())
         .refused(4, &["may have been lost"]);

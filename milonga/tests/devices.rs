@@ -92,7 +92,8 @@ impl Filler {
 
     /// Appends until `count` records in a row were acknowledged.
     async fn goes_on(&mut self, count: usize) {
-        let (wait, mut in_a_row) = (Wait::new(), 0);
+        let wait = Wait::new();
+        let mut in_a_row = 0;
         while in_a_row < count {
             match self.append().await {
                 Fate::Appended(_) => in_a_row += 1,
@@ -307,7 +308,8 @@ async fn a_unit_whose_disk_takes_seconds_for_a_sync_is_removed() {
     let load = field.load("control.toml", 2);
     load.goes_on(50).await;
     let clock = field.log.host().clock.clone();
-    let (still, between) = (Duration::from_secs(5), Duration::from_secs(1));
+    let still = Duration::from_secs(5);
+    let between = Duration::from_secs(1);
     tokio::select! {
         biased;
         () = field.heals_without("unit-5") => {}
@@ -332,7 +334,8 @@ async fn short_stalls_of_a_disk_cost_its_unit_at_most_one_eviction() {
     let load = field.load("control.toml", 2);
     load.goes_on(50).await;
     let clock = field.log.host().clock.clone();
-    let (still, between) = (Duration::from_millis(300), Duration::from_millis(1_700));
+    let still = Duration::from_millis(300);
+    let between = Duration::from_millis(1_700);
     volume.stands_still(still, between, 6, &clock).await;
     load.goes_on(50).await;
     let outcomes = load.stop();
@@ -357,8 +360,12 @@ async fn a_unit_that_was_killed_and_removed_comes_back_by_itself() {
     let load = field.load("control.toml", 2);
     load.goes_on(20).await;
     let before = field.log.newest_layout().await.unwrap();
-    let mut listed = before.layout.units.iter();
-    let old = listed.find(|unit| unit.name.as_str() == "unit-6").unwrap();
+    let old = before
+        .layout
+        .units
+        .iter()
+        .find(|unit| unit.name.as_str() == "unit-6")
+        .unwrap();
     field.kill("unit-6");
     load.goes_on(20).await;
     let removed = |layout: &milonga_client::Layout| !lists(layout, "unit-6");

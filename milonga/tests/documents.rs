@@ -127,21 +127,24 @@ fn failures_and_their_fixes() {
         "docs/failures.md has no section on {missing:?}"
     );
 
-    let sections = page.split("\n## ").skip(1);
-    let sections = sections.filter(|section| section.contains("\n```console"));
-    let sections: Vec<&str> = sections
+    let sections: Vec<&str> = page
+        .split("\n## ")
+        .skip(1)
+        .filter(|section| section.contains("\n```console"))
         .filter_map(|section| section.lines().next())
         .collect();
     // Two sections at a time, each on its own cluster. All run before the test fails.
     let mut broken = vec![];
     for some in sections.chunks(2) {
         std::thread::scope(|scope| {
-            let tried = some.iter().map(|&section| {
-                let thread =
-                    scope.spawn(move || run("docs/failures.md", Some(section), "milonga dev"));
-                (section, thread)
-            });
-            let tried: Vec<_> = tried.collect();
+            let tried: Vec<_> = some
+                .iter()
+                .map(|&section| {
+                    let thread =
+                        scope.spawn(move || run("docs/failures.md", Some(section), "milonga dev"));
+                    (section, thread)
+                })
+                .collect();
             let failed = tried
                 .into_iter()
                 .filter_map(|(section, thread)| thread.join().err().map(|_| section));

@@ -224,7 +224,8 @@ fn a_connection_outlives_many_renewals_at_once() {
 #[test]
 fn front_ends_serve_the_same_keys_and_any_may_die() {
     let dev = Dev::start(&SMALL);
-    let (one, other) = (Frontend::start(&dev), Frontend::start(&dev));
+    let one = Frontend::start(&dev);
+    let other = Frontend::start(&dev);
     let watch = json!({"create_request": {"key": "Zm9v"}});
     let mut events = BufReader::new(other.begin("/v3/watch", &watch)).lines();
     let mut await_line = |text: &str| {
@@ -269,8 +270,9 @@ fn a_front_end_counts_the_writes_that_the_log_does_not_take() {
     let mut stream = front.send("GET /metrics HTTP/1.0", "");
     stream.read_to_string(&mut metrics).unwrap();
     assert!(metrics.contains(r#"code="Unavailable""#), "{metrics}");
-    let mut lines = metrics.lines();
-    let failed = lines.find_map(|it| it.strip_prefix("milonga_client_failed_appends_total "));
+    let failed = metrics
+        .lines()
+        .find_map(|it| it.strip_prefix("milonga_client_failed_appends_total "));
     assert_ne!(failed.unwrap(), "0");
 }
 
@@ -278,7 +280,8 @@ fn a_front_end_counts_the_writes_that_the_log_does_not_take() {
 #[test]
 fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
     let dev = Dev::start(&SMALL);
-    let (file, raise) = (dev.file("milonga.toml"), ["--min-revision", "1000"]);
+    let file = dev.file("milonga.toml");
+    let raise = ["--min-revision", "1000"];
     let put = json!({"key": "YQ==", "value": "MQ=="});
     let running = Frontend::start(&dev);
     running.ask("/v3/kv/put", &put);
@@ -287,8 +290,9 @@ fn a_raised_revision_keeps_the_keys_and_ends_resumed_watches() {
 
     assert_eq!(running.value_of("YQ=="), "MQ==");
     let resume = json!({"create_request": {"key": "YQ==", "start_revision": 7}});
-    let mut lines = BufReader::new(raised.begin("/v3/watch", &resume)).lines();
-    let ended = lines.find(|line| line.as_ref().unwrap().contains("canceled"));
+    let ended = BufReader::new(raised.begin("/v3/watch", &resume))
+        .lines()
+        .find(|line| line.as_ref().unwrap().contains("canceled"));
     let ended: Value = serde_json::from_str(&ended.unwrap().unwrap()).unwrap();
     assert_eq!(ended["result"]["compact_revision"], "1000");
     assert_eq!(raised.ask("/v3/kv/put", &put)["header"]["revision"], "1001");
@@ -542,8 +546,11 @@ fn etcdctl_works_unchanged() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let events = lines.map(Result::unwrap).step_by(3).take(3);
+    let events = BufReader::new(watch.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap)
+        .step_by(3)
+        .take(3);
     assert_eq!(events.collect::<Vec<_>>(), ["PUT", "DELETE", "PUT"]);
     watch.kill().unwrap();
     watch.wait().unwrap();

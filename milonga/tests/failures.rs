@@ -90,8 +90,9 @@ async fn without_caretakers_control_clients_reconfigure_and_heal() {
     // A client that appends to its chain finds the new incarnation, and makes the term that lists
     // it.
     let started = |layout: &Layout| {
-        let mut units = layout.units.iter();
-        units
+        layout
+            .units
+            .iter()
             .find(|unit| unit.name.as_str() == middle)
             .map(|unit| unit.incarnation)
     };
@@ -268,8 +269,12 @@ async fn a_unit_that_was_removed_while_paused_is_not_trusted() {
         load.outcomes().is_in(&stale).await;
         let before = stale.layout().await.unwrap();
         let victim = field.unit(chain, place).await;
-        let mut listed = before.layout.units.iter();
-        let old = listed.find(|unit| unit.name.as_str() == victim).unwrap();
+        let old = before
+            .layout
+            .units
+            .iter()
+            .find(|unit| unit.name.as_str() == victim)
+            .unwrap();
 
         field.dev.signal(&victim, Signal::STOP);
         load.goes_on(20).await;

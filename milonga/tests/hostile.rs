@@ -403,7 +403,8 @@ fn every_server_serves_metrics_that_prometheus_reads() {
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.contains("text/plain; version=0.0.4"), "{head}");
 
-        let (mut helped, mut typed) = (vec![], vec![]);
+        let mut helped = vec![];
+        let mut typed = vec![];
         for line in body.lines().filter(|line| !line.is_empty()) {
             let words: Vec<&str> = line.split(' ').collect();
             match words[..] {
@@ -416,8 +417,8 @@ fn every_server_serves_metrics_that_prometheus_reads() {
                     let base = ["_bucket", "_sum", "_count"]
                         .iter()
                         .find_map(|end| metric.strip_suffix(end))
-                        .filter(|base| typed.contains(base));
-                    let base = base.unwrap_or(metric);
+                        .filter(|base| typed.contains(base))
+                        .unwrap_or(metric);
                     assert!(
                         typed.contains(&base) && helped.contains(&base),
                         "{name}: {line}"

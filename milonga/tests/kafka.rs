@@ -79,7 +79,8 @@ impl Frontend {
     }
 
     fn fetch(&mut self, offset: u64) -> Vec<u8> {
-        let (from, bytes) = (offset.to_be_bytes(), 1_000_u32.to_be_bytes());
+        let from = offset.to_be_bytes();
+        let bytes = 1_000_u32.to_be_bytes();
         let limits = [&TIMEOUT_MS[..], &[0, 0, 0, 1], &bytes, &[0]].concat();
         let request = [&[0xff; 4], &limits[..], TOPIC, PARTITION, &from, &bytes];
         self.ask((1, 4), &request.concat())
@@ -100,7 +101,8 @@ fn contains(answer: &[u8], part: &[u8]) -> bool {
 #[test]
 fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
     let dev = Dev::start(&SMALL);
-    let (mut one, mut other) = (Frontend::start(&dev), Frontend::start(&dev));
+    let mut one = Frontend::start(&dev);
+    let mut other = Frontend::start(&dev);
     // Metadata creates the topic.
     let metadata = one.ask((3, 1), TOPIC);
     assert!(contains(&metadata, b"127.0.0.1"), "{metadata:?}");
@@ -124,7 +126,8 @@ fn kafka_front_ends_serve_the_same_topics_and_any_may_die() {
     assert!(milonga().args(sale).status().unwrap().success());
 
     drop(one);
-    let (from, fetched) = (1_u64.to_be_bytes(), other.fetch(1));
+    let from = 1_u64.to_be_bytes();
+    let fetched = other.fetch(1);
     assert!(contains(&fetched, &[&from[..], &BATCH[8..12]].concat()));
     assert!(contains(&fetched, &BATCH[16..]), "{fetched:?}");
     assert!(contains(&fetched, b"shoes\x10sold one"), "{fetched:?}");
@@ -212,10 +215,8 @@ fn has_age_limit(dev: &Dev) -> bool {
 fn a_refused_topic_setting_is_named() {
     let dev = Dev::start(&SMALL);
     let mut front = Frontend::start(&dev);
-    let (shape, setting) = (
-        b"\0\0\0\x01\0\x01\0\0\0\0",
-        b"\0\0\0\x01\0\x06colour\0\x03red",
-    );
+    let shape = b"\0\0\0\x01\0\x01\0\0\0\0";
+    let setting = b"\0\0\0\x01\0\x06colour\0\x03red";
 
     let created = front.ask(
         (19, 1),

@@ -27,8 +27,11 @@ fn keys_expire_with_their_lease() {
             .unwrap()
     };
     let mut renewer = renewing(&["lease", "keep", lease]);
-    let mut kept = BufReader::new(renewer.stdout.take().unwrap()).lines();
-    kept.next().unwrap().unwrap();
+    BufReader::new(renewer.stdout.take().unwrap())
+        .lines()
+        .next()
+        .unwrap()
+        .unwrap();
 
     let put = |key: &str, more: &[&str]| dev.run(&[&["kv", "put", key, "v"], more].concat());
     put("a", &["--lease", lease]).done();
@@ -72,17 +75,18 @@ fn keys_expire_with_their_lease() {
     renewer.kill().unwrap();
     renewer.wait().unwrap();
     let mut watcher = renewing(&["watch", "--from", "0"]);
-    let lines = BufReader::new(watcher.stdout.take().unwrap()).lines();
-    let changes =
-        lines.map(|line| serde_json::from_str::<serde_json::Value>(&line.unwrap()).unwrap());
+    let changes = BufReader::new(watcher.stdout.take().unwrap())
+        .lines()
+        .map(|line| serde_json::from_str::<serde_json::Value>(&line.unwrap()).unwrap());
     let ended: Vec<_> = changes
         .filter(|change| change["value"].is_null())
         .take(3)
         .collect();
     let keys: Vec<_> = ended.iter().map(|change| &change["key"]).collect();
     assert_eq!(keys, ["a", "b", "e"]);
-    let mut all = ended.iter();
-    let is_at_once = all.all(|change| change["position"] == ended[0]["position"]);
+    let is_at_once = ended
+        .iter()
+        .all(|change| change["position"] == ended[0]["position"]);
     assert!(is_at_once, "{ended:?}");
     let late = json(&["kv", "put", "a", "v", "--lease", lease]);
     late.refused(4, &["no lease", "lease grant"]);
@@ -284,11 +288,11 @@ fn a_guard_that_knows_only_the_mark_kills_the_command() {
         .env(&mark, "")
         .spawn()
         .unwrap();
-    let guard = milonga()
+    let mut guard = milonga()
         .args(["lock", "guard"])
         .stdin(Stdio::piped())
-        .spawn();
-    let mut guard = guard.unwrap();
+        .spawn()
+        .unwrap();
 
     writeln!(guard.stdin.take().unwrap(), "{mark}").unwrap();
 

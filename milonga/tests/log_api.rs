@@ -23,8 +23,11 @@ fn ask(front: &Frontend, line: &str, body: &str) -> (u16, Value) {
 }
 
 fn texts(answer: &Value) -> Vec<String> {
-    let entries = answer["entries"].as_array().unwrap().iter();
-    let data = entries.map(|entry| BASE64.decode(entry["data"].as_str().unwrap()).unwrap());
+    let data = answer["entries"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| BASE64.decode(entry["data"].as_str().unwrap()).unwrap());
     data.map(|data| String::from_utf8(data).unwrap()).collect()
 }
 
@@ -58,15 +61,17 @@ fn records_are_appended_read_and_followed_over_http() {
     // The client got `b`, and connects again.
     let last = first + 1;
     let head = format!("GET /v1/log/follow?stream=orders HTTP/1.0\r\nLast-Event-ID: {last}");
-    let events = BufReader::new(front.send(&head, "")).lines();
-    let ids = events.filter_map(|line| line.unwrap().strip_prefix("id: ").map(str::to_owned));
+    let ids = BufReader::new(front.send(&head, ""))
+        .lines()
+        .filter_map(|line| line.unwrap().strip_prefix("id: ").map(str::to_owned));
     let expected = [last + 1, last + 2].map(|id| id.to_string());
     assert_eq!(ids.take(2).collect::<Vec<_>>(), expected);
 
     // Regression: a client without an id missed what came before it had connected again.
     let first_id = |head: &str| {
-        let mut events = BufReader::new(front.send(head, "")).lines();
-        events.find_map(|line| line.unwrap().strip_prefix("id: ").map(str::to_owned))
+        BufReader::new(front.send(head, ""))
+            .lines()
+            .find_map(|line| line.unwrap().strip_prefix("id: ").map(str::to_owned))
     };
     let follow = "GET /v1/log/follow?stream=later HTTP/1.0";
     let id = first_id(follow).unwrap();
@@ -157,8 +162,9 @@ fn readers_of_a_quiet_stream_pass_other_records() {
     assert!(next() >= from + 1_000);
     ask(&front, "POST /v1/log?stream=quiet", "b");
     let head = format!("GET /v1/log/follow?stream=quiet&from={from} HTTP/1.0");
-    let mut events = BufReader::new(front.send(&head, "")).lines();
-    let id = events.find_map(|line| line.unwrap().strip_prefix("id: ")?.parse().ok());
+    let id = BufReader::new(front.send(&head, ""))
+        .lines()
+        .find_map(|line| line.unwrap().strip_prefix("id: ")?.parse().ok());
     assert_eq!(id, Some(from + 999));
 }
 
@@ -195,10 +201,13 @@ fn readers_stop_before_a_record_that_no_unit_can_read() {
     assert_eq!((texts(&read).len(), &read["next"]), (1, &json!(150)));
     assert_eq!(ask(&front, "GET /v1/log?from=150", "").0, 503);
 
-    let events = BufReader::new(front.send("GET /v1/log/follow?from=149 HTTP/1.0", "")).lines();
-    let body = events.map(Result::unwrap).skip_while(|it| !it.is_empty());
-    let fields = body.filter(|line| !line.is_empty());
-    let fields = fields.map(|line| line.split(" {").next().unwrap().to_owned());
+    let body = BufReader::new(front.send("GET /v1/log/follow?from=149 HTTP/1.0", ""))
+        .lines()
+        .map(Result::unwrap)
+        .skip_while(|it| !it.is_empty());
+    let fields = body
+        .filter(|line| !line.is_empty())
+        .map(|line| line.split(" {").next().unwrap().to_owned());
     // The id is last: see `findings/fetch-event-source-skips-an-interrupted-event.sh`.
     let expected = ["data:", "id: 149", "event: unreadable", "data:"];
     assert_eq!(fields.take(5).collect::<Vec<_>>(), expected);
@@ -236,7 +245,8 @@ fn a_stream_that_begins_without_layout_servers_gets_its_name_later() {
 #[test]
 fn each_line_of_a_body_is_appended_or_reported() {
     let dev = Dev::start(&SMALL);
-    let (front, post) = (Frontend::start(&dev), "POST /v1/log?lines=true");
+    let front = Frontend::start(&dev);
+    let post = "POST /v1/log?lines=true";
 
     let blank = ask(&front, post, "\n").1;
     let refused = ask(&front, post, &("x".repeat(2 << 20) + "\nb")).1;

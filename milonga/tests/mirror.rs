@@ -64,7 +64,8 @@ fn catches_up(mirror: &Dev, source: &Dev) {
 /// missing after a planned change, and its former source follows it.
 #[test]
 fn a_mirror_takes_over_and_its_source_follows_it() {
-    let (source, mirror) = (Dev::start(&SHAPE), Dev::start(&SHAPE));
+    let source = Dev::start(&SHAPE);
+    let mirror = Dev::start(&SHAPE);
     let append = ["log", "append", "--lines", "-", "--stream", "s"];
     source.feed(&append, lines(0..700).as_bytes()).done();
     source.run(&["kv", "put", "colour", "red"]).done();
@@ -107,7 +108,8 @@ fn a_mirror_takes_over_and_its_source_follows_it() {
 /// where they are.
 #[test]
 fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
-    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    let source = Dev::start(&SMALL);
+    let mirror = Dev::start(&SMALL);
     let start = |from: &Dev, to: &Dev, more: &[&str]| {
         let to = to.file("milonga.toml");
         from.run(&[&["cluster", "mirror", "--to", &to], more].concat())
@@ -137,7 +139,8 @@ fn a_cluster_that_takes_appends_is_made_a_mirror_on_demand_only() {
 /// afterwards.
 #[test]
 fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
-    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    let source = Dev::start(&SMALL);
+    let mirror = Dev::start(&SMALL);
     source.run(&["kv", "put", "colour", "red"]).done();
     // The copier pauses for hours after a few of these.
     let large = format!("{}\n", "x".repeat(500_000)).repeat(100);
@@ -162,7 +165,8 @@ fn a_mirror_that_lacks_the_snapshots_names_its_losses_and_takes_new_objects() {
 /// trims.
 #[test]
 fn a_promotion_names_the_cursors_of_other_mirrors() {
-    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    let source = Dev::start(&SMALL);
+    let mirror = Dev::start(&SMALL);
     source.run(&["kv", "put", "colour", "red"]).done();
     source.run(&["log", "trim", "2", "--snapshots"]).done();
     let other = ["cursor", "set", "mirror-0123abcd", "2"];
@@ -188,7 +192,8 @@ fn a_promotion_names_the_cursors_of_other_mirrors() {
 /// Regression: the cursor never moved there, so the restored log was never trimmed.
 #[test]
 fn a_restored_log_has_no_cursors_of_mirrors() {
-    let (source, mirror) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    let source = Dev::start(&SMALL);
+    let mirror = Dev::start(&SMALL);
     source.run(&["cursor", "set", "mirror-images", "0"]).done();
     let cursors = |dev: &Dev| dev.run(&["cursor", "list"]).done().out;
     let _copier = Copier::start(&source, &mirror);

@@ -39,14 +39,16 @@ impl std::ops::Deref for Field {
 impl Field {
     fn new() -> Option<Self> {
         let server = |role: &'static str, names: &[&'static str]| {
-            let names = names.iter().map(|name| Placed {
-                role,
-                name: (*name).to_owned(),
-                node: name,
-                port: PORT,
-                options: &[],
-            });
-            names.collect::<Vec<_>>()
+            names
+                .iter()
+                .map(|name| Placed {
+                    role,
+                    name: (*name).to_owned(),
+                    node: name,
+                    port: PORT,
+                    options: &[],
+                })
+                .collect::<Vec<_>>()
         };
         let servers = [
             server("layout", &LAYOUT),
@@ -57,7 +59,8 @@ impl Field {
         let [sequencers, units] = ["sequencer", "logunit"].map(|role| machines.addresses(role));
         let (sequencer, standby) = sequencers.split_once(',').unwrap();
         let (third, _) = units.match_indices(',').nth(2).unwrap();
-        let (chain, spares) = (&units[..third], &units[third + 1..]);
+        let chain = &units[..third];
+        let spares = &units[third + 1..];
         let init = ["cluster", "init", "--layout", &machines.addresses("layout")];
         let servers = ["--sequencer", sequencer, "--standby", standby];
         let units = ["--chain", chain, "--spare", spares];
@@ -109,8 +112,9 @@ async fn a_client_that_alone_is_cut_off_from_a_server_changes_nothing() {
             .enumerate()
             .flat_map(|(number, (client, server))| {
                 let ways = [Way::Between(client, server), Way::Between(server, client)];
-                let ways = ways.into_iter().enumerate();
-                ways.filter(move |(way, _)| number == 2 || number == *way)
+                ways.into_iter()
+                    .enumerate()
+                    .filter(move |(way, _)| number == 2 || number == *way)
                     .map(|(_, way)| way)
             })
             .collect();
@@ -118,7 +122,8 @@ async fn a_client_that_alone_is_cut_off_from_a_server_changes_nothing() {
             field.net.cut(*cut);
         }
         let tries = lonely.iter().enumerate().map(|(number, log)| {
-            let (log, record) = (log.with_deadline(SHORT), record(number));
+            let log = log.with_deadline(SHORT);
+            let record = record(number);
             async move { log.append(record).await }
         });
         let tried = join_all(tries).await;
@@ -206,8 +211,11 @@ async fn a_link_that_flaps_costs_its_unit_at_most_one_eviction() {
     field.is_well();
     outcomes.all_acknowledged();
     outcomes.is_all_of(&reader).await;
-    let left = UNITS.iter().filter(|unit| field.was_removed(unit));
-    let left: Vec<&str> = left.copied().collect();
+    let left: Vec<&str> = UNITS
+        .iter()
+        .filter(|unit| field.was_removed(unit))
+        .copied()
+        .collect();
     assert!(
         left.is_empty() || left == ["unit-2"],
         "{:?}",

@@ -58,7 +58,8 @@ impl Drop for ProbedProcess {
 /// raised.
 #[test]
 fn a_kafka_front_end_and_a_mirror_are_not_ready_without_their_clusters() {
-    let (mut source, mut far) = (Dev::start(&SMALL), Dev::start(&SMALL));
+    let mut source = Dev::start(&SMALL);
+    let mut far = Dev::start(&SMALL);
     let to = far.file("milonga.toml");
     let mirror = ["--deadline", "2s", "cluster", "mirror", "--to", &to];
     let mirror = ProbedProcess::start(&source, &mirror);

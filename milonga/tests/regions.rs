@@ -73,8 +73,10 @@ impl Regions {
             })
         });
         let machines = Machines::start(servers.collect(), &["office"])?;
-        let links = REGIONS.map(|(region, far)| machines.net.slow(region, slow(far)));
-        let links: Option<Vec<SlowLink>> = links.into_iter().collect();
+        let links: Option<Vec<SlowLink>> = REGIONS
+            .map(|(region, far)| machines.net.slow(region, slow(far)))
+            .into_iter()
+            .collect();
         let [layout, sequencers, units] =
             ["layout", "sequencer", "logunit"].map(|role| machines.addresses(role));
         let (sequencer, standbys) = sequencers.split_once(',').unwrap();
@@ -164,10 +166,8 @@ async fn operations_from_each_region_beside_etcd() {
             let front_end = EtcdMember::connect(&machines, region, FRONT_END);
             for mut server in [Some(front_end), member].into_iter().flatten() {
                 shown += ";";
-                let (put, get) = (
-                    json!({"key": "aw==", "value": "dg=="}),
-                    json!({"key": "aw=="}),
-                );
+                let put = json!({"key": "aw==", "value": "dg=="});
+                let get = json!({"key": "aw=="});
                 let copy = json!({"key": "aw==", "serializable": true});
                 for (verb, body) in [("put", &put), ("range", &get), ("range", &copy)] {
                     let path = format!("/v3/kv/{verb}");
@@ -223,7 +223,8 @@ impl<'a> EtcdMembers<'a> {
         let all = REGIONS.map(|(region, _)| format!("{region}={}", url(region, 2380)));
         let mut members = vec![];
         for (region, _) in REGIONS {
-            let (peer, client) = (url(region, 2380), url(region, 2379));
+            let peer = url(region, 2380);
+            let client = url(region, 2379);
             let mut command = Command::new("etcd");
             command.arg("--data-dir").arg(dir.path().join(region));
             command.args(["--name", region, "--initial-cluster", &all.join(",")]);

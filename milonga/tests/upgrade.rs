@@ -76,10 +76,9 @@ fn unpack(golden: &Path, to: &Path) {
 #[test]
 fn files_of_earlier_versions_are_read_as_they_were() {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden");
-    let versions = std::fs::read_dir(all)
+    let versions: Vec<_> = std::fs::read_dir(all)
         .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let versions: Vec<_> = versions
+        .map(|entry| entry.unwrap().path())
         .filter(|path| path.is_dir() && !path.ends_with("refused"))
         .collect();
     assert!(!versions.is_empty());

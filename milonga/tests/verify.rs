@@ -56,8 +56,9 @@ fn flip_before(dev: &Dev, unit: &str, text: &str, back: usize) {
 fn dirs(dev: &Dev) -> Vec<String> {
     let listed = dev.processes();
     let stores = listed.iter().filter(|entry| entry["role"] != "sequencer");
-    let dirs = stores.filter_map(|entry| Some(entry["dir"].as_str()?.to_owned()));
-    dirs.collect()
+    stores
+        .filter_map(|entry| Some(entry["dir"].as_str()?.to_owned()))
+        .collect()
 }
 
 fn offline(dirs: &[String]) -> Ran {
@@ -67,8 +68,10 @@ fn offline(dirs: &[String]) -> Ran {
 }
 
 fn contents(dirs: &[String]) -> BTreeMap<PathBuf, Vec<u8>> {
-    let files = dirs.iter().flat_map(|dir| fs::read_dir(dir).unwrap());
-    let files = files.map(|entry| entry.unwrap().path());
+    let files = dirs
+        .iter()
+        .flat_map(|dir| fs::read_dir(dir).unwrap())
+        .map(|entry| entry.unwrap().path());
     files
         .filter(|path| path.is_file())
         .map(|path| {
@@ -123,8 +126,11 @@ fn a_record_whose_head_is_damaged_on_all_units_is_reported_as_lost() {
 
     let status = dev.run(&["cluster", "status", "-o", "json"]).json();
     let issues = status["issues"].as_array().unwrap();
-    let lost = issues.iter().find(|issue| issue["code"] == "lost");
-    let lost = lost.unwrap_or_else(|| panic!("{status}")).to_string();
+    let lost = issues
+        .iter()
+        .find(|issue| issue["code"] == "lost")
+        .unwrap_or_else(|| panic!("{status}"))
+        .to_string();
     assert!(lost.contains("lost records in 150.."), "{lost}");
     let read = dev.run(&["log", "read", "151..152", "--raw"]).done();
     assert!(read.out.starts_with("line 151 "), "{read:?}");

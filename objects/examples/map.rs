@@ -44,10 +44,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     loop {
         let page = map.scan(&keys, 100).await?;
         for (key, found) in &page.entries {
-            let (key, value) = (
-                String::from_utf8_lossy(key),
-                String::from_utf8_lossy(&found.value),
-            );
+            let key = String::from_utf8_lossy(key);
+            let value = String::from_utf8_lossy(&found.value);
             println!("{key} = {value} (version {})", found.version);
         }
         match page.entries.last() {

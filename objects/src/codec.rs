@@ -262,8 +262,11 @@ impl CommitRecord {
     /// Objects that are needed to decide the transaction.
     pub(crate) fn decided_by(&self) -> BTreeSet<&ObjectId> {
         let key_holder = self.once.as_ref().and(self.writes.first());
-        let numbers = self.checks.iter().map(|check| check.object);
-        let numbers = numbers.chain(key_holder.map(|write| write.object));
+        let numbers = self
+            .checks
+            .iter()
+            .map(|check| check.object)
+            .chain(key_holder.map(|write| write.object));
         numbers.map(|number| self.object(number)).collect()
     }
 

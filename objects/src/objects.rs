@@ -273,7 +273,8 @@ impl Objects {
 
     /// Starts a task for rounds, which ends when the result is dropped.
     fn start_rounds(&self) -> Arc<DropGuard> {
-        let (unwanted, rounds) = (CancellationToken::new(), self.clone().run_rounds());
+        let unwanted = CancellationToken::new();
+        let rounds = self.clone().run_rounds();
         let task = Arc::new(unwanted.clone().drop_guard());
         self.log().host().tasks.spawn(async move {
             unwanted.run_until_cancelled(rounds).await;
@@ -285,7 +286,8 @@ impl Objects {
     /// next one.
     fn run_rounds(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (shared, mut is_wanted) = (&self.shared, true);
+            let shared = &self.shared;
+            let mut is_wanted = true;
             while is_wanted {
                 // Readers served by the last round may read again. Let them join this round.
                 tokio::task::yield_now().await;
@@ -297,8 +299,10 @@ impl Objects {
                     self.publish_missing_decisions();
                     result
                 });
-                let result = played.catch_unwind().await;
-                let result = result.unwrap_or_else(|_| Err(interrupted()));
+                let result = played
+                    .catch_unwind()
+                    .await
+                    .unwrap_or_else(|_| Err(interrupted()));
                 is_wanted = shared.rounds.lock().end(number, start, result);
                 shared.round_ended.notify_waiters();
             }
@@ -413,7 +417,8 @@ impl Objects {
         if !self.shared.views.lock().is_pending(which) {
             return Ok(());
         }
-        let (objects, which) = (self.clone(), which.cloned());
+        let objects = self.clone();
+        let which = which.cloned();
         run_unpaused(Box::pin(async move {
             objects.catch_up_now(which.as_ref()).await
         }))
@@ -490,11 +495,12 @@ impl Objects {
     pub(crate) async fn reload_stopped(&self, which: Option<&ObjectId>) -> Result<bool, PlayError> {
         let is_any = {
             let mut views = self.shared.views.lock();
-            let (state, kinds) = (self.replay_state(), self.shared.registry.kinds.lock());
+            let state = self.replay_state();
+            let kinds = self.shared.registry.kinds.lock();
             let asked = |object: &&ObjectId| which.is_none_or(|which| which == *object);
             let all = views.objects().filter(asked);
-            let stopped = all.filter(|it| state.stopped(it).is_some_and(PlayError::may_catch_up));
-            let stopped: Vec<_> = stopped
+            let stopped: Vec<_> = all
+                .filter(|it| state.stopped(it).is_some_and(PlayError::may_catch_up))
                 .filter_map(|object| Some((object.clone(), *kinds.get(object.kind.as_str())?)))
                 .collect();
             let is_any = !stopped.is_empty();

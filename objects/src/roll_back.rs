@@ -120,7 +120,8 @@ impl Objects {
         for name in names.iter().map(AsRef::as_ref) {
             let not_found = || RollBackError::NotFound(name.to_owned());
             let listed = self.look_up(name).await?.ok_or_else(not_found)?;
-            let (stream, kind) = (listed.stream, listed.kind);
+            let stream = listed.stream;
+            let kind = listed.kind;
             if kind == LockState::KIND {
                 return Err(RollBackError::Lock(name.to_owned()));
             }
@@ -157,7 +158,8 @@ impl Objects {
         for (view, (image, refers_to)) in views.iter().zip(images) {
             view.check_image(&image)?;
             let object = view.object().clone();
-            let (log, as_of) = (self.log(), to.next());
+            let log = self.log();
+            let as_of = to.next();
             let written = snapshot::write(log, object, as_of, true, image, refers_to).await?;
             writes.reset(view.object(), written.manifest);
         }

@@ -98,7 +98,9 @@ pub(crate) async fn publish(
     manifest: SnapshotManifest,
 ) -> Result<Snapshot, UpdateError> {
     let stream = stream_of(&manifest.object);
-    let (as_of, needs, bytes) = (manifest.as_of, manifest.needs(), manifest.bytes);
+    let as_of = manifest.as_of;
+    let needs = manifest.needs();
+    let bytes = manifest.bytes;
     let record = codec::manifest(manifest)?;
     let manifest = log.append_to(record, &[stream]).await?;
     Ok(Snapshot {
@@ -112,8 +114,10 @@ pub(crate) async fn publish(
 /// Appends the parts in turn and pauses half of the time, since this client's other requests wait
 /// behind each part.
 async fn write_parts(log: &Log, parts: &[Bytes]) -> Result<([u8; 16], Vec<Position>), UpdateError> {
-    let (id, clock) = (log.host().random.id(), &log.host().clock);
-    let (mut chunks, mut took) = (vec![], Duration::ZERO);
+    let id = log.host().random.id();
+    let clock = &log.host().clock;
+    let mut chunks = vec![];
+    let mut took = Duration::ZERO;
     for (number, part) in (0..).zip(parts) {
         if number > 0 {
             clock.sleep(took).await;
@@ -237,7 +241,8 @@ pub(crate) async fn manifests_and_gap(
     object: &ObjectId,
 ) -> Result<(BTreeMap<Position, SnapshotManifest>, Option<Position>), PlayError> {
     let mut reader = read_stream(log, stream_of(object), Position::FIRST).await?;
-    let (mut manifests, mut unreadable) = (BTreeMap::new(), None);
+    let mut manifests = BTreeMap::new();
+    let mut unreadable = None;
     while let Some(entries) = reader.next().await? {
         for entry in entries {
             if entry.kind == EntryKind::Unknown {

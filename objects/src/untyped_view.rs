@@ -105,11 +105,13 @@ impl UntypedView {
             let state = self.objects.replay_state();
             let object = state.any_playable(&self.object)?;
             let behind = state.next_position(object);
-            let (image, refers_to) = (object.snapshot(), object.refers_to());
+            let image = object.snapshot();
+            let refers_to = object.refers_to();
             let unpublished = state.unpublished(Some(self.object.stream), behind);
             (behind, image, refers_to, object.unsaved(), unpublished)
         };
-        let (log, object) = (self.objects.log(), self.object.clone());
+        let log = self.objects.log();
+        let object = self.object.clone();
         self.check_image(&image)?;
         // R5.
         for (streams, decision) in unpublished {

@@ -332,11 +332,12 @@ impl<O: Object> View<O> {
             ObjectRecord::Commit(commit) => {
                 let own = |write: &&ObjectWrite| commit.object(write.object) == self.named();
                 let writes = commit.writes.iter().filter(own);
-                let updates = writes.filter_map(|write| match &write.change {
-                    EncodedChange::Update(update) => Some(codec::decode(update)),
-                    EncodedChange::Reset(_) => None,
-                });
-                updates.collect()
+                writes
+                    .filter_map(|write| match &write.change {
+                        EncodedChange::Update(update) => Some(codec::decode(update)),
+                        EncodedChange::Reset(_) => None,
+                    })
+                    .collect()
             }
             ObjectRecord::Chunk(..)
             | ObjectRecord::Value(_)
@@ -356,7 +357,8 @@ impl<O: Object> View<O> {
             tracing::debug!(%why, "updating an object that could not be replayed yet");
         }
         let waiter = OutcomeWaiter::new(self);
-        let (log, records) = (self.log(), std::slice::from_ref(&record));
+        let log = self.log();
+        let records = std::slice::from_ref(&record);
         let update = self.objects().begin_update();
         let appended = log.append_shared(records, streams);
         let (appended, shared) = appended.await.map_err(UpdateError::from)?;

@@ -69,7 +69,9 @@ impl LayoutClient {
             let to = Some(RequestTarget::listed(server));
             Box::pin(self.call(peer, to, term, request.clone()))
         });
-        let (mut confirmed, mut leased, mut pending) = (0, 0, peers.len());
+        let mut confirmed = 0;
+        let mut leased = 0;
+        let mut pending = peers.len();
         let mut outcome = ConfirmOutcome::Unconfirmed;
         net::run_until(calls.collect(), |answer| {
             pending -= 1;
@@ -134,8 +136,9 @@ impl LayoutClient {
         peers: &[Peer],
         enough: Term,
     ) -> (usize, Option<Box<DecidedLayout>>) {
-        let calls = peers.iter();
-        let calls = calls.map(|peer| self.call(peer, None, enough, LayoutRequest::Newest));
+        let calls = peers
+            .iter()
+            .map(|peer| self.call(peer, None, enough, LayoutRequest::Newest));
         let mut answered = 0;
         let mut newest: Option<Box<DecidedLayout>> = None;
         let term = |decided: &Option<Box<DecidedLayout>>| decided.as_ref().map(|d| d.layout.term);
@@ -169,8 +172,9 @@ impl LayoutClient {
 
 /// Addresses and names of the layout servers of `layout`.
 pub(crate) fn peers_of(layout: &Layout) -> Vec<Peer> {
-    let servers = layout.layout_servers.iter();
-    servers
+    layout
+        .layout_servers
+        .iter()
         .map(|server| Peer::listed(server, ServerKind::Layout))
         .collect()
 }

@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn the_last_holder_of_a_position_is_found_with_its_time_range() {
-        let (one, other) = ("one".parse().unwrap(), "other".parse().unwrap());
+        let one = "one".parse().unwrap();
+        let other = "other".parse().unwrap();
         let mut journal = Journal::default();
         let at = Position;
         journal.mark(at(0), 1_000);
@@ -141,7 +142,8 @@ mod tests {
         let names: Vec<ServerName> = vec!["a".parse().unwrap(), "b".parse().unwrap()];
         let mut journal = Journal::default();
         for number in 0..=RANGES_MAX as u64 {
-            let (first, end) = (Position(number), Position(number + 1));
+            let first = Position(number);
+            let end = Position(number + 1);
             journal.issued(Term(1), first, end, &names[number as usize % 2]);
             journal.mark(end, number);
         }

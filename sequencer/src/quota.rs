@@ -138,7 +138,8 @@ mod tests {
         };
         for (size, every_us) in [(1, 500), (100, 1_000), (999, 7), (5_000, 100_000)] {
             let mut ledger = UsageTable::new(quotas);
-            let (mut got, mut waits) = (0, 0);
+            let mut got = 0;
+            let mut waits = 0;
             for now in (0..10_000_000).step_by(every_us) {
                 match ledger.charge(&name("a"), size, &[], now) {
                     Ok(()) => got += size,

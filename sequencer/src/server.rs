@@ -376,7 +376,8 @@ impl SequencerState {
         let serving = core.bootstrap(term, page)?;
         core.not_before(page.latest_record_ms, self.clock.wall_ms());
         if serving && before != CounterStatus::Serving {
-            let (next, streams) = (core.next(), core.streams());
+            let next = core.next();
+            let streams = core.streams();
             tracing::info!(name = %self.name, %term, ?next, streams, "bootstrapped");
         }
         self.metrics.set_state(&core);

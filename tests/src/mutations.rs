@@ -88,7 +88,8 @@ impl Mutation {
     fn place(&self, text: &str) -> Result<(Range<usize>, Range<usize>), String> {
         let places: Vec<usize> = text.match_indices(&self.old).map(|(at, _)| at).collect();
         let [start] = places[..] else {
-            let (guard, count) = (&self.guard, places.len());
+            let guard = &self.guard;
+            let count = places.len();
             return Err(format!(
                 "`{guard}`: `old` stands there {count} times, not once"
             ));
@@ -114,7 +115,8 @@ pub fn add_mutations(text: &str, mutations: &[(usize, &Mutation)]) -> Result<Str
     let mut bodies: BTreeMap<usize, (Range<usize>, String)> = BTreeMap::new();
     for (number, mutation) in mutations {
         let (body, place) = mutation.place(text)?;
-        let (before, after) = (&text[body.start..place.start], &text[place.end..body.end]);
+        let before = &text[body.start..place.start];
+        let after = &text[place.end..body.end];
         let new = &mutation.new;
         let (_, edited) = bodies.entry(body.start).or_insert((body, String::new()));
         edited.push_str(&format!(
@@ -177,7 +179,8 @@ mod tests {
     #[test]
     fn each_edit_gets_a_body_of_its_own_and_the_function_keeps_its_first() {
         let text = "impl A {\n    fn a(\n        b: u8,\n    ) -> u8 {\n        b + 1\n    }\n\n    fn c() {}\n}\n";
-        let (one, other) = (mutation("b + 1", "b + 2"), mutation("+ 1", "- 1"));
+        let one = mutation("b + 1", "b + 2");
+        let other = mutation("+ 1", "- 1");
         let woven = add_mutations(text, &[(3, &one), (4, &other)]).unwrap();
 
         let bodies: Vec<&str> = woven

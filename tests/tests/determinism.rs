@@ -27,14 +27,19 @@ fn the_same_seed_gives_the_same_trace_in_two_processes() {
 
 fn repeats(scenario: &str, from: u64, seeds: u64, level: &[&str]) {
     let once = |trace| simulate(scenario, from, seeds, level, trace);
-    let (first, second) = (once(false), once(false));
+    let first = once(false);
+    let second = once(false);
     if first == second {
         assert!(first.contains("hash"), "{first}");
         return;
     }
-    let (first, second) = (once(true), once(true));
-    let mut lines = first.lines().zip(second.lines()).enumerate();
-    let differing = lines.find(|(_, (one, other))| one != other);
+    let first = once(true);
+    let second = once(true);
+    let differing = first
+        .lines()
+        .zip(second.lines())
+        .enumerate()
+        .find(|(_, (one, other))| one != other);
     panic!("{scenario} {level:?}: the traces part at {differing:?}");
 }
 

@@ -543,8 +543,9 @@ fn comments_are_as_narrow_as_code(file: &File) -> Vec<String> {
         is_fenced ^= is_comment && line.contains("```");
         is_comment && !is_fenced && line.chars().count() > 100
     });
-    let findings = lines.map(|(_, number)| file.at(number, "wider than 100 columns"));
-    findings.collect()
+    lines
+        .map(|(_, number)| file.at(number, "wider than 100 columns"))
+        .collect()
 }
 
 /// One name per thing: synonyms of term, layout, rank and refusal are no names in the code.
@@ -642,19 +643,23 @@ fn the_words_are_those_of_the_field(file: &File) -> Vec<String> {
         return vec![];
     }
     let banned: Vec<String> = BANNED.split(", ").map(|it| format!(" {it} ")).collect();
-    let lines = file.text.lines().enumerate();
-    let findings = lines.filter_map(|(index, line)| {
-        let line = (NOT_BANNED.iter()).fold(line.to_owned(), |line, text| line.replace(text, ""));
-        let words = words_of(&line);
-        let word = banned.iter().find(|word| words.contains(*word))?.trim();
-        Some(file.at(index + 1, &format!("`{word}`: see the glossary")))
-    });
-    findings.collect()
+    file.text
+        .lines()
+        .enumerate()
+        .filter_map(|(index, line)| {
+            let line =
+                (NOT_BANNED.iter()).fold(line.to_owned(), |line, text| line.replace(text, ""));
+            let words = words_of(&line);
+            let word = banned.iter().find(|word| words.contains(*word))?.trim();
+            Some(file.at(index + 1, &format!("`{word}`: see the glossary")))
+        })
+        .collect()
 }
 
 /// The words of a line, those within names included: in lower case, each between blanks.
 fn words_of(line: &str) -> String {
-    let (mut words, mut before) = (" ".to_owned(), ' ');
+    let mut words = " ".to_owned();
+    let mut before = ' ';
     for letter in line.chars().chain([' ']) {
         if letter.is_uppercase() && before.is_lowercase() || !letter.is_alphabetic() {
             words.push(' ');
@@ -721,13 +726,15 @@ fn listed_places_exist(files: &[File]) -> Vec<String> {
 /// The walks of `ARCHITECTURE.md` have lines such as `└ chain.rs: write, read   comment`.
 fn walks_name_functions_that_exist(files: &[File]) -> Vec<String> {
     let map = files.iter().find(|file| file.path == "ARCHITECTURE.md");
-    let lines = map.map_or("", |file| &file.text).lines();
-    let steps = lines.filter_map(|line| line.split_once(".rs: "));
-    let steps = steps.flat_map(|(before, after)| {
-        let path = before.rsplit(' ').next().unwrap_or_default();
-        let names = after.split("  ").next().unwrap_or_default();
-        names.split(", ").map(move |name| (path, name))
-    });
+    let steps = map
+        .map_or("", |file| &file.text)
+        .lines()
+        .filter_map(|line| line.split_once(".rs: "))
+        .flat_map(|(before, after)| {
+            let path = before.rsplit(' ').next().unwrap_or_default();
+            let names = after.split("  ").next().unwrap_or_default();
+            names.split(", ").map(move |name| (path, name))
+        });
     let missing = steps.filter(|(path, name)| {
         let places = [&*format!("{path}.rs"), &*format!("client/src/{path}.rs")];
         let mut found = files.iter().filter(|file| file.lies_in(&places));
@@ -767,13 +774,17 @@ impl Module {
     /// Adds the imports in `code`, a file of the module `name`.
     fn add(&mut self, name: &str, code: &str) {
         for statement in code.split(';') {
-            let paths = paths_in(statement).into_iter();
-            let paths: Vec<String> = paths.map(|path| from_root(name, &path)).collect();
+            let paths: Vec<String> = paths_in(statement)
+                .into_iter()
+                .map(|path| from_root(name, &path))
+                .collect();
             let import = statement.rsplit_once("use ").map(|(before, _)| before);
             let line = import.map(|before| before.rsplit('\n').next().unwrap_or_default().trim());
             if line.is_some_and(|line| line.is_empty() || line.starts_with("pub")) {
-                let named = paths.iter().filter_map(|path| path.rsplit_once("::"));
-                let named = named.map(|(_, item)| item.to_owned());
+                let named = paths
+                    .iter()
+                    .filter_map(|path| path.rsplit_once("::"))
+                    .map(|(_, item)| item.to_owned());
                 self.names.extend(named.zip(paths.iter().cloned()));
             }
             if line.is_none_or(|line| !line.starts_with("pub")) {
@@ -785,7 +796,9 @@ impl Module {
 
 /// Every path with `::` in `code`. Each member of a group in braces has its own path.
 fn paths_in(code: &str) -> Vec<String> {
-    let (mut paths, mut groups, mut from) = (vec![], vec![], 0);
+    let mut paths = vec![];
+    let mut groups = vec![];
+    let mut from = 0;
     let ends = |c: char| !(c.is_alphanumeric() || matches!(c, '_' | ':' | '*'));
     for (at, end) in code.match_indices(ends).chain([(code.len(), "")]) {
         let own = code[from..at].trim_start_matches('*');
@@ -858,24 +871,31 @@ fn imports_form_no_circles(files: &[File]) -> Vec<String> {
             module.add(&name, &File::new(path, &file.text).code_without_tests());
         }
     }
-    let circles = crates.iter().flat_map(|(package, modules)| {
-        let circles = circles_in(modules).into_iter();
-        circles.map(move |circle| format!("{package}: {}", circle.join(" ⇄ ")))
-    });
-    circles.collect()
+    crates
+        .iter()
+        .flat_map(|(package, modules)| {
+            circles_in(modules)
+                .into_iter()
+                .map(move |circle| format!("{package}: {}", circle.join(" ⇄ ")))
+        })
+        .collect()
 }
 
 /// Every largest set of more than two modules that all reach each other.
 fn circles_in(modules: &BTreeMap<String, Module>) -> BTreeSet<Vec<&str>> {
     let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, module) in modules {
-        let homes = module.used.iter().filter_map(|path| home_of(modules, path));
-        let homes = homes.filter(|home| !home.is_empty());
+        let homes = module
+            .used
+            .iter()
+            .filter_map(|path| home_of(modules, path))
+            .filter(|home| !home.is_empty());
         imports.insert(name, homes.collect());
     }
     let mut reached: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for name in imports.keys() {
-        let (mut found, mut next) = (BTreeSet::new(), vec![*name]);
+        let mut found = BTreeSet::new();
+        let mut next = vec![*name];
         while let Some(module) = next.pop() {
             next.extend(imports[module].iter().filter(|home| found.insert(**home)));
         }
@@ -965,12 +985,13 @@ fn cargo_tree(selected: &[&str]) -> String {
 fn features(selected: &[&str]) -> BTreeMap<String, String> {
     let text = cargo_tree(selected);
     let lines = text.lines().filter(|line| !line.contains("(/"));
-    let listed = lines.filter_map(|line| {
-        let mut words = line.split(' ').filter(|word| !word.starts_with('('));
-        let name = format!("{} {}", words.next()?, words.next()?);
-        Some((name, words.next().unwrap_or_default().to_owned()))
-    });
-    listed.collect()
+    lines
+        .filter_map(|line| {
+            let mut words = line.split(' ').filter(|word| !word.starts_with('('));
+            let name = format!("{} {}", words.next()?, words.next()?);
+            Some((name, words.next().unwrap_or_default().to_owned()))
+        })
+        .collect()
 }
 
 /// Cargo builds a library again for every set of features, with everything that depends on it.

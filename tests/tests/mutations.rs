@@ -26,7 +26,8 @@ fn every_edit_fits_its_file_and_its_test_is_there() {
     for mutation in Mutations::read().unwrap().all {
         let text = std::fs::read_to_string(root().join(&mutation.file)).unwrap_or_default();
         wrong.extend(add_mutations(&text, &[(0, &mutation)]).err());
-        let (guard, test) = (&mutation.guard, &mutation.test);
+        let guard = &mutation.guard;
+        let test = &mutation.test;
         if mutation.old == mutation.new {
             wrong.push(format!("`{guard}`: changes nothing"));
         }
@@ -44,8 +45,10 @@ fn every_edit_fits_its_file_and_its_test_is_there() {
 #[test]
 fn every_hazard_has_a_mutation_or_a_reason_to_have_none() {
     let table = std::fs::read_to_string(root().join("docs/hazards.md")).unwrap();
-    let rows = table.lines().filter_map(|line| line.strip_prefix("| H"));
-    let rows = rows.filter_map(|row| row.split_once(' '));
+    let rows = table
+        .lines()
+        .filter_map(|line| line.strip_prefix("| H"))
+        .filter_map(|row| row.split_once(' '));
     let hazards: BTreeSet<String> = rows.map(|(number, _)| format!("H{number}")).collect();
     assert!(hazards.len() >= 50, "the table was not found");
 

@@ -370,8 +370,7 @@ mod tests {
             (&["a", "c"], false),
             (&[], false),
         ] {
-            let streams = names.iter().map(|name| StreamId::of_name(name));
-            let streams: Vec<StreamId> = streams.collect();
+            let streams: Vec<StreamId> = names.iter().map(|name| StreamId::of_name(name)).collect();
             let links = streams.iter().map(|stream| StreamLink {
                 stream: *stream,
                 backpointers: Backpointers::Unknown,
@@ -388,7 +387,8 @@ mod tests {
                 let slices = vec![slice.clone()];
                 Request::Unit(UnitRequest::Write { kind, slices })
             };
-            let (count, bytes) = (1, 1);
+            let count = 1;
+            let bytes = 1;
             for request in [
                 Request::Sequencer(SequencerRequest::Tokens {
                     count,

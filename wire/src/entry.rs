@@ -169,9 +169,13 @@ impl BatchSlice {
     /// [`Refusal::TooLarge`] or [`Refusal::Malformed`], naming the limit.
     pub fn check(&self, entry_bytes_max: u32) -> Result<(), Refusal> {
         let records = self.lengths.len();
-        let (bytes, bytes_max) = (self.payload_bytes() as usize, entry_bytes_max as usize);
-        let long = self.lengths.iter().find(|len| **len > entry_bytes_max);
-        let long = long.map_or(0, |len| *len as usize);
+        let bytes = self.payload_bytes() as usize;
+        let bytes_max = entry_bytes_max as usize;
+        let long = self
+            .lengths
+            .iter()
+            .find(|len| **len > entry_bytes_max)
+            .map_or(0, |len| *len as usize);
         let streams = self.streams.len();
         Refusal::check_count(
             "records in a slice",

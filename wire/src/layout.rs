@@ -298,8 +298,10 @@ pub struct InvalidLayout {
 impl Layout {
     /// Span around `position` that was declared lost, if any.
     pub fn lost_around(&self, position: Position) -> Option<Span> {
-        let mut lost = self.lost.iter().copied();
-        lost.find(|span| span.contains(position))
+        self.lost
+            .iter()
+            .copied()
+            .find(|span| span.contains(position))
     }
 
     /// Segment that takes new positions.

@@ -97,8 +97,12 @@ impl Layout {
 
     /// The chains of the open segment that break the rule for places, by number.
     pub fn badly_spread_chains(&self) -> Vec<usize> {
-        let chains = self.open_segment().chains.iter().enumerate();
-        let broken = chains.filter(|(_, chain)| self.uncovered(chain) > 0);
+        let broken = self
+            .open_segment()
+            .chains
+            .iter()
+            .enumerate()
+            .filter(|(_, chain)| self.uncovered(chain) > 0);
         broken.map(|(number, _)| number).collect()
     }
 }

@@ -153,7 +153,8 @@ impl Stripes {
 
     /// First consecutive positions of these stripes at or after `from`: the rest of one stripe.
     pub fn run_from(&self, from: Position) -> Option<Span> {
-        let (width, chains) = (u64::from(self.width), u64::from(self.chains));
+        let width = u64::from(self.width);
+        let chains = u64::from(self.chains);
         let from = from.max(self.span.start);
         let stripe = from.0 / width;
         let ahead = (u64::from(self.index) + chains - stripe % chains) % chains;

@@ -434,8 +434,8 @@ pub fn sign(
 ) -> Result<CertificatePair, IssueError> {
     let (not_before, not_after) = valid.bounds()?;
     let certificate = Certificate::from_pem(&authority.certificate)?;
-    let ends = OffsetDateTime::from_unix_timestamp(certificate.not_after);
-    let ends = ends.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let ends = OffsetDateTime::from_unix_timestamp(certificate.not_after)
+        .unwrap_or(OffsetDateTime::UNIX_EPOCH);
     if ends <= not_before + BACKDATED {
         return Err(IssueError::AuthorityExpired {
             not_after: moment_text(certificate.not_after),
@@ -812,7 +812,8 @@ mod tests {
     /// Regression: the advised renewal let a writer write to all streams.
     #[test]
     fn a_renewal_keeps_streams_and_hosts_unless_it_names_others() {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::real());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Clock::real();
         create_authority(dir.path(), &clock, &Random::seeded(1), 30, false).unwrap();
         let renew = |role, streams: &[&str], hosts: &[&str]| {
             let mut member = ClusterMember::new(role, name("w"));
@@ -839,7 +840,8 @@ mod tests {
     fn files_are_not_replaced_unless_forced_and_keys_are_private() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("certs");
-        let (clock, random) = (Clock::real(), Random::seeded(1));
+        let clock = Clock::real();
+        let random = Random::seeded(1);
         let writer = ClusterMember::new(Role::Writer, name("w"));
         let missing = issue(&dir, &writer, &clock, 1, false);
         let is_missing = |error| {
@@ -898,7 +900,8 @@ mod tests {
     /// Regression: tools that set up several machines at once got keys of other certificates.
     #[test]
     fn commands_in_one_directory_take_turns() {
-        let (clock, random) = (Clock::real(), Random::real());
+        let clock = Clock::real();
+        let random = Random::real();
         let member = ClusterMember::new(Role::Writer, "w".parse().unwrap());
         for _ in 0..10 {
             let dir = tempfile::tempdir().unwrap();

@@ -164,7 +164,8 @@ fn leaves(dir: &Path) -> Result<Vec<MemberCertificate>, CertificateError> {
         path: dir.to_path_buf(),
         why,
     };
-    let (cluster, mut leaves) = (cluster_of(&read(&dir.join("ca.pem"), HINT)?)?, vec![]);
+    let cluster = cluster_of(&read(&dir.join("ca.pem"), HINT)?)?;
+    let mut leaves = vec![];
     for entry in fs::read_dir(dir).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
@@ -233,10 +234,10 @@ fn reissue(
 fn authorities(dir: &Path) -> Result<Vec<String>, CertificateError> {
     const END: &str = "-----END CERTIFICATE-----";
     let text = read(&dir.join("ca.pem"), HINT)?;
-    let parts = text.split_inclusive(END);
-    let parts = parts.filter(|part| part.contains(END));
-    let each = parts.map(|part| part.trim_start().to_owned() + "\n");
-    let each: Vec<String> = each.collect();
+    let parts = text.split_inclusive(END).filter(|part| part.contains(END));
+    let each: Vec<String> = parts
+        .map(|part| part.trim_start().to_owned() + "\n")
+        .collect();
     for pem in &each {
         first_certificate(pem)?;
     }
@@ -264,7 +265,8 @@ mod tests {
     fn an_authority_is_replaced_in_three_steps_that_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        let (clock, random) = (Clock::real(), Random::real());
+        let clock = Clock::real();
+        let random = Random::real();
         create_authority(dir, &clock, &random, 30, false).unwrap();
         let hosts = ["db.example".to_owned(), "10.0.0.1".to_owned()];
         let mut member = ClusterMember::new(Role::Writer, "u".parse().unwrap());
@@ -316,7 +318,8 @@ mod tests {
     fn a_certificate_that_expires_with_its_authority_gets_the_default_validity() {
         const DAY: i64 = 86_400;
         let dir = tempfile::tempdir().unwrap();
-        let (clock, random) = (Clock::real(), Random::seeded(1));
+        let clock = Clock::real();
+        let random = Random::seeded(1);
         create_authority(dir.path(), &clock, &random, 30, false).unwrap();
         let lasts = |name: &str| {
             let pem = read(&dir.path().join(format!("{name}.pem")), "").unwrap();
@@ -340,7 +343,8 @@ mod tests {
     #[test]
     fn members_get_p256_keys_from_new_authorities_only() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, clock) = (dir.path(), Clock::real());
+        let dir = dir.path();
+        let clock = Clock::real();
         let member = ClusterMember::new(Role::Writer, "app".parse().unwrap());
         let have_p256 = || {
             issue(dir, &member, &clock, 20, true).unwrap();
@@ -352,7 +356,8 @@ mod tests {
 
         let cluster = create_authority(dir, &clock, &Random::real(), 30, false).unwrap();
         assert_eq!(have_p256(), [true; 2]);
-        let (from_ms, days) = (clock.wall_ms(), 30);
+        let from_ms = clock.wall_ms();
+        let days = 30;
         let older = crate::new_authority(cluster, Validity { from_ms, days }).unwrap();
         crate::store(dir, "ca", &older, true).unwrap();
         assert_eq!(have_p256(), [false; 2]);
@@ -365,7 +370,8 @@ mod tests {
     /// Regression: the next rotation installed an authority of the earlier cluster.
     #[test]
     fn a_new_cluster_inherits_no_unfinished_rotation() {
-        let (dir, clock) = (tempfile::tempdir().unwrap(), Clock::real());
+        let dir = tempfile::tempdir().unwrap();
+        let clock = Clock::real();
         let create = || create_authority(dir.path(), &clock, &Random::real(), 30, true).unwrap();
         create();
         rotate(dir.path(), RotationPhase::Begin, &clock, 30).unwrap();

@@ -80,8 +80,11 @@ fn routes(shared: DashboardState) -> Router {
 /// Rejects foreign host names on the loopback address: a website could let its name resolve to this
 /// machine and read the page through the user's browser.
 async fn guard(State(shared): State<DashboardState>, request: Request, next: Next) -> Response {
-    let host = request.headers().get(header::HOST);
-    let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
     if shared.is_local && !is_this_machine(host) {
         let why = format!(
             "host `{host}` is not allowed; expected `localhost` or an address; for other names, listen on a network address\n"

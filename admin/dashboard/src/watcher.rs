@@ -145,19 +145,26 @@ impl Watcher {
             Some(_) => self.front_ends.read().await,
             None => vec![],
         };
-        let cursors = self.cursors.all().await.unwrap_or_default();
-        let cursors = cursors.into_iter().map(|(name, cursor)| CursorLag {
-            name,
-            position: cursor.position.0,
-            behind: status.end.unwrap_or(0).saturating_sub(cursor.position.0),
-        });
-        let cursors = cursors.collect();
+        let cursors = self
+            .cursors
+            .all()
+            .await
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(name, cursor)| CursorLag {
+                name,
+                position: cursor.position.0,
+                behind: status.end.unwrap_or(0).saturating_sub(cursor.position.0),
+            })
+            .collect();
         let before = self.before.replace(counted);
         let mut paces = BTreeMap::new();
         if let (Some(before), Some(counted)) = (before, &self.before) {
             let passed = now.since(before.at);
-            let issued = counted.end.zip(before.end);
-            let issued = issued.map_or(0, |(end, start)| end.saturating_sub(start));
+            let issued = counted
+                .end
+                .zip(before.end)
+                .map_or(0, |(end, start)| end.saturating_sub(start));
             paces = rates_of(&before, counted, passed);
             push_sample(&mut self.appends, per_second(issued, passed));
             push_sample(&mut self.reads, paces.values().map(|pace| pace.reads).sum());
@@ -212,16 +219,18 @@ impl Watcher {
 }
 
 fn disk_usages(metrics: &ServerMetrics) -> BTreeMap<String, DiskUsage> {
-    let disks = metrics.iter().filter_map(|(name, metrics)| {
-        let free_bytes = metrics.get("disk-free-bytes").copied();
-        let p99_us = metrics.get("commit-p99-us").copied();
-        let disk = DiskUsage {
-            p99_us: p99_us.filter(|took| *took > 0),
-            free_bytes,
-        };
-        (free_bytes.is_some() || p99_us.is_some()).then(|| (name.to_string(), disk))
-    });
-    disks.collect()
+    metrics
+        .iter()
+        .filter_map(|(name, metrics)| {
+            let free_bytes = metrics.get("disk-free-bytes").copied();
+            let p99_us = metrics.get("commit-p99-us").copied();
+            let disk = DiskUsage {
+                p99_us: p99_us.filter(|took| *took > 0),
+                free_bytes,
+            };
+            (free_bytes.is_some() || p99_us.is_some()).then(|| (name.to_string(), disk))
+        })
+        .collect()
 }
 
 fn push_sample(past: &mut VecDeque<u64>, newest: u64) {
@@ -242,11 +251,13 @@ fn rates_of(
     now: &ClusterCounters,
     passed: Duration,
 ) -> BTreeMap<String, ServerRate> {
-    let both = now.by_server.iter().filter_map(|(name, metrics)| {
-        let before = before.by_server.get(name)?;
-        Some((name.to_string(), rate_of(before, metrics, passed)))
-    });
-    both.collect()
+    now.by_server
+        .iter()
+        .filter_map(|(name, metrics)| {
+            let before = before.by_server.get(name)?;
+            Some((name.to_string(), rate_of(before, metrics, passed)))
+        })
+        .collect()
 }
 
 fn rate_of(
@@ -292,7 +303,8 @@ mod tests {
             ("commits", 110),
             ("commit-us", 25_000),
         ]);
-        let (passed, long) = (Duration::from_secs(2), Duration::from_secs(1));
+        let passed = Duration::from_secs(2);
+        let long = Duration::from_secs(1);
         let worked = ServerRate {
             writes: 1_000,
             reads: 0,

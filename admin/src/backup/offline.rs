@@ -51,9 +51,13 @@ pub fn take(
     }
     stopped.choose_units(observer)?;
     // Only the run that creates the store may delete it.
-    let (store, mut builder) = (dir.join(STORE), DirBuilder::new());
-    let created = builder.mode(0o700).recursive(true).create(dir);
-    let created = created.and_then(|()| builder.recursive(false).create(&store));
+    let store = dir.join(STORE);
+    let mut builder = DirBuilder::new();
+    let created = builder
+        .mode(0o700)
+        .recursive(true)
+        .create(dir)
+        .and_then(|()| builder.recursive(false).create(&store));
     created.map_err(|why| OfflineBackupError::NotCreated(store.clone(), why))?;
     let taken = stopped.copy_to(dir, loses_data, observer);
     if taken.is_err() {
@@ -118,7 +122,8 @@ impl StoppedCluster {
         }
         let cluster = self.units[0].cluster;
         let mut store = open_store(dir, cluster, &Random::real())?;
-        let (mut batch, mut missing) = (PendingBatch::default(), Vec::<Span>::new());
+        let mut batch = PendingBatch::default();
+        let mut missing = Vec::<Span>::new();
         let recent = self.report_times(observer);
         for position in all.positions() {
             match self.entry_at(position)? {
@@ -190,12 +195,14 @@ impl StoppedCluster {
         position: Position,
     ) -> Result<Option<Option<(EntryHead, Payload)>>, OfflineBackupError> {
         let mut entries: BTreeMap<Term, Option<(EntryHead, Payload)>> = BTreeMap::new();
-        let (mut held_in, mut lost_in) = (None, None);
+        let mut held_in = None;
+        let mut lost_in = None;
         for unit in &mut self.units {
             if let (SlotContent::Junk(term), _) = unit.run(Span::one(position)) {
                 entries.entry(term).or_default();
             } else if let Ok((head, payload)) = unit.read(position) {
-                let (term, stamp) = (head.term, head.stamp);
+                let term = head.term;
+                let stamp = head.stamp;
                 let other = entries.insert(term, Some((head, payload))).flatten();
                 if other.is_some_and(|(other, _)| other.stamp != stamp) {
                     let name = unit.name.clone();
@@ -238,8 +245,9 @@ impl StoppedCluster {
 
     /// The units of `chain` whose directories show no loss.
     fn whole_units<'a>(&'a self, chain: &'a Chain) -> impl Iterator<Item = &'a StoreView> {
-        let units = self.units.iter();
-        units.filter(|unit| !unit.lacks && chain.units.contains(&unit.identity))
+        self.units
+            .iter()
+            .filter(|unit| !unit.lacks && chain.units.contains(&unit.identity))
     }
 
     /// Each unit's last positions of the streams that have records below `trimmed` (H39).
@@ -314,10 +322,8 @@ mod tests {
         loses_data: bool,
     ) -> Result<String, String> {
         let home = tempfile::tempdir().unwrap();
-        let (stopped, dir) = (
-            stopped(home.path(), units, listed),
-            home.path().join("backup"),
-        );
+        let stopped = stopped(home.path(), units, listed);
+        let dir = home.path().join("backup");
         let summary = take(stopped, &dir, loses_data, &Observer::silent()).map_err(|error| {
             assert!(!dir.join(STORE).exists(), "it can be repeated");
             error.to_string()
@@ -332,7 +338,8 @@ mod tests {
 
     #[test]
     fn a_removed_unit_overrules_no_later_term() {
-        let (span, term) = (Span::one(Position(1)), Term(1));
+        let span = Span::one(Position(1));
+        let term = Term(1);
         let junk = StorageChange::Junk { span, term };
         let member = [record(0, 0, "a"), junk, record(2, 1, "c")];
         let removed = [

@@ -102,7 +102,9 @@ impl SavedLog for StoredBackup {
     }
 
     fn read(&mut self, span: Span) -> Result<Vec<Entry>, String> {
-        let (mut entries, mut bytes, mut rest) = (vec![], 0, span);
+        let mut entries = vec![];
+        let mut bytes = 0;
+        let mut rest = span;
         while !rest.is_empty() && entries.len() < BATCH_ENTRIES && bytes < BATCH_BYTES {
             let (slot, run) = self.view.run(rest);
             let position = rest.start;

@@ -28,8 +28,11 @@ pub(crate) async fn copied_mirror_cursors(
     cursors: &Cursors,
     end: Position,
 ) -> Result<Vec<String>, PlayError> {
-    let all = cursors.all().await?.into_iter();
-    let copied = all.filter(|(name, cursor)| is_mirror_cursor(name) && cursor.version < end);
+    let copied = cursors
+        .all()
+        .await?
+        .into_iter()
+        .filter(|(name, cursor)| is_mirror_cursor(name) && cursor.version < end);
     Ok(copied.map(|(name, _)| name).collect())
 }
 

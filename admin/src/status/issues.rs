@@ -79,7 +79,7 @@ pub(super) fn chain_limit(layout: &Layout, probe: &ClusterProbe) -> Option<Clust
 
 /// Servers whose certificates expire soon.
 pub(super) fn expiring_certificates(probe: &ClusterProbe) -> Vec<ClusterIssue> {
-    let due = probe.answers().filter_map(|server| {
+    probe.answers().filter_map(|server| {
         let name = &server.name;
         let days = server.certificate_ends_in?.as_secs() / 86_400;
         Some(issue(
@@ -88,8 +88,7 @@ pub(super) fn expiring_certificates(probe: &ClusterProbe) -> Vec<ClusterIssue> {
             format!("has a certificate that expires in {days} days"),
             format!("run `milonga certs issue --force --name {name}` with its role, and copy both files to it; no restart is needed"),
         ))
-    });
-    due.collect()
+    }).collect()
 }
 
 /// Caretakers that cannot replace failed servers, now or soon. Their certificates are not those of
@@ -117,15 +116,14 @@ pub(super) fn unissued_writes(probe: &ClusterProbe) -> Vec<ClusterIssue> {
         .flat_map(|unit| &unit.unissued_writers)
         .map(ServerName::as_str)
         .collect();
-    let found = clients.into_iter().map(|client| {
+    clients.into_iter().map(|client| {
         issue(
             "made-up-positions",
             client,
             "wrote to positions that were never issued, and so blocked appends of other clients",
             "stop the program with this client certificate; log units now refuse such writes from it",
         )
-    });
-    found.collect()
+    }).collect()
 }
 
 /// Busy time, per mille, of the least busy chain. A chain is as busy as its busiest unit, or idle
@@ -269,7 +267,8 @@ fn blocked_chains(
         let units = vec!["ADDRESS"; layout.settings.replicas.into()].join(",");
         let instead =
             (!has_spares || all.len() == open.len()).then(|| format!(" --instead {units}"));
-        let (chains, instead) = (numbers(&all), instead.unwrap_or_default());
+        let chains = numbers(&all);
+        let instead = instead.unwrap_or_default();
         format!("milonga cluster remove chain {chains} --force-lose-data{instead}")
     };
     let otherwise = give_up_advice(&command);
@@ -437,12 +436,14 @@ fn unreachable_chains(
     if layout.spares.len() < closed.len() {
         fix += "; that may need a spare for each such chain: `milonga cluster add spare ADDRESS`";
     }
-    let issues = closed.iter().map(|(stripes, _)| {
-        let subject = format!("chain {} of {}", stripes.index, stripes.span);
-        let text = "cannot be read: none of its units answers with its directory";
-        issue("unreachable", subject, text, &fix)
-    });
-    issues.collect()
+    closed
+        .iter()
+        .map(|(stripes, _)| {
+            let subject = format!("chain {} of {}", stripes.index, stripes.span);
+            let text = "cannot be read: none of its units answers with its directory";
+            issue("unreachable", subject, text, &fix)
+        })
+        .collect()
 }
 
 /// Servers whose clock differs from most others.
@@ -456,8 +457,11 @@ pub(super) fn wrong_clocks(layout: &Layout, probe: &ClusterProbe) -> Vec<Cluster
     }
     let fix =
         "set it by NTP; retention by age follows the majority of clocks, and pauses without one";
-    let servers = layout.layout_servers.iter().chain(&layout.units);
-    let servers = servers.chain([&layout.sequencer]);
+    let servers = layout
+        .layout_servers
+        .iter()
+        .chain(&layout.units)
+        .chain([&layout.sequencer]);
     let clocks = servers.map(|server| {
         let clock = all.get(&server.name).copied();
         (server.address.host().to_owned(), clock)
@@ -470,7 +474,7 @@ pub(super) fn wrong_clocks(layout: &Layout, probe: &ClusterProbe) -> Vec<Cluster
     let off = all
         .into_iter()
         .filter(|(_, clock)| clock.abs_diff(time) > apart);
-    let issues = off.map(|(name, clock)| {
+    off.map(|(name, clock)| {
         let by = humantime::format_duration(Duration::from_secs(clock.abs_diff(time) / 1_000));
         let way = if clock > time { "ahead of" } else { "behind" };
         issue(
@@ -479,8 +483,8 @@ pub(super) fn wrong_clocks(layout: &Layout, probe: &ClusterProbe) -> Vec<Cluster
             format!("has a clock that is {by} {way} most others"),
             fix,
         )
-    });
-    issues.collect()
+    })
+    .collect()
 }
 
 /// A removed unit that holds records which the log lacks, and is therefore not emptied.
@@ -566,8 +570,12 @@ fn lagging_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue
 /// Under-replicated chains of the open segment.
 fn short_chains(layout: &Layout) -> Vec<ClusterIssue> {
     let replicas = usize::from(layout.settings.replicas);
-    let chains = layout.open_segment().chains.iter().enumerate();
-    let missing_copies = chains.filter(|(_, chain)| chain.units.len() < replicas);
+    let missing_copies = layout
+        .open_segment()
+        .chains
+        .iter()
+        .enumerate()
+        .filter(|(_, chain)| chain.units.len() < replicas);
     let issues = missing_copies.map(|(number, chain)| {
         let needed = usize::from(layout.settings.needed());
         let mut text = format!("has {} of {replicas} units", chain.units.len());
@@ -592,8 +600,7 @@ fn short_chains(layout: &Layout) -> Vec<ClusterIssue> {
 /// Chains that violate the spread rule.
 pub fn crowded_chains(layout: &Layout) -> Vec<ClusterIssue> {
     let text = format!("does not cover `{}`", layout.settings.spread);
-    let chains = layout.badly_spread_chains().into_iter();
-    let issues = chains.map(|number| {
+    layout.badly_spread_chains().into_iter().map(|number| {
         let fix = match better_spare(layout, &layout.open_segment().chains[number]) {
             Some((unit, spare)) => {
                 format!("run `milonga cluster replace {} {} --wait`", unit.name, spare.name)
@@ -601,8 +608,7 @@ pub fn crowded_chains(layout: &Layout) -> Vec<ClusterIssue> {
             None => "start a log unit in a missing place, then run `milonga cluster replace UNIT ADDRESS --wait` for one that shares its place".to_owned(),
         };
         issue("spread", format!("chain {number}"), text.clone(), fix)
-    });
-    issues.collect()
+    }).collect()
 }
 
 /// Units of one chain that would fail with one machine. A cluster on loopback addresses is on one
@@ -621,13 +627,12 @@ fn shared_hosts(layout: &Layout) -> Vec<ClusterIssue> {
             }
         }
     }
-    let issues = by_host.into_iter().map(|(host, names)| {
+    by_host.into_iter().map(|(host, names)| {
         let names = Vec::from_iter(names).join(", ");
         let text = format!("runs several units of one chain, which would fail together: {names}");
         let fix = "start a log unit on another machine, then run `milonga cluster replace UNIT ADDRESS --wait`";
         issue("shared-host", host, text, fix)
-    });
-    issues.collect()
+    }).collect()
 }
 
 fn is_loopback(host: &str) -> bool {
@@ -640,11 +645,14 @@ fn better_spare<'a>(
     layout: &'a Layout,
     chain: &'a Chain,
 ) -> Option<(&'a ServerEntry, &'a ServerEntry)> {
-    let (spread, uncovered) = (layout.settings.spread, layout.uncovered(chain));
+    let spread = layout.settings.spread;
+    let uncovered = layout.uncovered(chain);
     let mut units = layout.units_of(chain);
     units.find_map(|unit| {
-        let others = layout.units_of(chain);
-        let others: Vec<_> = others.filter(|it| it.identity != unit.identity).collect();
+        let others: Vec<_> = layout
+            .units_of(chain)
+            .filter(|it| it.identity != unit.identity)
+            .collect();
         let spare = spread.choose(&others, &layout.spares)?;
         let names = others.iter().copied().chain([spare]).map(|it| &it.name);
         (spread.uncovered(names) < uncovered).then_some((unit, spare))
@@ -675,8 +683,11 @@ pub(super) fn shared_places(layout: &Layout) -> Vec<ClusterIssue> {
         .filter_map(|(servers, needed, subject, fix)| {
             let place = |server: &ServerEntry| {
                 let place = server.name.place()?;
-                let zone = place.zone.filter(|_| spread.regions == 1);
-                let zone = zone.map(|zone| format!(".{zone}")).unwrap_or_default();
+                let zone = place
+                    .zone
+                    .filter(|_| spread.regions == 1)
+                    .map(|zone| format!(".{zone}"))
+                    .unwrap_or_default();
                 Some(format!("{}{zone}", place.region))
             };
             let rest =
@@ -712,8 +723,11 @@ fn short_ranges(layout: &Layout) -> Vec<ClusterIssue> {
                 issues.push(issue("restoring", subject, text, fix));
                 continue;
             }
-            let names = layout.units_of(chain).map(|unit| unit.name.to_string());
-            let names = names.collect::<Vec<_>>().join(", ");
+            let names = layout
+                .units_of(chain)
+                .map(|unit| unit.name.to_string())
+                .collect::<Vec<_>>()
+                .join(", ");
             if chain.unreachable {
                 let text =
                     format!("cannot be read: {names} did not answer when the layout was made");
@@ -754,7 +768,8 @@ fn silent_server(probed: &ProbedServer, otherwise: &str) -> Option<ClusterIssue>
 }
 
 fn replaced_server(probed: &ProbedServer, layout: &Layout) -> Option<ClusterIssue> {
-    let (name, address) = (&probed.listed.name, &probed.listed.address);
+    let name = &probed.listed.name;
+    let address = &probed.listed.address;
     let instead = match probed.kind {
         ServerKind::LogUnit if layout.unit(probed.listed.identity).is_none() => {
             format!("`milonga cluster remove spare {name}`, then `add spare {address}`")

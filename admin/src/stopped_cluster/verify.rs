@@ -56,11 +56,14 @@ impl StoppedCluster {
         all: Span,
     ) -> Vec<(Vec<ChainMember>, Option<&'a Chain>, Span)> {
         let Some(layout) = layout else {
-            let units = self.units.iter().enumerate();
-            let members = units.map(|(number, unit)| ChainMember {
-                name: unit.name.clone(),
-                number: Some(number),
-            });
+            let members = self
+                .units
+                .iter()
+                .enumerate()
+                .map(|(number, unit)| ChainMember {
+                    name: unit.name.clone(),
+                    number: Some(number),
+                });
             return vec![(members.collect(), None, all)];
         };
         let numbers: BTreeMap<Identity, usize> = self
@@ -69,14 +72,16 @@ impl StoppedCluster {
             .enumerate()
             .map(|(number, unit)| (unit.identity, number))
             .collect();
-        let slices = layout.slices(all).map(|(chain, _, span)| {
-            let members = layout.units_of(chain).map(|unit| ChainMember {
-                name: unit.name.to_string(),
-                number: numbers.get(&unit.identity).copied(),
-            });
-            (members.collect(), Some(chain), span)
-        });
-        slices.collect()
+        layout
+            .slices(all)
+            .map(|(chain, _, span)| {
+                let members = layout.units_of(chain).map(|unit| ChainMember {
+                    name: unit.name.to_string(),
+                    number: numbers.get(&unit.identity).copied(),
+                });
+                (members.collect(), Some(chain), span)
+            })
+            .collect()
     }
 
     fn verify_range(
@@ -162,8 +167,9 @@ impl StoppedCluster {
                 layout.is_none_or(|layout| layout.chain_of(*at).0.units.contains(&view.identity))
             };
             for stream in streams_of(view, trails) {
-                let (mut sum, mut from, mut first) =
-                    (PositionSum::default(), Some(all.start), None);
+                let mut sum = PositionSum::default();
+                let mut from = Some(all.start);
+                let mut first = None;
                 while let Some(start) = from {
                     let span = Span::new(start, all.end);
                     let (mut positions, next) = view.stream_positions(stream, span, STREAMS_PAGE);

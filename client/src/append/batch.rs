@@ -163,7 +163,8 @@ impl<'a> BatchAppend<'a> {
         self.posted = post(self.log, self.stamp, || join_records(self.records));
         // Ranges of record numbers that are proved not to be in the log yet.
         let mut missing = vec![(0, self.records.len() as u32)];
-        let (mut taken_tokens, mut skipped) = (0, 0);
+        let mut taken_tokens = 0;
+        let mut skipped = 0;
         while let Some((from, to)) = missing.pop() {
             let asked = self.log.host().clock.now();
             if taken_tokens >= TAKEN_TOKENS_MAX {
@@ -268,13 +269,12 @@ impl<'a> BatchAppend<'a> {
             let backoff = &mut self.backoff;
             vec![write_slice(self.log, backoff, decided, slice, payload, is_sent).await]
         } else {
-            let (log, limit) = (
-                self.log,
-                self.log
-                    .options
-                    .deadline
-                    .saturating_sub(self.backoff.waited()),
-            );
+            let log = self.log;
+            let limit = self
+                .log
+                .options
+                .deadline
+                .saturating_sub(self.backoff.waited());
             join_all(slices.iter().map(|(slice, payload)| async move {
                 let mut backoff =
                     Backoff::new(&log.shared.host.clock, &log.shared.host.random, limit);
@@ -298,7 +298,8 @@ impl<'a> BatchAppend<'a> {
         to: u32,
     ) -> Unfinished {
         for (slice, payload) in slices {
-            let (backoff, is_sent) = (&mut self.backoff, self.is_posted);
+            let backoff = &mut self.backoff;
+            let is_sent = self.is_posted;
             let end = write_slice(self.log, backoff, decided, slice, payload, is_sent).await;
             let mut unfinished = Unfinished::default();
             self.note_outcomes(slice, end, &mut unfinished);
@@ -647,7 +648,8 @@ async fn write_slice(
                     }
                 }
                 Some(step) => {
-                    let (spans, end) = (vec![Span::one(step)], slice.first);
+                    let spans = vec![Span::one(step)];
+                    let end = slice.first;
                     log.report(HealthReport::Holes { spans, end }).await;
                     error
                 }

@@ -120,8 +120,9 @@ async fn run_batches(log: Log, key: BatchKey) {
 /// Sends each append its own part of the outcome (G2). The first of several also gets the whole
 /// batch.
 fn send_outcomes(outcome: &BatchOutcome, appends: Vec<PendingAppend>, records: Vec<Bytes>) {
-    let whole = (appends.len() > 1).then(|| outcome.part(0, records.len()));
-    let whole = whole.and_then(Result::ok);
+    let whole = (appends.len() > 1)
+        .then(|| outcome.part(0, records.len()))
+        .and_then(Result::ok);
     let mut shared = whole.map(|appended| Box::new(SharedBatch { appended, records }));
     let mut from = 0;
     for append in appends {

@@ -68,7 +68,8 @@ pub(crate) fn post(
     stamp: Stamp,
     payload: impl FnOnce() -> Payload,
 ) -> Option<PostedBatch> {
-    let (calls, host) = (&log.calls, &log.shared.host);
+    let calls = &log.calls;
+    let host = &log.shared.host;
     // Records that are appended again under a given stamp are never posted: a late request for
     // their positions could store them after the next attempt has looked for them.
     let is_new = stamp.session == log.session() && stamp.record == 0;
@@ -96,7 +97,8 @@ pub(crate) fn post(
         return None;
     }
     let (done, stored) = oneshot::channel();
-    let (calls, term) = (log.calls.clone(), layout.term);
+    let calls = log.calls.clone();
+    let term = layout.term;
     host.tasks.spawn(async move {
         let posts = units.iter().map(|unit| {
             let post = UnitRequest::Post { stamp };

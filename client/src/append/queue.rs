@@ -98,7 +98,8 @@ impl AppendQueue {
         let queue = queues.get_mut(key)?;
         queue.starting = false;
         queue.in_flight -= finished;
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         let fits = queue.waiting.iter().take_while(|append| {
             records += append.records.len();
             bytes += append.bytes;

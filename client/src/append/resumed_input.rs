@@ -148,8 +148,10 @@ impl ResumedInput {
 
     /// All such records with their positions, in the order of the input.
     pub fn positions(&self) -> impl Iterator<Item = (u64, Position)> + '_ {
-        let ranges = self.found.0.iter();
-        ranges.flat_map(|(first, span)| (*first..=u64::MAX).zip(span.positions()))
+        self.found
+            .0
+            .iter()
+            .flat_map(|(first, span)| (*first..=u64::MAX).zip(span.positions()))
     }
 
     /// The number of the first record that is not in the log. Later ones may be.

@@ -124,8 +124,7 @@ impl FromStr for SavedAppend {
                 placed,
                 before: before.parse().ok().filter(|it| *it < 1 << 53)?,
             };
-            let mut placed = saved.placed.iter();
-            let fits = placed.all(|placed| {
+            let fits = saved.placed.iter().all(|placed| {
                 let last = placed.record + placed.count;
                 saved.first.checked_add(last).is_some()
             });

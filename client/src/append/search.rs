@@ -87,8 +87,10 @@ pub(crate) async fn find_batch(
                     if (found.session, found.request) == (stamp.session, stamp.request) =>
                 {
                     // Other records of the same append may have been appended alone.
-                    let behind = found.record.checked_sub(stamp.record);
-                    let behind = behind.filter(|behind| *behind < count);
+                    let behind = found
+                        .record
+                        .checked_sub(stamp.record)
+                        .filter(|behind| *behind < count);
                     let first = behind.and_then(|it| entry.position.0.checked_sub(it.into()));
                     if let Some(first) = first {
                         return Ok(Some(Position(first)));

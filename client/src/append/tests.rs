@@ -69,7 +69,8 @@ async fn a_lost_token_burns_its_position_and_nothing_else() {
 #[tokio::test(start_paused = true)]
 async fn a_hole_left_by_a_slow_writer_is_filled_once_and_its_entry_lands_once_elsewhere() {
     let cluster = Cluster::new(1, 3, 1);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let slow = tokio::spawn(async move { writer.append("slow").await });
@@ -91,7 +92,8 @@ async fn a_hole_left_by_a_slow_writer_is_filled_once_and_its_entry_lands_once_el
 #[tokio::test(start_paused = true)]
 async fn a_token_of_an_ended_term_that_was_not_written_is_taken_again() {
     let cluster = Cluster::new(2, 2, 1);
-    let (writer, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u", "write", Fault::Hold(gate.clone())));
     let late = tokio::spawn(async move { writer.append("late").await });
@@ -137,7 +139,8 @@ async fn an_entry_that_reached_a_head_before_its_term_ended_is_found_there() {
 #[tokio::test(start_paused = true)]
 async fn a_token_below_the_next_terms_start_is_resolved_before_another_is_taken() {
     let cluster = Cluster::new(1, 2, 1);
-    let (writer, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let late = tokio::spawn(async move { writer.append("late").await });
@@ -172,7 +175,8 @@ async fn a_client_of_an_ended_term_goes_on_in_the_next() {
 #[tokio::test(start_paused = true)]
 async fn an_ordered_append_keeps_its_order_when_a_middle_slice_loses_its_place() {
     let cluster = Cluster::new(2, 2, 2);
-    let (log, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let log = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Writer);
     let mut producer = log.producer(&[]);
     let gate = Gate::new();
     cluster.rule(once("u-10", "write", Fault::Hold(gate.clone())));
@@ -197,7 +201,8 @@ async fn an_ordered_append_keeps_its_order_when_a_middle_slice_loses_its_place()
 #[tokio::test(start_paused = true)]
 async fn a_batch_appends_again_only_the_slice_that_lost_its_place() {
     let cluster = Cluster::new(2, 2, 2);
-    let (log, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let log = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-10", "write", Fault::Hold(gate.clone())));
     let appending = tokio::spawn(async move { log.append_batch(&records(6), &[]).await });
@@ -438,7 +443,8 @@ async fn a_unit_that_has_its_reserve_left_takes_what_is_under_way_and_is_asked_b
 #[tokio::test(start_paused = true)]
 async fn a_chain_that_diverged_is_reported_and_never_acknowledged() {
     let cluster = Cluster::new(1, 2, 1);
-    let (log, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let log = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Writer);
     other.append("of another").await.unwrap();
     cluster.write("u-01", 1, cluster.slot("u-01", 0)).await;
 
@@ -489,8 +495,10 @@ async fn an_append_far_above_what_the_units_hold_moves_their_windows_on() {
             bytes: 0,
         };
         let calls = &log.calls;
-        let token = calls.sequencer(&layout.sequencer, layout.term, request);
-        token.await.unwrap();
+        calls
+            .sequencer(&layout.sequencer, layout.term, request)
+            .await
+            .unwrap();
     }
 
     let position = log.append("far").await.unwrap();

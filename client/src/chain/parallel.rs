@@ -47,8 +47,11 @@ impl ChainClient<'_> {
     /// The result of a write (PAR-7). Junk exists only where no unit held the record, so one unit
     /// with junk proves that the slice was not appended.
     fn write_result(&self, answers: Vec<UnitAnswer<'_>>) -> Result<WriteResult, WriteFailure> {
-        let (mut stored, mut taken, mut failed) = (None, None, None);
-        let (mut is_junk, mut is_absent) = (false, true);
+        let mut stored = None;
+        let mut taken = None;
+        let mut failed = None;
+        let mut is_junk = false;
+        let mut is_absent = true;
         for (unit, answer) in answers {
             match answer {
                 Ok(WriteOutcome::Stored | WriteOutcome::InReserve) => {
@@ -133,7 +136,9 @@ impl ChainClient<'_> {
         });
         let read = self.read(reader, spans.to_vec(), bytes_max);
         let (found, answers) = join(read, join_all(asked)).await;
-        let (mut gaps, mut failed, mut other) = (vec![], None, None);
+        let mut gaps = vec![];
+        let mut failed = None;
+        let mut other = None;
         for (unit, answer) in self.units().zip(answers) {
             match answer {
                 Ok(answer) => {
@@ -143,8 +148,11 @@ impl ChainClient<'_> {
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
-        let watermark = gaps.iter().map(|gaps| gaps.watermark).max();
-        let watermark = watermark.unwrap_or_default();
+        let watermark = gaps
+            .iter()
+            .map(|gaps| gaps.watermark)
+            .max()
+            .unwrap_or_default();
         if let Some(error) = failed {
             let is_below = spans.first().is_some_and(|span| span.start < watermark);
             let mut found = match (found, other) {
@@ -177,8 +185,12 @@ impl ChainClient<'_> {
             let spans = vec![Span::one(stripes.span.start)];
             self.missing(unit, UnitRequest::Missing { spans })
         });
-        let known = join_all(asked).await.into_iter().flatten();
-        let known = known.map(|gaps| gaps.watermark).max()?;
+        let known = join_all(asked)
+            .await
+            .into_iter()
+            .flatten()
+            .map(|gaps| gaps.watermark)
+            .max()?;
         (known > stripes.span.start).then_some(known)
     }
 
@@ -211,7 +223,8 @@ fn without(found: UnitContent, missing: &[Span]) -> Vec<UnitContent> {
     let UnitContent::Junk(_, term) = found else {
         return vec![UnitContent::Unwritten(span)];
     };
-    let (mut parts, mut start) = (vec![], span.start);
+    let mut parts = vec![];
+    let mut start = span.start;
     for gap in gaps {
         parts.push(UnitContent::Junk(Span::new(start, gap.start), term));
         parts.push(UnitContent::Unwritten(gap));

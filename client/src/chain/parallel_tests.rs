@@ -50,7 +50,8 @@ async fn an_append_that_one_unit_refuses_at_first_is_on_all_units_in_the_end() {
 async fn a_reader_completes_what_one_unit_holds() {
     for reached in UNITS {
         let cluster = Cluster::parallel(3);
-        let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+        let writer = cluster.client(Role::Writer);
+        let reader = cluster.client(Role::Writer);
         let gates = UNITS.map(|_| Gate::new());
         for (unit, gate) in UNITS
             .iter()
@@ -79,7 +80,8 @@ async fn a_reader_completes_what_one_unit_holds() {
 #[tokio::test(start_paused = true)]
 async fn a_record_that_reached_no_unit_is_appended_elsewhere() {
     let cluster = Cluster::parallel(3);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Writer);
     let gates = UNITS.map(|_| Gate::new());
     for (unit, gate) in UNITS.iter().zip(&gates) {
         cluster.rule(once(unit, "write", Fault::Hold(gate.clone())));

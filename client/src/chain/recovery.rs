@@ -23,7 +23,8 @@ const STEP_POSITIONS: u64 = 256;
 /// span: after the loss of a busy chain, that has millions of positions that were skipped.
 pub(crate) fn recovery_step(layout: &Layout, start: Position) -> Span {
     let lost_end = layout.lost_around(start).map_or(start, |lost| lost.end);
-    let (shortest, longest) = (start.plus(STEP_POSITIONS), start.plus(FILL_POSITIONS_MAX));
+    let shortest = start.plus(STEP_POSITIONS);
+    let longest = start.plus(FILL_POSITIONS_MAX);
     Span::new(start, lost_end.clamp(shortest, longest))
 }
 
@@ -79,7 +80,8 @@ impl ChainClient<'_> {
         end: ConfirmedEnd,
     ) -> BoxFuture<'b, Result<UnheldPositions, Interruption>> {
         Box::pin(async move {
-            let (mut rest, mut unheld) = (spans.to_vec(), UnheldPositions::default());
+            let mut rest = spans.to_vec();
+            let mut unheld = UnheldPositions::default();
             while let Some(next) = self.recover_prefix(&rest, kind, end, &mut unheld).await? {
                 rest = spans::without(&rest, Span::new(Position::FIRST, next));
             }
@@ -96,7 +98,8 @@ impl ChainClient<'_> {
         end: ConfirmedEnd,
         unheld: &mut UnheldPositions,
     ) -> Result<Option<Position>, Interruption> {
-        let (mut held, mut next) = (vec![], None);
+        let mut held = vec![];
+        let mut next = None;
         let mut missing: Vec<Span> = spans.to_vec();
         let mut damaged: BTreeSet<Position> = BTreeSet::new();
         for unit in self.units() {

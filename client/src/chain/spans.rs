@@ -27,10 +27,8 @@ pub(crate) fn intersect(one: &[Span], other: &[Span]) -> Vec<Span> {
     };
     let start = first.start.max(other_first.start);
     let from = |spans: &[Span]| spans.partition_point(|span| span.end <= start);
-    let (mut one, mut other) = (
-        one[from(one)..].iter().peekable(),
-        other[from(other)..].iter().peekable(),
-    );
+    let mut one = one[from(one)..].iter().peekable();
+    let mut other = other[from(other)..].iter().peekable();
     let mut both = vec![];
     while let (Some(a), Some(b)) = (one.peek(), other.peek()) {
         let span = a.intersect(**b);
@@ -96,8 +94,12 @@ mod tests {
     use super::*;
 
     fn spans(positions: &[bool]) -> Vec<Span> {
-        let set = positions.iter().enumerate().filter(|(_, is_set)| **is_set);
-        let set: Vec<Position> = set.map(|(at, _)| Position(at as u64)).collect();
+        let set: Vec<Position> = positions
+            .iter()
+            .enumerate()
+            .filter(|(_, is_set)| **is_set)
+            .map(|(at, _)| Position(at as u64))
+            .collect();
         of_positions(&set)
     }
 

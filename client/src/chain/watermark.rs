@@ -127,7 +127,8 @@ mod tests {
     async fn a_hole_at_the_watermark_is_resolved_by_one_task_at_a_time() {
         let cluster = Cluster::new(1, 2, 1);
         let log = cluster.client(Role::Reader);
-        let (marks, clock) = (Watermarks::default(), &log.host().clock);
+        let marks = Watermarks::default();
+        let clock = &log.host().clock;
         let key = (Position::FIRST, 0, 1, 1);
         let layout = cluster.layout();
         let chain = &layout.segments[0].chains[0];

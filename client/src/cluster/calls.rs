@@ -137,7 +137,8 @@ impl Calls {
         payload: Payload,
     ) -> Result<(UnitReply, Payload), ServerFailure> {
         let peer = Peer::listed(server, ServerKind::LogUnit);
-        let (to, request) = (Some(RequestTarget::listed(server)), Request::Unit(request));
+        let to = Some(RequestTarget::listed(server));
+        let request = Request::Unit(request);
         match self.ask(&peer, to, term, request, payload).await? {
             (Reply::Unit(reply), payload) => Ok((reply, payload)),
             _ => Err(unexpected(&peer)),
@@ -164,8 +165,9 @@ impl Calls {
         let bytes_max = bytes_max.min(self.read_sizes.size(server.identity));
         let request = UnitRequest::Read { spans, bytes_max };
         let began = self.host.clock.now();
-        let asked = self.unit_with_payload(server, term, request, Payload::new());
-        let result = asked.await;
+        let result = self
+            .unit_with_payload(server, term, request, Payload::new())
+            .await;
         let took = match &result {
             Ok((_, payload)) if payload.len() >= bytes_max as usize / 2 => {
                 self.host.clock.now().since(began)
@@ -190,10 +192,8 @@ impl Calls {
         request: SequencerRequest,
     ) -> Result<SequencerReply, ServerFailure> {
         let peer = Peer::listed(server, ServerKind::Sequencer);
-        let (to, request) = (
-            Some(RequestTarget::listed(server)),
-            Request::Sequencer(request),
-        );
+        let to = Some(RequestTarget::listed(server));
+        let request = Request::Sequencer(request);
         match self.ask(&peer, to, term, request, Payload::new()).await?.0 {
             Reply::Sequencer(reply) => Ok(reply),
             _ => Err(unexpected(&peer)),

@@ -155,8 +155,12 @@ impl Layouts {
                     })
                     .collect();
                 let known = self.known().map(|known| (*known).clone());
-                let all = answers.iter().map(|(decided, _)| decided).cloned();
-                let newest = all.chain(known).max_by_key(|decided| decided.layout.term);
+                let newest = answers
+                    .iter()
+                    .map(|(decided, _)| decided)
+                    .cloned()
+                    .chain(known)
+                    .max_by_key(|decided| decided.layout.term);
                 let Some(newest) = newest else {
                     let error = failed.unwrap_or(LayoutsError::Blank);
                     return Err(self.unless_relocated(previous.as_ref(), error).await);
@@ -191,17 +195,22 @@ impl Layouts {
         let Some(layout) = layout else { return error };
         let listed = servers_of(layout);
         let others = self.configured.iter().filter(|one| !listed.contains(one));
-        let found = join_all(others.map(|address| async move {
+        let found: Vec<Address> = join_all(others.map(|address| async move {
             let info = self
                 .calls
                 .describe_at(address, Some(ServerKind::Layout))
-                .await;
-            let info = info.ok()?;
-            let mut servers = layout.layout_servers.iter();
-            let is_listed = servers.any(|server| server.identity == info.identity);
+                .await
+                .ok()?;
+            let is_listed = layout
+                .layout_servers
+                .iter()
+                .any(|server| server.identity == info.identity);
             is_listed.then(|| address.clone())
-        }));
-        let found: Vec<Address> = found.await.into_iter().flatten().collect();
+        }))
+        .await
+        .into_iter()
+        .flatten()
+        .collect();
         if found.is_empty() {
             return error;
         }
@@ -273,11 +282,15 @@ impl Layouts {
         let mut running: FuturesUnordered<_> = addresses
             .iter()
             .map(|address| {
-                let (calls, request) = (self.calls.clone(), request.clone());
+                let calls = self.calls.clone();
+                let request = request.clone();
                 async move { (calls.layout_at(address, term, request).await, address) }
             })
             .collect();
-        let (mut answers, mut why, mut blank, mut untrusted) = (vec![], vec![], 0, 0);
+        let mut answers = vec![];
+        let mut why = vec![];
+        let mut blank = 0;
+        let mut untrusted = 0;
         while let Some((answer, address)) = running.next().await {
             match answer {
                 Ok(reply) if counts(&reply) => answers.push(reply),
@@ -314,8 +327,11 @@ impl Layouts {
 }
 
 fn servers_of(layout: &Layout) -> Vec<Address> {
-    let servers = layout.layout_servers.iter();
-    servers.map(|server| server.address.clone()).collect()
+    layout
+        .layout_servers
+        .iter()
+        .map(|server| server.address.clone())
+        .collect()
 }
 
 /// Checks whether both lists name the same servers, in any order.

@@ -263,7 +263,8 @@ mod tests {
     /// A cluster that lacks replicas for minutes is not checked five times a second by each client.
     #[tokio::test(start_paused = true)]
     async fn an_operation_that_waits_has_the_cluster_checked_less_and_less_often() {
-        let (clock, random) = (Clock::simulated(0, 0), Random::seeded(1));
+        let clock = Clock::simulated(0, 0);
+        let random = Random::seeded(1);
         let second = Duration::from_secs(1);
         let mut backoff = Backoff::new(&clock, &random, second * 60);
         let mut checks = vec![];

@@ -310,10 +310,10 @@ async fn a_spare_that_is_sealed_for_a_term_that_never_came_is_taken() {
     cluster.heal();
     cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));
     let layout = cluster.layout();
-    let (spare, next) = (&layout.spares[0], layout.term.next());
+    let spare = &layout.spares[0];
+    let next = layout.term.next();
     let calls = &log.calls;
-    let sealed = calls.unit(spare, next, UnitRequest::Seal);
-    sealed.await.unwrap();
+    calls.unit(spare, next, UnitRequest::Seal).await.unwrap();
 
     maintain(&log).await;
 
@@ -334,9 +334,12 @@ async fn a_unit_that_was_emptied_for_a_term_that_never_came_comes_back() {
     let emptied = reset_removed_unit(&log, &layout.removed[0].address, false)
         .await
         .unwrap();
-    let (calls, next) = (&log.calls, layout.term.next());
-    let sealed = calls.unit(&emptied.unit, next, UnitRequest::Seal);
-    sealed.await.unwrap();
+    let calls = &log.calls;
+    let next = layout.term.next();
+    calls
+        .unit(&emptied.unit, next, UnitRequest::Seal)
+        .await
+        .unwrap();
 
     maintain(&log).await;
 
@@ -347,7 +350,8 @@ async fn a_unit_that_was_emptied_for_a_term_that_never_came_comes_back() {
 /// `Options::return_after` sets how long it must have answered.
 #[tokio::test(start_paused = true)]
 async fn a_removed_unit_returns_after_the_configured_time() {
-    let (short, long) = (Duration::from_secs(2), Duration::from_secs(600));
+    let short = Duration::from_secs(2);
+    let long = Duration::from_secs(600);
     for return_after in [short, long] {
         let cluster = Cluster::new(1, 3, 1);
         let log = cluster.client(Role::Control);
@@ -556,10 +560,10 @@ async fn the_accepted_layout_of_the_highest_rank_is_adopted() {
         let cluster = Cluster::with_layout_servers(1, 2, 1, 3);
         let log = cluster.client(Role::Control);
         let genesis = cluster.layout();
-        let (calls, term) = (&log.calls, genesis.term.next());
+        let calls = &log.calls;
+        let term = genesis.term.next();
         for unit in &genesis.units {
-            let sealed = calls.unit(unit, term, UnitRequest::Seal);
-            sealed.await.unwrap();
+            calls.unit(unit, term, UnitRequest::Seal).await.unwrap();
         }
         calls
             .sequencer(&genesis.sequencer, term, SequencerRequest::Seal)

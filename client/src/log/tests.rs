@@ -34,7 +34,8 @@ async fn the_end_never_goes_back_within_a_session() {
 async fn the_end_includes_the_last_positions_of_streams() {
     let cluster = Cluster::new(2, 2, 1);
     let log = cluster.client(Role::Writer);
-    let (one, other) = (StreamId([1; 16]), StreamId([2; 16]));
+    let one = StreamId([1; 16]);
+    let other = StreamId([2; 16]);
     for _ in 0..6 {
         log.append_to("a", &[one]).await.unwrap();
     }
@@ -63,8 +64,10 @@ async fn a_control_client_finishes_a_term_that_only_the_sequencer_is_sealed_for(
     let layout = cluster.layout();
     let next = layout.term.next();
     let calls = &log.calls;
-    let sealed = calls.sequencer(&layout.sequencer, next, SequencerRequest::Seal);
-    sealed.await.unwrap();
+    calls
+        .sequencer(&layout.sequencer, next, SequencerRequest::Seal)
+        .await
+        .unwrap();
 
     assert_eq!(log.append("b").await.unwrap(), Position(1));
     assert_eq!(cluster.layout().term, next);
@@ -207,7 +210,8 @@ async fn a_restarted_unit_is_listed_again_and_what_it_lacks_is_recovered() {
 #[tokio::test(start_paused = true)]
 async fn an_accepted_layout_is_finished_and_not_replaced() {
     let cluster = Cluster::new(1, 1, 1);
-    let (first, second) = (cluster.client(Role::Control), cluster.client(Role::Control));
+    let first = cluster.client(Role::Control);
+    let second = cluster.client(Role::Control);
     cluster.rule(once("l-0", "propose a layout", Fault::LoseReply));
     let proposed = rebuild(&first, "the first").await;
     assert!(proposed.is_err(), "{proposed:?}");
@@ -223,7 +227,8 @@ async fn an_accepted_layout_is_finished_and_not_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_proposer_that_comes_second_lets_the_first_finish() {
     let cluster = Cluster::new(1, 1, 1);
-    let (first, second) = (cluster.client(Role::Control), cluster.client(Role::Control));
+    let first = cluster.client(Role::Control);
+    let second = cluster.client(Role::Control);
     let gate = Gate::new();
     cluster.rule(once("l-0", "propose a layout", Fault::Hold(gate.clone())));
     let clock = first.host().clock.clone();

@@ -130,10 +130,12 @@ fn record_end(log: &Log, counter: Position, term: Term, streams: Vec<StreamLink>
 /// The refusal that shows a layout of a later term.
 async fn confirm(log: &Log, layout: &Layout) -> Result<bool, ServerFailure> {
     let term = layout.term;
-    let servers = layout.layout_servers.iter();
-    let calls = servers.map(|server| -> BoxFuture<'_, _> {
-        Box::pin(log.calls.layout(server, term, LayoutRequest::Confirm))
-    });
+    let calls = layout
+        .layout_servers
+        .iter()
+        .map(|server| -> BoxFuture<'_, _> {
+            Box::pin(log.calls.layout(server, term, LayoutRequest::Confirm))
+        });
     let mut confirmed = 0;
     let mut newer = None;
     net::run_until(calls.collect(), |answer| {

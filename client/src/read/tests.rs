@@ -18,8 +18,10 @@ fn all() -> Span {
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_loses_the_race_to_fill_reads_the_winner() {
     let cluster = Cluster::new(1, 3, 1);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
-    let (written, filled) = (Gate::new(), Gate::new());
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Writer);
+    let written = Gate::new();
+    let filled = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(written.clone())));
     cluster.rule(once("u-00", "fill", Fault::Hold(filled.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -40,9 +42,12 @@ async fn a_reader_that_loses_the_race_to_fill_reads_the_winner() {
 async fn a_reader_that_could_not_resolve_a_hole_does_not_call_it_junk() {
     for (unit, written) in [("u-00", true), ("u-01", false)] {
         let cluster = Cluster::new(1, 2, 1);
-        let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
-        let (gate, is_cut_off) = (Gate::new(), Arc::new(AtomicBool::new(true)));
-        let (held, fails) = (gate.clone(), Arc::clone(&is_cut_off));
+        let writer = cluster.client(Role::Writer);
+        let reader = cluster.client(Role::Writer);
+        let gate = Gate::new();
+        let is_cut_off = Arc::new(AtomicBool::new(true));
+        let held = gate.clone();
+        let fails = Arc::clone(&is_cut_off);
         cluster.rule(move |server, request| match request {
             Request::Unit(UnitRequest::Write { .. }) => Some(Fault::Hold(held.clone())),
             Request::Unit(UnitRequest::Fill(_)) if server == unit => {
@@ -70,7 +75,8 @@ async fn a_reader_that_could_not_resolve_a_hole_does_not_call_it_junk() {
 #[tokio::test(start_paused = true)]
 async fn a_half_written_entry_is_completed_down_its_chain() {
     let cluster = Cluster::new(1, 3, 1);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -98,7 +104,8 @@ async fn a_batch_of_holes_is_filled_at_once() {
     cluster.burn(20, &[]);
     log.append("b").await.unwrap();
     let clock = log.host().clock.clone();
-    let (began, wait) = (clock.now(), log.shared.latency.hole_wait(&log.options));
+    let began = clock.now();
+    let wait = log.shared.latency.hole_wait(&log.options);
 
     let entries = log.read_range(all()).await.unwrap();
 
@@ -114,7 +121,8 @@ async fn a_batch_of_holes_is_filled_at_once() {
 #[tokio::test(start_paused = true)]
 async fn an_entry_in_flight_is_waited_for_before_anything_is_filled() {
     let cluster = Cluster::new(1, 2, 1);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -134,7 +142,8 @@ async fn an_entry_in_flight_is_waited_for_before_anything_is_filled() {
 #[tokio::test(start_paused = true)]
 async fn an_entry_in_flight_is_read_soon_after_it_is_written() {
     let cluster = Cluster::new(1, 2, 1);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-00", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -225,7 +234,8 @@ async fn reads_go_to_the_nearest_replicas_that_answer() {
 #[tokio::test(start_paused = true)]
 async fn above_the_watermark_only_the_tail_is_asked() {
     let cluster = Cluster::new(1, 2, 1);
-    let (writer, log) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let writer = cluster.client(Role::Writer);
+    let log = cluster.client(Role::Writer);
     for _ in 0..4 {
         log.append("a").await.unwrap();
     }
@@ -299,7 +309,8 @@ async fn an_entry_that_every_unit_lost_is_reported_as_lost() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_reports_holes_and_continues_once_they_are_resolved() {
     let cluster = Cluster::new(1, 2, 1);
-    let (writer, reader) = (cluster.client(Role::Writer), cluster.client(Role::Reader));
+    let writer = cluster.client(Role::Writer);
+    let reader = cluster.client(Role::Reader);
     cluster.burn(2, &[]);
     writer.append("a").await.unwrap();
     let reading = tokio::spawn(async move { reader.read_range(all()).await });

@@ -55,7 +55,9 @@ impl Log {
     pub fn position_at(&self, time_ms: u64) -> BoxFuture<'_, Result<Position, Unavailable>> {
         Box::pin(async move {
             let end = self.end().await?.position;
-            let (mut from, mut to, mut found) = (self.trimmed().await?, end, end);
+            let mut from = self.trimmed().await?;
+            let mut to = end;
+            let mut found = end;
             while from < to {
                 let middle = from.plus(to.since(from) / 2);
                 let mut unreadable = None;
@@ -108,8 +110,9 @@ pub fn agreed_time(log: &Log) -> BoxFuture<'_, Option<u64>> {
             .iter()
             .map(|one| (one, ServerKind::Layout));
         let units = layout.units.iter().map(|one| (one, ServerKind::LogUnit));
-        let servers = deciding.chain(units);
-        let servers = servers.chain([(&layout.sequencer, ServerKind::Sequencer)]);
+        let servers = deciding
+            .chain(units)
+            .chain([(&layout.sequencer, ServerKind::Sequencer)]);
         let clocks = join_all(servers.map(|(server, kind)| async move {
             let description = log.calls.describe(server, kind).await.ok();
             let clock = description.map(|description| description.clock_ms);

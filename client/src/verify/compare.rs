@@ -224,7 +224,8 @@ impl VerificationResult {
             }
             ChainAnswer::Differs(one, other) => {
                 let what = difference(answers[one], answers[other]);
-                let (one, other) = (units[one], units[other]);
+                let one = units[one];
+                let other = units[other];
                 self.violate(
                     "diverged",
                     position,
@@ -233,7 +234,8 @@ impl VerificationResult {
                 );
             }
             ChainAnswer::Lacks(lacks, holds) => {
-                let (lacks, holds) = (units[lacks], units[holds]);
+                let lacks = units[lacks];
+                let holds = units[holds];
                 self.violate(
                     "lacks",
                     position,
@@ -248,14 +250,17 @@ impl VerificationResult {
 
     /// Adds a span that `unit` does not know, or cannot read.
     pub fn damage(&mut self, unit: &str, span: Span) {
-        let at = self.damaged.iter().position(|damage| damage.unit == unit);
-        let at = at.unwrap_or_else(|| {
-            self.damaged.push(DamagedPositions {
-                unit: unit.to_owned(),
-                ..DamagedPositions::default()
+        let at = self
+            .damaged
+            .iter()
+            .position(|damage| damage.unit == unit)
+            .unwrap_or_else(|| {
+                self.damaged.push(DamagedPositions {
+                    unit: unit.to_owned(),
+                    ..DamagedPositions::default()
+                });
+                self.damaged.len() - 1
             });
-            self.damaged.len() - 1
-        });
         let damage = &mut self.damaged[at];
         damage.positions += span.len();
         add(&mut damage.spans, span);
@@ -350,7 +355,9 @@ mod tests {
     #[test]
     fn violations_are_distinguished_from_transient_differences() {
         use UnitAnswer::{Damaged, Silent, Trimmed, Unknown, Unwritten};
-        let (a, b, junk) = (data(1), data(2), UnitAnswer::Junk(Term(3)));
+        let a = data(1);
+        let b = data(2);
+        let junk = UnitAnswer::Junk(Term(3));
         let cases = [
             (vec![a, a, a], ChainAnswer::Whole),
             (vec![junk, junk], ChainAnswer::Whole),

@@ -199,9 +199,13 @@ impl OnlineVerification {
             let held = shown.judge();
             if let Some(links) = shown.links {
                 let has = |answer: &UnitAnswer| matches!(answer, UnitAnswer::Data(_));
-                let units = shown.units.iter().zip(shown.answers);
-                let units = units.filter(|(_, answer)| has(answer));
-                let units: Vec<u16> = units.map(|(unit, _)| self.number(unit)).collect();
+                let units: Vec<u16> = shown
+                    .units
+                    .iter()
+                    .zip(shown.answers)
+                    .filter(|(_, answer)| has(answer))
+                    .map(|(unit, _)| self.number(unit))
+                    .collect();
                 trails.note(shown.position, links, units.iter().copied(), findings);
             }
             if held.may_change() {
@@ -277,7 +281,8 @@ impl OnlineVerification {
         let reads = groups
             .values()
             .map(|(chain, spans)| self.read_chain(layout, chain, spans, is_last));
-        let (mut chains, mut bytes) = (vec![], 0);
+        let mut chains = vec![];
+        let mut bytes = 0;
         for part in join_all(reads).await {
             let (part, read) = part?;
             chains.push(part);
@@ -417,13 +422,19 @@ impl OnlineVerification {
                 // The scan does not contain damaged records.
                 let is_damaged = |at: &Position| findings.is_damaged(unit.name.as_str(), *at);
                 let name = unit.name.to_string();
-                let mut excess = before.difference(&found).filter(|at| **at >= trimmed);
-                let excess = excess.find(|at| !is_damaged(at)).map(|at| {
-                    let what = format!("lists {at} for stream {stream}, which has no record there");
-                    (*at, what)
-                });
-                let lack = found.difference(after).find(|at| **at >= trimmed);
-                let lack = lack.map(|at| (*at, format!("omits {at} of stream {stream}")));
+                let excess = before
+                    .difference(&found)
+                    .filter(|at| **at >= trimmed)
+                    .find(|at| !is_damaged(at))
+                    .map(|at| {
+                        let what =
+                            format!("lists {at} for stream {stream}, which has no record there");
+                        (*at, what)
+                    });
+                let lack = found
+                    .difference(after)
+                    .find(|at| **at >= trimmed)
+                    .map(|at| (*at, format!("omits {at} of stream {stream}")));
                 for (at, what) in [excess, lack].into_iter().flatten() {
                     let text = format!("the index of {name} {what}");
                     findings.violate("index", at, name.clone(), text);
@@ -456,7 +467,8 @@ impl OnlineVerification {
 
     /// All streams that `unit` knows.
     async fn list_streams(&self, unit: &ServerEntry) -> Vec<StreamId> {
-        let (mut streams, mut after) = (vec![], None);
+        let mut streams = vec![];
+        let mut after = None;
         loop {
             let request = UnitRequest::StreamTails {
                 after,

@@ -162,7 +162,8 @@ mod tests {
     }
 
     fn violations(records: &[(u64, Backpointers)]) -> u64 {
-        let (mut trails, mut findings) = (StreamTrails::default(), VerificationResult::default());
+        let mut trails = StreamTrails::default();
+        let mut findings = VerificationResult::default();
         for (position, before) in records {
             let links = link(before.clone());
             trails.note(Position(*position), &links, [0].into_iter(), &mut findings);

@@ -249,12 +249,13 @@ fn comparable(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             let of_server = ["cluster_id", "member_id", "raft_term"];
-            let fields = fields.into_iter();
-            let kept = fields.filter(|(name, _)| !of_server.contains(&name.as_str()));
-            let kept = kept.map(|(name, value)| match name.as_str() {
-                "TTL" if value != json!("-1") => (name, json!("some")),
-                _ => (name, comparable(value)),
-            });
+            let kept = fields
+                .into_iter()
+                .filter(|(name, _)| !of_server.contains(&name.as_str()))
+                .map(|(name, value)| match name.as_str() {
+                    "TTL" if value != json!("-1") => (name, json!("some")),
+                    _ => (name, comparable(value)),
+                });
             Value::Object(kept.collect())
         }
         Value::Array(items) => {
@@ -318,7 +319,8 @@ impl WatchLines {
 
 impl Server {
     fn etcd(address: String) -> Self {
-        let (routes, watch) = (None, None);
+        let routes = None;
+        let watch = None;
         Self {
             routes,
             address,
@@ -403,7 +405,8 @@ fn send_to_etcd(address: &str, path: &str, request: &Value) -> (u16, BufReader<T
     )
     .unwrap();
     let mut stream = BufReader::new(stream);
-    let (mut status, mut line) = (String::new(), String::new());
+    let mut status = String::new();
+    let mut line = String::new();
     stream.read_line(&mut status).unwrap();
     while line != "\r\n" {
         line.clear();
@@ -469,7 +472,8 @@ async fn requests_above_a_limit_and_changes_without_an_order_are_refused() {
     let delete = json!({"key": base64("a"), "range_end": base64("\0")});
     let both = json!({"success": [{"request_delete_range": delete}, put("b")]});
     let sized = |bytes| json!({"key": base64("a"), "value": base64(&"x".repeat(bytes))});
-    let (largest, large) = (sized((3 << 19) - 100), sized(3 << 19));
+    let largest = sized((3 << 19) - 100);
+    let large = sized(3 << 19);
     assert_eq!(
         ask_frontend(&routes, "kv/put", &largest).await["status"],
         200
@@ -519,14 +523,16 @@ async fn answers_are_those_of_etcd() {
     let Ok(address) = std::env::var("MILONGA_ETCD") else {
         for line in RECORDED.lines() {
             let recorded: Value = serde_json::from_str(line).unwrap();
-            let (path, request) = (recorded["path"].as_str().unwrap(), &recorded["request"]);
+            let path = recorded["path"].as_str().unwrap();
+            let request = &recorded["request"];
             let answer = frontend.ask(path, request).await;
             let expected = with_own_header(request, &recorded["answer"]);
             assert_eq!(answer, expected, "{path} {request}");
         }
         return;
     };
-    let (mut lines, seed) = (String::new(), Random::real().next());
+    let mut lines = String::new();
+    let seed = Random::real().next();
     let count =
         std::env::var("MILONGA_ETCD_REQUESTS").map_or(REQUESTS, |count| count.parse().unwrap());
     let mut requests = Requests {

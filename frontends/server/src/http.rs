@@ -122,8 +122,10 @@ pub fn for_local_names(routes: Router, listener: &ClientListener) -> Router {
 
 /// Browsers use plain HTTP/1.1; etcd clients send odd names with HTTP/2.
 async fn refuse_other_names(request: Request, next: Next) -> Response {
-    let host = request.headers().get(header::HOST);
-    let host = host.and_then(|host| host.to_str().ok());
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
     if request.version() == Version::HTTP_2 || host.is_none_or(is_this_machine) {
         return next.run(request).await;
     }

@@ -239,11 +239,13 @@ mod tests {
         let mut limit = ConnectionLimit::new(464, 64);
         let mut connect = |name: &str| {
             let name = name.parse().unwrap();
-            let admitted = (0..1_000).filter_map(|_| limit.admit(Some(&name)));
-            admitted.collect::<Vec<_>>()
+            (0..1_000)
+                .filter_map(|_| limit.admit(Some(&name)))
+                .collect::<Vec<_>>()
         };
 
-        let (first, second) = (connect("first"), connect("second"));
+        let first = connect("first");
+        let second = connect("second");
 
         assert_eq!((first.len(), second.len()), (300, 100));
         drop(first);

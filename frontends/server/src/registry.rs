@@ -91,8 +91,10 @@ impl FrontEndList {
             return vec![];
         };
         let listed = map.scan(&Keys::all(), LISTED_MAX).await.unwrap_or_default();
-        let rows = listed.entries.into_iter();
-        rows.filter_map(|(_, row)| serde_json::from_slice(&row.value).ok())
+        listed
+            .entries
+            .into_iter()
+            .filter_map(|(_, row)| serde_json::from_slice(&row.value).ok())
             .collect()
     }
 }

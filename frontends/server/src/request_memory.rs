@@ -50,7 +50,8 @@ pub enum BodyError {
 impl RequestMemory {
     /// Creates memory that no request holds yet.
     pub fn new(clock: &Clock) -> Self {
-        let (free, clock) = (Arc::new(Semaphore::new(BYTES_MAX)), clock.clone());
+        let free = Arc::new(Semaphore::new(BYTES_MAX));
+        let clock = clock.clone();
         Self { free, clock }
     }
 
@@ -63,7 +64,8 @@ impl RequestMemory {
         mut body: Body,
         bytes_max: usize,
     ) -> Result<(Bytes, MemoryShare), BodyError> {
-        let (mut length, mut kept) = (0, Ok((vec![], MemoryShare::default())));
+        let mut length = 0;
+        let mut kept = Ok((vec![], MemoryShare::default()));
         loop {
             let frame = if length > SMALL_BYTES {
                 let frame = Box::pin(self.clock.within(STALL_MAX, body.frame())).await;
@@ -87,8 +89,8 @@ impl RequestMemory {
             });
         }
         let (parts, share) = kept?;
-        let whole = <[Bytes; 1]>::try_from(parts);
-        let whole = whole.map_or_else(|parts| parts.concat().into(), |[only]| only);
+        let whole =
+            <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only);
         Ok((whole, share))
     }
 
@@ -105,8 +107,9 @@ impl RequestMemory {
             .as_ref()
             .map_or(0, OwnedSemaphorePermit::num_permits);
         let missing = u32::try_from(bytes.saturating_sub(held)).unwrap_or(u32::MAX);
-        let more = Arc::clone(&self.free).try_acquire_many_owned(missing);
-        let more = more.or(Err(BodyError::Busy))?;
+        let more = Arc::clone(&self.free)
+            .try_acquire_many_owned(missing)
+            .or(Err(BodyError::Busy))?;
         match &mut share.0 {
             Some(held) => held.merge(more),
             None => share.0 = Some(more),
@@ -131,7 +134,8 @@ mod tests {
     /// A few clients that hang would lock all large requests out.
     #[tokio::test(start_paused = true)]
     async fn a_sender_that_stalls_loses_its_share() {
-        let (memory, start) = (memory(), [Ok::<_, Infallible>(vec![0; SMALL_BYTES + 1])]);
+        let memory = memory();
+        let start = [Ok::<_, Infallible>(vec![0; SMALL_BYTES + 1])];
         let read = memory.read(Body::from_stream(iter(start).chain(pending())), 1 << 20);
 
         let read = memory.clock.within(2 * STALL_MAX, read).await;
@@ -143,7 +147,8 @@ mod tests {
     /// BODY-1.
     #[tokio::test]
     async fn a_body_that_does_not_fit_is_read_to_its_end_and_holds_nothing() {
-        let (memory, sent) = (memory(), Arc::new(AtomicUsize::new(0)));
+        let memory = memory();
+        let sent = Arc::new(AtomicUsize::new(0));
         let mut others = MemoryShare::default();
         memory
             .grow(&mut others, BYTES_MAX - 3 * SMALL_BYTES)

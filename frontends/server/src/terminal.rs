@@ -4,8 +4,7 @@ use serde::Serialize;
 
 /// Formats `object` as a line of JSON, with terminal control characters escaped.
 pub fn json(object: &impl Serialize) -> String {
-    let text = serde_json::to_string(object);
-    let text = text.expect("results have string keys and finite numbers");
+    let text = serde_json::to_string(object).expect("results have string keys and finite numbers");
     if !text.contains(acts_on_terminals) {
         return text;
     }

@@ -40,7 +40,8 @@ pub(super) fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     if address.ip() != Ipv6Addr::UNSPECIFIED {
         return std::net::UdpSocket::bind(address);
     }
-    let (family, kind) = (AddressFamily::INET6, SocketType::DGRAM);
+    let family = AddressFamily::INET6;
+    let kind = SocketType::DGRAM;
     let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
     sockopt::set_ipv6_v6only(&socket, false)?;
     bind(&socket, &address)?;

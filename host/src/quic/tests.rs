@@ -45,7 +45,8 @@ impl Cluster {
     }
 
     fn leaf(&self, role: Role, name: &str) -> CertificatePair {
-        let (cluster, name) = (self.id, name.parse().unwrap());
+        let cluster = self.id;
+        let name = name.parse().unwrap();
         let caller = Caller::new(cluster, role, name);
         sign(&self.authority, &caller, &[], self.valid).unwrap()
     }
@@ -73,7 +74,8 @@ impl Cluster {
             let credentials = credentials(&leaf, &self.authority.certificate, &clock);
             let tasks = Tasks::new();
             let socket = Arc::new(Plug(address, ether.clone()));
-            let (options, random) = (options.clone(), Random::seeded(u64::from(host)));
+            let options = options.clone();
+            let random = Random::seeded(u64::from(host));
             let transport =
                 Transport::over_socket(socket, options, credentials, clock.clone(), random, &tasks);
             Node {
@@ -81,7 +83,8 @@ impl Cluster {
                 tasks,
             }
         };
-        let (server, client) = (node(1, Role::Server, "s"), node(2, Role::Writer, "w"));
+        let server = node(1, Role::Server, "s");
+        let client = node(2, Role::Writer, "w");
         (server, client, ether)
     }
 }
@@ -103,7 +106,8 @@ struct Node {
 impl Node {
     fn new(options: TransportOptions, credentials: Credentials) -> Self {
         let tasks = Tasks::new();
-        let (clock, random) = (Clock::real(), Random::real());
+        let clock = Clock::real();
+        let random = Random::real();
         let transport = Transport::bind(options, credentials, clock, random, &tasks).unwrap();
         Self { transport, tasks }
     }
@@ -196,10 +200,8 @@ fn answer(request: NetworkRequest, respond: Responder) {
 #[tokio::test]
 async fn a_call_is_answered_and_the_service_knows_the_caller() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Writer, "w"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Writer, "w");
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = peer(&handle, Some("s"), Some(ServerKind::LogUnit));
@@ -224,12 +226,11 @@ async fn a_call_is_answered_and_the_service_knows_the_caller() {
 /// certificate reconnect.
 #[tokio::test]
 async fn a_connection_ends_when_its_authority_is_trusted_no_longer() {
-    let (old, new) = (Cluster::new(1), Cluster::new(1));
-    let (server, late, renewed) = (
-        old.node(Role::Server, "s"),
-        old.node(Role::Writer, "late"),
-        old.node(Role::Writer, "renewed"),
-    );
+    let old = Cluster::new(1);
+    let new = Cluster::new(1);
+    let server = old.node(Role::Server, "s");
+    let late = old.node(Role::Writer, "late");
+    let renewed = old.node(Role::Writer, "renewed");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, Some("s"), Some(ServerKind::LogUnit));
     let both = old.authority.certificate.clone() + &new.authority.certificate;
@@ -280,15 +281,14 @@ async fn a_connection_ends_when_its_authority_is_trusted_no_longer() {
 #[tokio::test]
 async fn thousands_of_calls_share_a_connection_and_each_gets_its_own_reply() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = Arc::new(peer(&handle, None, None));
     let mut calls = JoinSet::new();
     for n in 0..5_000_u64 {
-        let (transport, to) = (client.transport.clone(), to.clone());
+        let transport = client.transport.clone();
+        let to = to.clone();
         calls.spawn(async move {
             let response = transport.call(&to, probe(number(n)), LONG).await.unwrap();
             assert_eq!(response.payload, number(n));
@@ -302,10 +302,8 @@ async fn thousands_of_calls_share_a_connection_and_each_gets_its_own_reply() {
 #[tokio::test]
 async fn replies_may_overtake_each_other_and_requests_do_not() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::LogUnit, "u"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::LogUnit, "u");
+    let client = cluster.node(Role::Reader, "r");
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = peer(&handle, Some("u"), Some(ServerKind::LogUnit));
@@ -374,7 +372,8 @@ async fn a_server_that_was_killed_is_found_again_when_it_is_back() {
     let held = Arc::new(Held::default());
     let handle = first.serve(held.clone()).await;
     let to = peer(&handle, None, None);
-    let (transport, at) = (client.transport.clone(), to.clone());
+    let transport = client.transport.clone();
+    let at = to.clone();
     let pending = tokio::spawn(async move { transport.call(&at, probe(number(1)), LONG).await });
     let kept = held.next().await;
     first.tasks.abort_all();
@@ -463,7 +462,8 @@ async fn a_caller_of_a_slow_server_is_held_back_instead_of_filling_memory() {
     let to = Arc::new(peer(&handle, None, None));
     let mut calls = JoinSet::new();
     for _ in 0..40 {
-        let (transport, to) = (client.transport.clone(), to.clone());
+        let transport = client.transport.clone();
+        let to = to.clone();
         calls.spawn(async move {
             let request = probe(vec![0; 1_900].into());
             transport.call(&to, request, LONG).await.unwrap();
@@ -509,7 +509,8 @@ async fn a_server_stops_reading_a_connection_that_asks_for_too_much_at_once() {
     let to = Arc::new(peer(&handle, None, None));
     let mut calls = JoinSet::new();
     for _ in 0..40 {
-        let (transport, to) = (client.transport.clone(), to.clone());
+        let transport = client.transport.clone();
+        let to = to.clone();
         calls.spawn(async move {
             let request = probe(vec![0; 1_900].into());
             transport.call(&to, request, LONG).await.unwrap();
@@ -526,7 +527,8 @@ async fn a_server_stops_reading_a_connection_that_asks_for_too_much_at_once() {
 /// TLS-1: the caller gets instructions, whichever side finds the fault.
 #[tokio::test]
 async fn foreign_certificates_are_refused_with_the_reason() {
-    let (ours, theirs) = (Cluster::new(1), Cluster::new(2));
+    let ours = Cluster::new(1);
+    let theirs = Cluster::new(2);
     let server = ours.node(Role::Server, "s");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
@@ -560,7 +562,8 @@ async fn foreign_certificates_are_refused_with_the_reason() {
     let server = open.node(Role::Server, "s2");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
-    let (id, name) = (theirs.id, "x".parse().unwrap());
+    let id = theirs.id;
+    let name = "x".parse().unwrap();
     let caller = Caller::new(id, Role::Admin, name);
     let forged = sign(&ours.authority, &caller, &[], ours.valid).unwrap();
     let liar = credentials(&forged, &ours.authority.certificate, &Clock::real());
@@ -576,7 +579,8 @@ async fn foreign_certificates_are_refused_with_the_reason() {
 /// TLS-1: only the server finds this fault, after the client's handshake has succeeded (QUIC-1).
 #[tokio::test]
 async fn an_untrusted_caller_is_refused_before_its_first_request() {
-    let (ours, theirs) = (Cluster::new(1), Cluster::new(1));
+    let ours = Cluster::new(1);
+    let theirs = Cluster::new(1);
     let server = ours.node(Role::Server, "s");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
@@ -620,12 +624,14 @@ async fn expired_certificates_are_refused_on_either_side() {
         Node::new(TransportOptions::default(), credentials)
     };
 
-    let (server, client) = (late_node(Role::Server, "s"), brief_node(Role::Reader, "r"));
+    let server = late_node(Role::Server, "s");
+    let client = brief_node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let why = client.refused(&peer(&handle, None, None)).await;
     assert!(why.contains("this node's certificate has expired"), "{why}");
 
-    let (server, client) = (brief_node(Role::Server, "s"), late_node(Role::Reader, "r"));
+    let server = brief_node(Role::Server, "s");
+    let client = late_node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let why = client.refused(&peer(&handle, None, None)).await;
     assert!(
@@ -667,10 +673,8 @@ async fn new_credentials_are_used_by_new_connections_and_old_ones_live_on() {
     let leaf = cluster.leaf(Role::Server, "s");
     let shown = credentials(&leaf, &cluster.authority.certificate, &Clock::real());
     let server = Node::new(TransportOptions::default(), shown.clone());
-    let (old, late) = (
-        cluster.node(Role::Reader, "r"),
-        next.node(Role::Reader, "r"),
-    );
+    let old = cluster.node(Role::Reader, "r");
+    let late = next.node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     old.probe(&to, number(1)).await.unwrap();
@@ -697,10 +701,8 @@ async fn new_credentials_are_used_by_new_connections_and_old_ones_live_on() {
 #[tokio::test]
 async fn random_datagrams_have_no_effect() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     client.probe(&to, number(0)).await.unwrap();
@@ -753,10 +755,8 @@ async fn send_raw(client: &Node, to: &Peer, bytes: &[u8]) -> Result<Frame, Strin
 #[tokio::test]
 async fn hostile_bytes_close_only_the_connection_of_their_sender() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     client.probe(&to, number(0)).await.unwrap();
@@ -906,14 +906,13 @@ async fn connections_are_limited_per_client_name_but_not_for_servers() {
 #[tokio::test]
 async fn a_drained_server_finishes_what_it_has_begun_and_takes_nothing_new() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = peer(&handle, None, None);
-    let (transport, at) = (client.transport.clone(), to.clone());
+    let transport = client.transport.clone();
+    let at = to.clone();
     let begun = tokio::spawn(async move { transport.call(&at, probe(number(1)), LONG).await });
     let (_, request, respond) = held.next().await;
 
@@ -940,10 +939,8 @@ async fn a_drained_server_finishes_what_it_has_begun_and_takes_nothing_new() {
 #[tokio::test]
 async fn a_drain_ends_at_its_deadline() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let held = Arc::new(Held::default());
     let handle = server.serve(held.clone()).await;
     let to = peer(&handle, None, None);
@@ -962,10 +959,8 @@ async fn a_drain_ends_at_its_deadline() {
 #[tokio::test]
 async fn a_client_that_was_killed_holds_up_no_drain() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     client.probe(&to, number(1)).await.unwrap();
@@ -1032,10 +1027,8 @@ async fn while_a_server_is_down_calls_fail_at_once_with_the_last_reason() {
 #[tokio::test]
 async fn a_request_over_the_frame_limit_is_not_sent() {
     let cluster = Cluster::new(1);
-    let (server, client) = (
-        cluster.node(Role::Server, "s"),
-        cluster.node(Role::Reader, "r"),
-    );
+    let server = cluster.node(Role::Server, "s");
+    let client = cluster.node(Role::Reader, "r");
     let handle = server.serve(Arc::new(Echo)).await;
     let to = peer(&handle, None, None);
     let refused = client.probe(&to, vec![0; 16 << 20].into()).await;

@@ -56,8 +56,9 @@ impl Transport {
             .or_else(|_| bind_udp((Ipv4Addr::UNSPECIFIED, 0).into()))
             .map_err(BindError::Network)?;
         enlarge_buffers(&socket);
-        let socket = quinn::TokioRuntime.wrap_udp_socket(socket);
-        let socket = socket.map_err(BindError::Network)?;
+        let socket = quinn::TokioRuntime
+            .wrap_udp_socket(socket)
+            .map_err(BindError::Network)?;
         Self::over(socket, false, options, credentials, clock, random, tasks)
     }
 

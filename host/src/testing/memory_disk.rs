@@ -297,8 +297,9 @@ impl MemoryDisk {
     /// Sectors that are not durable yet, by name and number.
     pub fn unsynced_sectors(&self) -> Vec<(String, u64)> {
         let medium = self.medium();
-        let contents = medium.names.iter();
-        contents
+        medium
+            .names
+            .iter()
             .flat_map(|(name, content)| {
                 let numbers: Vec<u64> = content.lock().dirty.keys().copied().collect();
                 numbers.into_iter().map(|number| (name.clone(), number))
@@ -327,7 +328,8 @@ impl MemoryDisk {
         let FileContent {
             bytes, dirty, lost, ..
         } = &mut *content;
-        let (sector, within) = (offset / SECTOR_BYTES, (offset % SECTOR_BYTES) as usize);
+        let sector = offset / SECTOR_BYTES;
+        let within = (offset % SECTOR_BYTES) as usize;
         let olds = [dirty.get_mut(&sector), lost.get_mut(&sector)];
         for old in olds.into_iter().flatten() {
             if let Some(byte) = old.get_mut(within) {
@@ -545,8 +547,10 @@ impl File for AttachedFile {
             return Err(kind.into());
         }
         let content = self.content.lock();
-        let end = offset.checked_add(len).filter(|end| *end <= self.size);
-        let end = end.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let end = offset
+            .checked_add(len)
+            .filter(|end| *end <= self.size)
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(&content.bytes[offset as usize..end as usize]);
         Ok(())
     }

@@ -31,8 +31,11 @@ impl UnitService {
             self.confirmations.work.notified().await;
             let resets = std::mem::take(&mut *self.confirmations.resets.lock());
             let waiting = std::mem::take(&mut *self.confirmations.waiting.lock());
-            let enough = waiting.iter().map(|(_, least)| *least);
-            let enough = enough.chain(resets.iter().map(|reset| reset.term)).max();
+            let enough = waiting
+                .iter()
+                .map(|(_, least)| *least)
+                .chain(resets.iter().map(|reset| reset.term))
+                .max();
             let Some(enough) = enough else { continue };
             if !waiting.is_empty() {
                 self.check_progress().await;
@@ -137,8 +140,9 @@ impl UnitService {
         request: &LayoutRequest,
         mut is_enough: impl FnMut(Option<LayoutReply>) -> bool,
     ) {
-        let calls = servers.iter();
-        let calls = calls.map(|address| Box::pin(self.ask(address, request)) as BoxFuture<'_, _>);
+        let calls = servers
+            .iter()
+            .map(|address| Box::pin(self.ask(address, request)) as BoxFuture<'_, _>);
         net::run_until(calls.collect(), |answer: Option<_>| {
             answer.is_some_and(&mut is_enough)
         })
@@ -183,6 +187,9 @@ fn term_of(layout: Option<&Layout>) -> Option<Term> {
 
 /// Addresses of the layout servers of `layout`.
 pub(super) fn addresses_of(layout: &Layout) -> Vec<Address> {
-    let servers = layout.layout_servers.iter();
-    servers.map(|server| server.address.clone()).collect()
+    layout
+        .layout_servers
+        .iter()
+        .map(|server| server.address.clone())
+        .collect()
 }

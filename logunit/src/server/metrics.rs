@@ -73,8 +73,10 @@ impl RecentCommits {
     /// The 99th percentile; 0 without commits.
     fn p99(&self) -> u64 {
         let count = self.next.load(Ordering::Relaxed).min(RECENT) as usize;
-        let some = self.took[..count].iter();
-        let mut took: Vec<u64> = some.map(|took| took.load(Ordering::Relaxed)).collect();
+        let mut took: Vec<u64> = self.took[..count]
+            .iter()
+            .map(|took| took.load(Ordering::Relaxed))
+            .collect();
         took.sort_unstable();
         took.get((count * 99 / 100).min(count.saturating_sub(1)))
             .copied()

@@ -141,7 +141,8 @@ impl IssueChecks {
 
     /// Records a write that was accepted without a check.
     pub(super) fn note(&self, writing: &QueuedCommand, reach: UnissuedReach, now: Moment) {
-        let (term, to) = (writing.asked.term, reach.to);
+        let term = writing.asked.term;
+        let to = reach.to;
         let decides = matches!(
             &writing.asked.command,
             UnitRequest::Write { kind, .. } if kind.is_deciding()

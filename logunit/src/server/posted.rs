@@ -204,7 +204,8 @@ mod tests {
     /// PAR-14: both halves make one write, whichever comes first. Another client's records do not.
     #[test]
     fn positions_go_to_the_records_of_their_client() {
-        let (now, refused) = (Clock::real().now(), Arc::default());
+        let now = Clock::real().now();
+        let refused = Arc::default();
         let mut batches = PostedBatches::default();
         let place = |batches: &mut PostedBatches, by: &str| {
             batches.place(now, by.parse().unwrap(), Term(1), positions(), 1_000)
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn records_that_get_no_position_are_refused() {
-        let (now, refused) = (Clock::real().now(), Arc::default());
+        let now = Clock::real().now();
+        let refused = Arc::default();
         let mut batches = PostedBatches::default();
         batches.post(now, records("a", &refused), 2);
         assert_eq!(*refused.lock(), 1);

@@ -105,7 +105,8 @@ impl UnitService {
         unit: Identity,
         servers: &[Address],
     ) -> Option<Option<UnitProgress>> {
-        let (mut answers, mut latest) = (0, None::<UnitProgress>);
+        let mut answers = 0;
+        let mut latest = None::<UnitProgress>;
         let request = LayoutRequest::Progress { unit };
         self.ask_until(servers, &request, |reply| {
             if let Some(LayoutReply::Progress(progress)) = reply

@@ -173,8 +173,9 @@ impl Node {
         scrub: Option<ScrubOptions>,
     ) -> Self {
         let address = |number: usize| format!("layout:{number}").parse::<Address>().unwrap();
-        let newest = layouts.iter().enumerate();
-        let newest: BTreeMap<_, _> = newest
+        let newest: BTreeMap<_, _> = layouts
+            .iter()
+            .enumerate()
             .map(|(number, term)| (address(number), term.map(Term)))
             .collect();
         let layout_servers = newest.keys().cloned().collect();
@@ -478,7 +479,8 @@ async fn of_reads_that_have_waited_too_long_only_the_last_is_served() {
     let node = Node::start().announced().await;
     let core = node.server.core.lock().await;
     let reads = [(); 3].map(|()| {
-        let (spans, bytes_max) = (vec![Span::one(Position(0))], 9);
+        let spans = vec![Span::one(Position(0))];
+        let bytes_max = 9;
         node.send(0, UnitRequest::Read { spans, bytes_max })
     });
     let _query = node.send(0, UnitRequest::Missing { spans: vec![] });
@@ -506,7 +508,8 @@ async fn a_client_that_reads_no_replies_gets_no_more_records() {
     }
     let node = Node::start().announced().await;
     let (to, mut answers) = mpsc::unbounded_channel();
-    let (spans, bytes_max) = (vec![Span::new(Position(0), Position(SMALL_READ + 1))], 9);
+    let spans = vec![Span::new(Position(0), Position(SMALL_READ + 1))];
+    let bytes_max = 9;
     let head = node.head(0, WireRequest::Unit(UnitRequest::Read { spans, bytes_max }));
     let caller = Caller::new(CLUSTER, Role::Reader, "app".parse().unwrap());
 

@@ -213,8 +213,8 @@ pub(super) fn owner(
         let file = disk
             .open(IDENTITY)
             .map_err(OpenError::io("open the identity file"))?;
-        let page = read(&*file, 0, file.size().min(PAGE) as usize);
-        let page = page.map_err(OpenError::io("read the identity file"))?;
+        let page = read(&*file, 0, file.size().min(PAGE) as usize)
+            .map_err(OpenError::io("read the identity file"))?;
         return DirectoryOwner::decode(&page).map(Some);
     }
     let foreign = names

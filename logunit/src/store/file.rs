@@ -101,8 +101,10 @@ impl ReadWindow {
         len: u64,
     ) -> io::Result<(&Bytes, usize)> {
         let data_end = file.summary.data_end;
-        let end = at.checked_add(len).filter(|end| *end <= data_end);
-        let end = end.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let end = at
+            .checked_add(len)
+            .filter(|end| *end <= data_end)
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         let number = file.key.number;
         let window_end = self.at + self.bytes.len() as u64;
         if self.file != number || at < self.at || end > window_end {
@@ -156,7 +158,8 @@ fn read_at(
     whole: bool,
 ) -> Result<(RecordHead, Bytes), String> {
     let file = files.get(&place.file).ok_or("its file is missing")?;
-    let (key, at) = (file.key, u64::from(place.slot) * ALIGN);
+    let key = file.key;
+    let at = u64::from(place.slot) * ALIGN;
     let failed = |error: io::Error| error.to_string();
     let (bytes, start) = window.load(file, at, RECORD_HEAD as u64).map_err(failed)?;
     let len = RecordHead::bytes_at(&bytes[start..], whole);
@@ -178,8 +181,8 @@ pub(super) fn entry_of(
     bytes: &Bytes,
 ) -> Result<(EntryHead, Payload), ReadError> {
     let at = head.payload_at() as usize;
-    let links = decode_links(&bytes[RECORD_HEAD..at]);
-    let links = links.ok_or_else(|| ReadError::Damaged("its streams are invalid".to_owned()))?;
+    let links = decode_links(&bytes[RECORD_HEAD..at])
+        .ok_or_else(|| ReadError::Damaged("its streams are invalid".to_owned()))?;
     let entry = head.entry(links).ok_or(ReadError::NotData)?;
     Ok((entry, bytes.slice(at..).into()))
 }

@@ -617,7 +617,8 @@ impl BatchBuffer {
     pub(super) fn files(&mut self, key: &FileKey, files: &[ListedFile]) {
         let payload = encode_listed(files);
         let at = self.start();
-        let (len, crc) = (payload.len() as u32, crc(0, &payload));
+        let len = payload.len() as u32;
+        let crc = crc(0, &payload);
         self.seal(
             key,
             at,

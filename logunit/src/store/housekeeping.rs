@@ -27,12 +27,13 @@ impl UnitStore {
     /// All data files except `number`, with their ends.
     pub(super) fn listed(&self, number: u64) -> Vec<ListedFile> {
         let others = self.files.keys().copied().filter(|other| *other != number);
-        let listed = others.filter_map(|number| {
-            let end = self.index.file(number)?.end;
-            let end = self.relocation.end_of(number).unwrap_or(end);
-            Some(ListedFile { number, end })
-        });
-        listed.collect()
+        others
+            .filter_map(|number| {
+                let end = self.index.file(number)?.end;
+                let end = self.relocation.end_of(number).unwrap_or(end);
+                Some(ListedFile { number, end })
+            })
+            .collect()
     }
 
     /// Opens the next data file, with space for `bytes` beyond its header.
@@ -42,8 +43,10 @@ impl UnitStore {
     pub(super) fn roll(&mut self, bytes: u64) -> Result<(), CommitError> {
         let list = (self.files.len() * LISTED_BYTES) as u64;
         let needed = PAGE + bytes + 2 * list + 512;
-        let file = self.next_file(needed).map_err(|error| self.fail(&error))?;
-        let file = file.ok_or(CommitError::Full)?;
+        let file = self
+            .next_file(needed)
+            .map_err(|error| self.fail(&error))?
+            .ok_or(CommitError::Full)?;
         let number = file.key.number;
         self.current = Some(number);
         self.files.insert(number, file);
@@ -164,8 +167,9 @@ impl UnitStore {
             .max(self.current)
             .or(newest);
         let trimmed = self.state.trimmed;
-        let older = self.files.keys().copied();
-        older
+        self.files
+            .keys()
+            .copied()
             .take_while(|number| Some(*number) < state_at)
             .filter_map(|number| {
                 let end = self.index.file(number)?.end;

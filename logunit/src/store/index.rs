@@ -304,12 +304,10 @@ impl Index {
 
     /// Files with records near `position`, newest first.
     fn around(&self, position: Position) -> impl Iterator<Item = (u64, &FileIndex)> {
-        let files = self
-            .pages
+        self.pages
             .get(&(position.0 >> PAGE_BITS))
             .into_iter()
-            .flatten();
-        files
+            .flatten()
             .rev()
             .filter_map(|number| Some((*number, self.files.get(number)?)))
     }
@@ -461,8 +459,9 @@ impl Index {
         let mut sources: Vec<_> = files
             .map(|file| file.streams.positions(stream, from))
             .collect();
-        let firsts = sources.iter_mut().enumerate();
-        let mut next: BinaryHeap<Reverse<(Position, usize)>> = firsts
+        let mut next: BinaryHeap<Reverse<(Position, usize)>> = sources
+            .iter_mut()
+            .enumerate()
             .filter_map(|(index, source)| Some(Reverse((source.next()?, index))))
             .collect();
         let mut positions = Vec::new();

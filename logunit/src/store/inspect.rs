@@ -227,8 +227,8 @@ impl<'a> Inspection<'a> {
     }
 
     fn file(&mut self, number: u64, name: &str, file: &Arc<dyn File>) -> Result<(), OpenError> {
-        let page = read(&**file, 0, file.size().min(PAGE) as usize);
-        let page = page.map_err(OpenError::io("read a data file"))?;
+        let page = read(&**file, 0, file.size().min(PAGE) as usize)
+            .map_err(OpenError::io("read a data file"))?;
         let key = match read_file_header(&page, self.owner, number) {
             Ok(key) => key,
             Err(why) => {

@@ -147,7 +147,8 @@ impl UnitStore {
         random: &Random,
     ) -> Result<Self, OpenError> {
         let list = || disk.list().map_err(OpenError::io("list the directory"));
-        let (cluster, name) = (options.cluster, &options.name);
+        let cluster = options.cluster;
+        let name = &options.name;
         let identity = directory::identify(&*disk, &list()?, cluster, name, random)?;
         let names = list()?;
         let owner = Owner { cluster, identity };
@@ -161,7 +162,8 @@ impl UnitStore {
         // Numbers above those of the missing batches, in case they come back.
         found.sequence = found.sequence.max(before.batch);
         if lacks && !before.lacks {
-            let (had, has) = (before.batch, found.last);
+            let had = before.batch;
+            let has = found.last;
             tracing::error!(
                 had,
                 has,
@@ -368,7 +370,8 @@ impl UnitStore {
 
     /// Size of the batch, and of its part of the footer.
     fn size_of(batch: &[StorageChange]) -> (u64, u64) {
-        let (mut bytes, mut footer) = (format::BATCH_HEAD as u64, 0);
+        let mut bytes = format::BATCH_HEAD as u64;
+        let mut footer = 0;
         for change in batch {
             match change {
                 StorageChange::Entry { head, payload } => {
@@ -441,8 +444,10 @@ impl UnitStore {
 
     /// Empties the directory and opens it with the new `identity`.
     fn replace(&mut self, identity: Identity) -> Result<(), OpenError> {
-        let names = self.disk.list();
-        let names = names.map_err(OpenError::io("list the directory"))?;
+        let names = self
+            .disk
+            .list()
+            .map_err(OpenError::io("list the directory"))?;
         let owned = directory::DirectoryOwner {
             owner: Owner {
                 identity,
@@ -539,7 +544,8 @@ impl Storage for UnitStore {
         let number = self.current.expect("rolling opens a file");
         let state = self.state_after(batch);
         let file = &self.files[&number];
-        let (key, fresh) = (file.key, file.summary.first == 0);
+        let key = file.key;
+        let fresh = file.summary.first == 0;
         let listed = if fresh {
             self.listed(number)
         } else {

@@ -59,8 +59,9 @@ pub(super) fn load(
         .open(PROGRESS)
         .map_err(OpenError::io("open the progress file"))?;
     let page = read(&*file, 0, PAGE as usize).ok();
-    let head = page.ok_or(BadFile::Content);
-    let head = head.and_then(|page| FileHead::decode(&page, MAGIC, FileHead::BYTES, owner));
+    let head = page
+        .ok_or(BadFile::Content)
+        .and_then(|page| FileHead::decode(&page, MAGIC, FileHead::BYTES, owner));
     let FileHead { word, numbers, .. } = match head {
         Ok(head) => head,
         Err(BadFile::Version(found)) => {

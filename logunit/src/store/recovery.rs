@@ -133,8 +133,8 @@ pub(super) fn recover(
     }
     let newest = scans
         .iter()
-        .find(|(_, _, scanned)| scanned.summary.last > 0);
-    let newest = newest.map(|(key, _, _)| key.number);
+        .find(|(_, _, scanned)| scanned.summary.last > 0)
+        .map(|(key, _, _)| key.number);
     let states = scans.iter().map(|(_, _, scanned)| scanned.summary.state);
     recovered.state = states.fold(StoreState::default(), StoreState::merge);
     for (key, file, scanned) in scans.into_iter().rev() {
@@ -269,11 +269,12 @@ impl RecoveredDirectory {
         };
         let trimmed = self.state.trimmed;
         // Batch numbers reveal a truncation only while the next file exists.
-        let followed = self
+        let followed: BTreeSet<u64> = self
             .files
             .values()
-            .filter_map(|file| file.summary.listed.last());
-        let followed: BTreeSet<u64> = followed.map(|listed| listed.number).collect();
+            .filter_map(|file| file.summary.listed.last())
+            .map(|listed| listed.number)
+            .collect();
         let is_cut = |number| {
             let file = self
                 .files

@@ -117,8 +117,10 @@ impl UnitStore {
     pub(super) fn relocated_end(&self, number: u64) -> Option<Position> {
         let end = self.relocation.end_of(number)?;
         let newest = self.files.values().rfind(|file| file.summary.last > 0)?;
-        let mut listed = newest.summary.listed.iter();
-        listed
+        newest
+            .summary
+            .listed
+            .iter()
             .any(|it| it.number == number && it.end == end)
             .then_some(end)
     }
@@ -128,13 +130,16 @@ impl UnitStore {
     fn choose_files(&mut self) {
         let trimmed = self.state.trimmed;
         self.relocation.chosen_at = trimmed;
-        let files = self.files.keys().filter_map(|number| {
-            let index = self.index.file(*number)?;
-            let next = index.slots.first_from(trimmed).unwrap_or(index.end);
-            let is_needed = index.end > trimmed && self.relocation.end_of(*number).is_none();
-            is_needed.then_some((next, *number, index.slots.first_from(Position::FIRST)))
-        });
-        let mut files: Vec<_> = files.collect();
+        let mut files: Vec<_> = self
+            .files
+            .keys()
+            .filter_map(|number| {
+                let index = self.index.file(*number)?;
+                let next = index.slots.first_from(trimmed).unwrap_or(index.end);
+                let is_needed = index.end > trimmed && self.relocation.end_of(*number).is_none();
+                is_needed.then_some((next, *number, index.slots.first_from(Position::FIRST)))
+            })
+            .collect();
         files.sort_unstable();
         for (next, number, first) in files.into_iter().skip(NEXT_FILES) {
             let is_new = match self.relocation.files.get(&number) {
@@ -164,13 +169,12 @@ impl UnitStore {
 
     /// Estimates the bytes of a file's records at and above `from`.
     fn estimate_bytes(&mut self, number: u64, from: Position) -> Option<u64> {
-        let runs = self
+        let runs: Vec<_> = self
             .index
             .file(number)?
             .slots
             .runs()
-            .filter(|run| run.end > from);
-        let runs: Vec<_> = runs
+            .filter(|run| run.end > from)
             .map(|run| Span::new(run.start.max(from), run.end))
             .collect();
         let count: u64 = runs.iter().map(|run| run.len()).sum();
@@ -189,7 +193,8 @@ impl UnitStore {
     /// Writes the next records of a file again, and after the last one its junk.
     fn copy_some(&mut self, number: u64, from: Position) -> Option<RelocationStage> {
         let trimmed = self.state.trimmed;
-        let (mut batch, mut bytes) = (vec![], 0);
+        let mut batch = vec![];
+        let mut bytes = 0;
         let mut next = self.index.file(number)?.slots.first_from(from.max(trimmed));
         while let Some(position) = next.filter(|_| bytes < STEP_BYTES) {
             bytes += RECORD_HEAD;

@@ -147,7 +147,9 @@ impl<'a> Scanner<'a> {
     }
 
     fn batch_head(&mut self, at: u64) -> Option<BatchHead> {
-        let (key, last, before) = (self.key, self.last, self.before);
+        let key = self.key;
+        let last = self.last;
+        let before = self.before;
         let head = BatchHead::decode(&key, self.bytes(at, BATCH_HEAD))?;
         let fits = at + u64::from(head.bytes) <= self.file.size();
         let expected = fits && head.sequence > last && head.sequence < before;
@@ -220,7 +222,8 @@ impl<'a> Scanner<'a> {
 
     /// Salvages the records of the damaged batches between `start` and `end` (SCAN-2).
     fn salvage(&mut self, start: u64, end: u64) -> ScanStep {
-        let (mut records, mut damaged) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut damaged = Vec::new();
         // Bytes of the first batch's head, and of records whose heads verify.
         let mut identified = BATCH_HEAD as u64;
         let mut at = start;

@@ -171,7 +171,8 @@ impl ClosedSlots {
     /// inconsistent.
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, usize)> {
         let head = bytes.get(..8)?;
-        let (runs, records) = (u32_at(head, 0) as usize, u32_at(head, 4) as usize);
+        let runs = u32_at(head, 0) as usize;
+        let records = u32_at(head, 4) as usize;
         let starts_end = 8 + runs.checked_mul(8)?;
         let firsts_end = starts_end + runs.checked_mul(4)?;
         let end = firsts_end + records.checked_mul(4)?;

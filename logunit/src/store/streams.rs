@@ -130,7 +130,8 @@ impl ClosedStreams {
     /// need not check.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let head = bytes.get(..8)?;
-        let (count, blob) = (u32_at(head, 0) as usize, u32_at(head, 4) as usize);
+        let count = u32_at(head, 0) as usize;
+        let blob = u32_at(head, 4) as usize;
         let table = bytes.get(8..8 + count.checked_mul(CHUNK_BYTES)?)?;
         let blob = bytes.get(8 + table.len()..)?.get(..blob)?;
         let chunks: Vec<StreamChunk> = table
@@ -240,8 +241,8 @@ impl Streams {
             Self::Frozen(frozen) => {
                 let chunks = frozen.chunks_of(stream);
                 let first = chunks.partition_point(|chunk| chunk.first <= from);
-                let lists = chunks[first.saturating_sub(1)..].iter();
-                let positions = lists
+                let positions = chunks[first.saturating_sub(1)..]
+                    .iter()
                     .filter_map(|chunk| frozen.open(chunk))
                     .flat_map(|(_, list)| list);
                 Box::new(positions.skip_while(move |position| *position < from))

@@ -78,8 +78,9 @@ fn decode(bytes: &[u8], owner: Owner, tails: &mut Tails) -> Result<Position, Bad
     if u32_at(bytes, FileHead::BYTES) != 0 {
         tails.mark_incomplete();
     }
-    let body = usize::try_from(len).ok();
-    let body = body.and_then(|len| bytes[HEAD..].get(..len));
+    let body = usize::try_from(len)
+        .ok()
+        .and_then(|len| bytes[HEAD..].get(..len));
     body.filter(|body| crc32fast::hash(body) == word)
         .and_then(|body| tails.decode_below(body, count))
         .map(|()| Position(upto))

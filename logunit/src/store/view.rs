@@ -85,7 +85,8 @@ impl StoreView {
     /// # Errors
     /// [`ReadError`].
     pub fn read(&mut self, position: Position) -> Result<(EntryHead, Payload), ReadError> {
-        let (index, window) = (&mut self.index, &mut self.window);
+        let index = &mut self.index;
+        let window = &mut self.window;
         let read = file::read_record(index, &self.files, window, position, true);
         let (head, bytes) = read?;
         file::entry_of(&head, &bytes)

@@ -153,8 +153,9 @@ impl<'a> CommandBatch<'a> {
 
     /// Positions that it stores.
     pub(super) fn stored(&self) -> impl Iterator<Item = Span> {
-        let stored = self.waiting.iter();
-        stored.map(|(start, waiting)| Span::new(*start, waiting.end))
+        self.waiting
+            .iter()
+            .map(|(start, waiting)| Span::new(*start, waiting.end))
     }
 
     /// True if it stores entries or junk.

@@ -88,7 +88,8 @@ impl Unit {
         bytes_max: u32,
         is_late: &dyn Fn() -> bool,
     ) -> Result<(UnitReply, Payload), Refusal> {
-        let (asked, current) = (term, self.state.term);
+        let asked = term;
+        let current = self.state.term;
         if asked > current {
             return Err(Refusal::FutureTerm { asked, current });
         }
@@ -363,7 +364,8 @@ fn head_bytes(head: &EntryHead) -> usize {
 
 /// Merges two answers of the same kind for adjacent positions.
 fn join(first: &ReadAnswer, second: &ReadAnswer) -> Option<ReadAnswer> {
-    let (front, back) = (first.span(), second.span());
+    let front = first.span();
+    let back = second.span();
     let joined = with_span(first, Span::new(front.start, back.end))?;
     let is_same = with_span(second, joined.span()).as_ref() == Some(&joined);
     (is_same && front.end == back.start).then_some(joined)

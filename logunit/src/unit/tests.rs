@@ -1038,7 +1038,8 @@ fn requests_over_a_bound_name_it() {
 fn a_late_read_ends_with_the_records_that_it_has() {
     let mut rig = Rig::member();
     rig.write(0, Decide, slice(0, 0, 8)).unwrap();
-    let (spans, bytes_max) = (vec![span(0, 8)], u32::MAX);
+    let spans = vec![span(0, 8)];
+    let bytes_max = u32::MAX;
     let read = UnitRequest::Read { spans, bytes_max };
 
     let answer = rig
@@ -1186,7 +1187,10 @@ fn the_watermark_of_a_segment_is_remembered_across_merges_and_many_terms() {
     let mut rig = Rig::member();
     rig.write(0, Decide, slice(0, 0, 3)).unwrap();
     let ask = |rig: &mut Rig, start, end| {
-        let (span, width, chains, index) = (span(start, end), 1, 1, 0);
+        let span = span(start, end);
+        let width = 1;
+        let chains = 1;
+        let index = 0;
         let stripes = Stripes {
             span,
             width,
@@ -1512,8 +1516,13 @@ impl Pair {
             let error = CommitError::Failed("asked for".to_owned());
             self.rig.store.fail_next(error);
         }
-        let replies = self.rig.unit.commit(batch);
-        let replies: Vec<Reply> = replies.into_iter().map(plainly).collect();
+        let replies: Vec<Reply> = self
+            .rig
+            .unit
+            .commit(batch)
+            .into_iter()
+            .map(plainly)
+            .collect();
         if fails {
             self.reference = before;
             self.reference.failed = true;
@@ -1534,8 +1543,12 @@ impl Pair {
     fn step(&mut self, step: &Step) {
         // Half of the requests use a term that the waiting commands are about to bring.
         let seals = |asked: &&PreparedCommand| matches!(asked.command, UnitRequest::Seal);
-        let term = self.waiting.iter().rev().find(seals);
-        let term = term.map_or(self.reference.term, |asked| asked.term);
+        let term = self
+            .waiting
+            .iter()
+            .rev()
+            .find(seals)
+            .map_or(self.reference.term, |asked| asked.term);
         if let Some(asked) = command(step, term) {
             self.waiting.push(asked);
             return;
@@ -1568,7 +1581,8 @@ impl Pair {
                 };
                 let query = UnitRequest::Watermark { stripes };
                 let term = self.reference.term;
-                let (rig, expected) = (&mut self.rig, self.reference.first_lacking(&stripes));
+                let rig = &mut self.rig;
+                let expected = self.reference.first_lacking(&stripes);
                 let (reply, _) = rig
                     .unit
                     .answer(&mut rig.store, term, query, false, &|| false)

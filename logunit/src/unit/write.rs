@@ -304,8 +304,10 @@ impl Unit {
         if run.start < start {
             return Ok(Span::new(run.start, run.end.min(start)));
         }
-        let fenced = self.fences.around(state.term, run.start);
-        let fenced = fenced.map(|fenced| fenced.intersect(run));
+        let fenced = self
+            .fences
+            .around(state.term, run.start)
+            .map(|fenced| fenced.intersect(run));
         fenced.ok_or_else(|| Refusal::malformed(format!("position {} is not fenced", run.start)))
     }
 }

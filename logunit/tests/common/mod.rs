@@ -104,8 +104,8 @@ pub(crate) fn tidy(store: &mut UnitStore) {
 
 /// The data files on the disk, oldest first.
 pub(crate) fn data_files(disk: &MemoryDisk) -> Vec<String> {
-    let names = disk.names().into_iter();
-    names
+    disk.names()
+        .into_iter()
         .filter(|name| name.split_once('.').is_some_and(|(_, kind)| kind == "data"))
         .collect()
 }

@@ -91,8 +91,9 @@ impl Benchmark {
 /// all at once, the handshakes of one process would exceed their timeout.
 async fn connect(cluster: &ClusterAccess, load: &LoadArguments) -> Outcome<Vec<Log>> {
     const AT_ONCE: usize = 16;
-    let logs = (0..load.clients).map(|_| cluster.connect());
-    let logs = logs.collect::<Outcome<Vec<_>>>()?;
+    let logs = (0..load.clients)
+        .map(|_| cluster.connect())
+        .collect::<Outcome<Vec<_>>>()?;
     if logs.len() > 1 {
         for some in logs.chunks(AT_ONCE) {
             // Ignore errors: the benchmark reports them, or does not append.

@@ -111,7 +111,8 @@ impl CertsCommand {
     pub(super) fn run(self, context: &CommandContext) -> Outcome {
         match self {
             Self::Init { dir, days, force } => {
-                let (clock, random) = (Clock::real(), Random::real());
+                let clock = Clock::real();
+                let random = Random::real();
                 let id = milonga_certs::create_authority(&dir, &clock, &random, days, force)?;
                 let made = printed! {
                     cluster: id,

@@ -503,15 +503,18 @@ const AFTER_LOSS: &str = "objects go on without the lost records. Later ones tha
 /// Warns if older records have fewer copies than new ones will have.
 fn report_pending_copies(layout: &Layout) {
     let fewest = |closed: bool| {
-        let segments = layout.segments.iter();
-        let segments = segments.filter(|segment| segment.end.is_some() == closed);
+        let segments = layout
+            .segments
+            .iter()
+            .filter(|segment| segment.end.is_some() == closed);
         let chains = segments.flat_map(|segment| &segment.chains);
         chains.map(|chain| chain.units.len()).min()
     };
     let (Some(old), Some(new)) = (fewest(true), fewest(false)) else {
         return;
     };
-    let (start, target) = (layout.open_segment().start, layout.settings.replicas);
+    let start = layout.open_segment().start;
+    let target = layout.settings.replicas;
     if old < new && old < target.into() {
         notice(format_args!(
             "records below {start} are being copied: some have {old} of {new} copies so far; `milonga cluster status --wait` waits for it"

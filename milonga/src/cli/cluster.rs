@@ -203,7 +203,8 @@ async fn reset_unit(
 ) -> Outcome {
     let log = context.cluster.connect()?;
     log.layout().await?;
-    let (mut appended, mut left_out) = (0, 0_u64);
+    let mut appended = 0;
+    let mut left_out = 0_u64;
     if append {
         let wanted = |streams: &[_], record: &[u8]| {
             let is_bound = is_bound_to_position(streams, record);

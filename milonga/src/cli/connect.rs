@@ -41,8 +41,7 @@ impl ClusterAccess {
         let usual = default_paths();
         // Treat an inaccessible file as existing: reading it reports the reason.
         let is_there = |path: &&PathBuf| path.try_exists().unwrap_or(true);
-        let found = usual.iter().find(is_there).cloned();
-        found.ok_or_else(|| {
+        usual.iter().find(is_there).cloned().ok_or_else(|| {
             Failure::failed(format!(
                 "no cluster is configured; expected ./{CLUSTER_FILE}; \
                  try --cluster FILE, MILONGA_CLUSTER=FILE, or `milonga dev`"
@@ -150,7 +149,9 @@ mod tests {
     #[tokio::test]
     async fn a_finished_command_closes_its_connections() {
         let dir = tempfile::tempdir().unwrap();
-        let (clock, random, tasks) = (Clock::real(), Random::real(), Tasks::new());
+        let clock = Clock::real();
+        let random = Random::real();
+        let tasks = Tasks::new();
         milonga_certs::create_authority(dir.path(), &clock, &random, 1, false).unwrap();
         for (role, name) in [(Role::Layout, "server"), (Role::Reader, "client")] {
             let member = milonga_certs::ClusterMember::new(role, name.parse().unwrap());

@@ -27,8 +27,7 @@ pub(super) struct DashboardArguments {
 
 impl DashboardArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
-        let listener = TcpListener::bind(self.listen).await;
-        let listener = listener.map_err(|why| {
+        let listener = TcpListener::bind(self.listen).await.map_err(|why| {
             let address = self.listen;
             Failure::failed(format!(
                 "cannot listen at {address}: {why}; choose another --listen"

@@ -244,7 +244,8 @@ async fn verify_file(log: &Log, span: Span, content: &[u8]) -> Outcome {
 async fn verify_keys(log: &Log) -> Outcome {
     let map = Map::open(&Objects::new(log), "demo").await?;
     for number in 0..KEY_COUNT {
-        let (key, value) = (format!("key-{number}"), format!("value-{number}"));
+        let key = format!("key-{number}");
+        let value = format!("value-{number}");
         if map.get_stale(key.as_bytes()).is_none() && map.get(key.as_bytes()).await?.is_none() {
             map.put(key, value).await?;
         }

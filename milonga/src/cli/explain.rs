@@ -71,8 +71,10 @@ impl PrintedExplanation {
 
     fn print(&self, context: &CommandContext) -> Outcome {
         context.output.one(self, || {
-            let facts = self.facts.iter();
-            let lines = facts.map(|fact| format!("\n  {:<10} {}", fact.name, fact.text));
+            let lines = self
+                .facts
+                .iter()
+                .map(|fact| format!("\n  {:<10} {}", fact.name, fact.text));
             format!("{}{}", self.subject, lines.collect::<String>())
         })
     }
@@ -159,8 +161,11 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
                 format!("a record of {}", counted(payload.len(), "byte")),
             );
             explained.add("time", format_millis(*time_ms));
-            let streams = streams.iter().map(|link| link.stream.to_string());
-            let streams = streams.collect::<Vec<_>>().join(", ");
+            let streams = streams
+                .iter()
+                .map(|link| link.stream.to_string())
+                .collect::<Vec<_>>()
+                .join(", ");
             explained.add(
                 "streams",
                 if streams.is_empty() {
@@ -200,8 +205,11 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
     }
     explained.add("taken by", taken_by);
     let (chain, _) = decided.layout.chain_of(position);
-    let units = decided.layout.units_of(chain);
-    let units: Vec<&str> = units.map(|unit| unit.name.as_str()).collect();
+    let units: Vec<&str> = decided
+        .layout
+        .units_of(chain)
+        .map(|unit| unit.name.as_str())
+        .collect();
     explained.add("lies on", units.join(" > "));
     Ok(explained)
 }

@@ -39,8 +39,11 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
     let decided = log.newest_layout().await?;
     let layout = &decided.layout;
     let sequencers = std::iter::once(&layout.sequencer).chain(&layout.standbys);
-    let units = layout.open_segment().chains.iter();
-    let units = units.flat_map(|chain| layout.units_of(chain));
+    let units = layout
+        .open_segment()
+        .chains
+        .iter()
+        .flat_map(|chain| layout.units_of(chain));
     let all = (sequencers.map(|it| (it, ServerKind::Sequencer)))
         .chain(
             layout
@@ -52,16 +55,20 @@ pub(super) async fn run(context: &CommandContext) -> Outcome {
     let servers = join_all(all.map(|(server, kind)| measure(&log, server, kind))).await;
     let end_ms = measure_end(&log).await?;
     let time_to = |server: &ServerEntry| {
-        let mut known = servers.iter();
-        known
+        servers
+            .iter()
             .find(|it| it.name == server.name.as_str())?
             .round_trip_ms
     };
-    let chains = layout.open_segment().chains.iter().map(|chain| ChainTimes {
-        units: layout.units_of(chain).map(time_to).collect(),
-        parallel: chain.is_parallel(),
-    });
-    let chains: Vec<ChainTimes> = chains.collect();
+    let chains: Vec<ChainTimes> = layout
+        .open_segment()
+        .chains
+        .iter()
+        .map(|chain| ChainTimes {
+            units: layout.units_of(chain).map(time_to).collect(),
+            parallel: chain.is_parallel(),
+        })
+        .collect();
     let write = slowest(chains.iter().map(ChainTimes::append));
     let printed = PrintedLatency {
         append_ms: time_to(&layout.sequencer)

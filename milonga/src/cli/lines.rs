@@ -59,7 +59,8 @@ impl LineReader {
     /// The next lines, without line ends; empty at the end of the input. Lines before an error form
     /// a batch.
     fn batch(&mut self) -> Outcome<Vec<Bytes>> {
-        let (mut batch, mut bytes) = (vec![], 0);
+        let mut batch = vec![];
+        let mut bytes = 0;
         while batch.len() < BATCH_LINES && bytes < BATCH_BYTES {
             let line = match self.line() {
                 Ok(Some(line)) => line,

@@ -170,7 +170,8 @@ impl HolderOptions {
 
 /// Default owner name of this process.
 pub(super) fn this_process(log: &Log) -> String {
-    let (system, process) = (rustix::system::uname(), std::process::id());
+    let system = rustix::system::uname();
+    let process = std::process::id();
     let host = system.nodename().to_string_lossy();
     // Containers may share a host name and process ids.
     let session = log.session().to_string();
@@ -294,9 +295,12 @@ async fn run_locked(
     writeln!(guard, "{}", json(&started)).map_err(Failure::failed)?;
     let shares_group = started.group != started.pid;
     let mut poll = tokio::time::interval(Duration::from_millis(50));
-    let (mut is_ending, mut was_asked, mut ended) = (false, false, None);
+    let mut is_ending = false;
+    let mut was_asked = false;
+    let mut ended = None;
     // Processes that were asked to end. A shell ends at once, while its worker may still write.
-    let (mut stopping, mut are_all_asked) = (vec![], false);
+    let mut stopping = vec![];
+    let mut are_all_asked = false;
     let status = loop {
         tokio::select! {
             biased;
@@ -400,7 +404,8 @@ fn spawn_guarded(
 /// Releases the lock once `program` has ended. Fails only if the lock may not have covered its
 /// whole run.
 async fn release_after(name: &str, held: LockGuard, program: &str, clock: &Clock) -> Outcome {
-    let (was_held, held_until) = (held.is_held(), clock.now().plus(held.remaining()));
+    let was_held = held.is_held();
+    let held_until = clock.now().plus(held.remaining());
     match held.release().await {
         Ok(true) => Ok(()),
         // A release that is delayed beyond the lease finds the lock expired, which harms no
@@ -433,12 +438,14 @@ impl EndingSignals {
             Signal::USR2,
         ];
         // Ignored signals stay ignored, as under `nohup`, also for the command.
-        let all = all.into_iter().filter(|signal| !is_ignored(*signal));
-        let all = all.map(|signal| {
-            let kind = unix::SignalKind::from_raw(signal.as_raw());
-            Ok((signal, unix::signal(kind)?))
-        });
-        let all: std::io::Result<Vec<_>> = all.collect();
+        let all: std::io::Result<Vec<_>> = all
+            .into_iter()
+            .filter(|signal| !is_ignored(*signal))
+            .map(|signal| {
+                let kind = unix::SignalKind::from_raw(signal.as_raw());
+                Ok((signal, unix::signal(kind)?))
+            })
+            .collect();
         let caught = |why| Failure::failed(format!("signals cannot be caught: {why}"));
         all.map(Self).map_err(caught)
     }
@@ -459,8 +466,10 @@ impl EndingSignals {
 
 fn is_ignored(signal: Signal) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    let ignored = status
+        .lines()
+        .find_map(|line| line.strip_prefix("SigIgn:"))
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     ignored.unwrap_or_default() >> (signal.as_raw() - 1) & 1 == 1
 }
 
@@ -483,7 +492,8 @@ fn printed_lock<'a>(name: &'a str, holder: &LockOwner) -> PrintedLock<'a> {
 
 fn print_lock(context: &CommandContext, lock: &PrintedLock<'_>) -> Outcome {
     context.output.one(lock, || {
-        let (name, owner) = (lock.name, &lock.owner);
+        let name = lock.name;
+        let owner = &lock.owner;
         format!("{name} is held by {owner}, fence {name}@{}", lock.fence)
     })
 }
@@ -493,7 +503,8 @@ fn report_conflict(context: &CommandContext, name: &str, by: Option<LockOwner>) 
     let text = match &conflict {
         Some(held) => {
             let lease = humantime::format_duration(Duration::from_millis(held.lease_ms));
-            let (owner, fence) = (&held.owner, held.fence);
+            let owner = &held.owner;
+            let fence = held.fence;
             format!(
                 "the lock `{name}` is held by {owner} (fence {fence}); it is free once released, or {lease} after the last renewal"
             )

@@ -56,7 +56,8 @@ fn connect_to(context: &CommandContext, file: PathBuf) -> Outcome<Log> {
 impl MirrorArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let registry = MetricsRegistry::install()?;
-        let (source, mirror) = (context.cluster.connect()?, connect_to(context, self.to)?);
+        let source = context.cluster.connect()?;
+        let mirror = connect_to(context, self.to)?;
         let copier = MirrorCopier::begin(&source, &mirror, self.demote).await?;
         let host = mirror.host().clone();
         let process = Arc::new(MirrorProcess::new(source, mirror, self.bytes_per_second));
@@ -93,8 +94,7 @@ impl PromoteArguments {
             may_lack_records: source.is_none(),
         };
         context.output.one(&promoted, || {
-            let last = promoted.last.as_ref();
-            let last = last.map_or(String::new(), |last| format!(", appended {last}"));
+            let last = promoted.last.as_ref().map_or(String::new(), |last| format!(", appended {last}"));
             let lacks = if source.is_some() {
                 "nothing is missing; the former source serves no clients until it follows this cluster, with `milonga cluster mirror`; start that before this log is trimmed, or it needs new servers"
             } else {

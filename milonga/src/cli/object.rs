@@ -61,8 +61,12 @@ impl ObjectCommand {
         };
         match self {
             Self::List => {
-                let all = objects.all().await?.into_iter();
-                let all: Vec<_> = all.map(|(name, listed)| shown(name, listed)).collect();
+                let all: Vec<_> = objects
+                    .all()
+                    .await?
+                    .into_iter()
+                    .map(|(name, listed)| shown(name, listed))
+                    .collect();
                 let head = ["name", "kind", "since", "stream"];
                 context.output.list(&all, &head, |one| {
                     let since = one.since.to_string();

@@ -201,7 +201,8 @@ impl QueueCommand {
                 context
                     .output
                     .list(&all, &["name", "ready", "claimed"], |one| {
-                        let (ready, claimed) = (one.ready.to_string(), one.claimed.to_string());
+                        let ready = one.ready.to_string();
+                        let claimed = one.claimed.to_string();
                         vec![one.name.clone(), ready, claimed]
                     })
             }
@@ -272,12 +273,14 @@ fn printed_elements(state: &QueueState) -> Vec<PrintedElement> {
 }
 
 async fn push_lines(queue: &Queue, file: &Path) -> Outcome<PushSummary> {
-    let (mut pushed, mut batches) = (0, read_ahead(file, 0)?);
+    let mut pushed = 0;
+    let mut batches = read_ahead(file, 0)?;
     while let Some(lines) = batches.recv().await {
         let appended = async {
             let pushes = lines?.into_iter().map(QueueUpdate::Push);
-            let records = pushes.map(|push| queue.record(&push));
-            let records: Vec<Bytes> = records.collect::<Result<_, _>>()?;
+            let records: Vec<Bytes> = pushes
+                .map(|push| queue.record(&push))
+                .collect::<Result<_, _>>()?;
             let streams = [queue.stream()];
             let appended = queue.log().append_in_order(&records, &streams).await;
             let before = pushed as u64;

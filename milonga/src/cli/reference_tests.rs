@@ -57,8 +57,10 @@ fn keys(command: &Command) -> Vec<&Arg> {
 }
 
 fn names(command: &Command) -> BTreeSet<String> {
-    let keys = keys(command).into_iter();
-    keys.map(|key| key.get_long().unwrap().to_owned()).collect()
+    keys(command)
+        .into_iter()
+        .map(|key| key.get_long().unwrap().to_owned())
+        .collect()
 }
 
 fn row(page: &mut String, cells: [&str; 4]) {
@@ -130,8 +132,11 @@ fn page() -> String {
     let cli = Cli::command();
     let commands = SERVERS
         .map(|(server, title)| (server, title, cli.find_subcommand(server.as_str()).unwrap()));
-    let shared = commands.iter().map(|(_, _, command)| names(command));
-    let shared = shared.reduce(|all, some| &all & &some).unwrap();
+    let shared = commands
+        .iter()
+        .map(|(_, _, command)| names(command))
+        .reduce(|all, some| &all & &some)
+        .unwrap();
     let is_shared = |key: &&Arg| shared.contains(key.get_long().unwrap());
 
     let mut page = HEAD.to_owned();
@@ -157,7 +162,8 @@ fn page() -> String {
         let variable = flag
             .get_env()
             .map(|name| format!("`{}`", name.to_string_lossy()));
-        let (name, what) = (flag.get_long().unwrap(), flag.get_help().unwrap());
+        let name = flag.get_long().unwrap();
+        let what = flag.get_help().unwrap();
         writeln!(
             page,
             "| `--{name}` | {} | {what} |",

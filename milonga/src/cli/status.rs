@@ -37,7 +37,8 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
             let mut front_ends = vec![];
             if status.end.is_some() {
                 let quick = log.with_deadline(FRONT_ENDS_DEADLINE);
-                let (objects, clock) = (Objects::new(&quick), &log.host().clock);
+                let objects = Objects::new(&quick);
+                let clock = &log.host().clock;
                 let mut listed = FrontEndList::new(&objects);
                 // The deadline holds for each read of the log, and slow units may need many.
                 let (rows, blocked) = tokio::join!(
@@ -58,9 +59,11 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
 fn check_health(status: &ClusterStatus, waited: bool) -> Outcome {
     match (status.term, status.health) {
         (None, _) => {
-            let why = status.issues.first();
-            let why = why.map(|issue| format!("{} {}", issue.subject, issue.text));
-            let why = why.unwrap_or_default();
+            let why = status
+                .issues
+                .first()
+                .map(|issue| format!("{} {}", issue.subject, issue.text))
+                .unwrap_or_default();
             Err(Failure::unavailable(format!("no layout was read: {why}")))
         }
         (Some(_), health) if waited && health != ClusterHealth::Ok => Err(Failure::unavailable(
@@ -98,15 +101,16 @@ fn print(status: &ClusterStatus, front_ends: &[FrontEndRow], context: &CommandCo
         line(&segment.to_string())?;
     }
     if !status.lost.is_empty() {
-        let lost = status
+        let lost: Vec<String> = status
             .lost
             .iter()
-            .map(|[start, end]| format!("{start}..{end}"));
-        let lost: Vec<String> = lost.collect();
+            .map(|[start, end]| format!("{start}..{end}"))
+            .collect();
         line(&format!("declared lost: {}", lost.join(", ")))?;
     }
     for front_end in front_ends {
-        let (protocol, address) = (&front_end.protocol, &front_end.address);
+        let protocol = &front_end.protocol;
+        let address = &front_end.address;
         line(&format!("front end for {protocol}: {address}"))?;
     }
     for (group, lag) in total_lag(front_ends) {

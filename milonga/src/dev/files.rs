@@ -119,8 +119,9 @@ fn settings(plan: &DevPlan, server: &PlannedServer, care: CaretakerOptions) -> T
             ]);
         }
     }
-    let keys = keys.into_iter();
-    keys.map(|(key, value)| (key.to_owned(), value)).collect()
+    keys.into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
 }
 
 /// Writes the cluster file of a client certificate; that of the admin has the default name.

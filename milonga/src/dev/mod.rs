@@ -162,13 +162,14 @@ fn print_servers(supervisor: &DevSupervisor) -> Outcome {
 }
 
 async fn handle_request(supervisor: &mut DevSupervisor, asked: &ControlRequest) -> ControlReply {
-    let (name, kill) = (&asked.name, asked.kill);
+    let name = &asked.name;
+    let kill = asked.kill;
     let outcome = match asked.verb {
         ControlVerb::Stop => supervisor.stop_one(name, kill).await.map(|()| None),
-        ControlVerb::Restart => {
-            let restarted = supervisor.restart_one(name, kill, asked.program.as_deref());
-            restarted.await.map(Some)
-        }
+        ControlVerb::Restart => supervisor
+            .restart_one(name, kill, asked.program.as_deref())
+            .await
+            .map(Some),
     };
     outcome.into()
 }
@@ -331,8 +332,12 @@ impl DevBuilder {
     /// # Errors
     /// If a server does not start.
     pub async fn start(self) -> Result<DevCluster, Failure> {
-        let own = self.dir.is_none().then(tempfile::tempdir).transpose();
-        let own = own.map_err(|why| Failure::failed(format!("no temporary directory: {why}")))?;
+        let own = self
+            .dir
+            .is_none()
+            .then(tempfile::tempdir)
+            .transpose()
+            .map_err(|why| Failure::failed(format!("no temporary directory: {why}")))?;
         let temporary = own.as_ref().map(|own| own.path().to_owned());
         let dir = self.dir.or(temporary).unwrap_or_default();
         let mut supervisor = DevSupervisor::open(

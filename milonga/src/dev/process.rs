@@ -41,7 +41,8 @@ impl ServerProcess {
         if matches!(listens, Ok(Some(_))) {
             return Ok(Self { child, pid });
         }
-        let (name, last) = (&server.name, last_line(&log_file(dir, &server.name)));
+        let name = &server.name;
+        let last = last_line(&log_file(dir, &server.name));
         Err(Failure::failed(format!("{name} did not start: {last}")))
     }
 

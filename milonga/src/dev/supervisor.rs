@@ -120,7 +120,8 @@ impl DevSupervisor {
         care: CaretakerOptions,
         writes: Option<WriteMode>,
     ) -> Outcome<Self> {
-        let (clock, random) = (Clock::real(), Random::real());
+        let clock = Clock::real();
+        let random = Random::real();
         let disk = FsDisk::at(dir).map_err(|why| Failure::file(dir, why))?;
         disk.lock().map_err(|why| match why.kind() {
             std::io::ErrorKind::ResourceBusy => Failure::failed(format!(
@@ -255,9 +256,11 @@ impl DevSupervisor {
 
     /// Waits for the next server that ends by itself; forever if none is running.
     pub(super) async fn next_end(&mut self) -> (String, String) {
-        let running = self.live.iter_mut();
-        let running = running.map(|(name, live)| async { (name.clone(), live.ended().await) });
-        let mut running: FuturesUnordered<_> = running.collect();
+        let mut running: FuturesUnordered<_> = self
+            .live
+            .iter_mut()
+            .map(|(name, live)| async { (name.clone(), live.ended().await) })
+            .collect();
         match running.next().await {
             Some(end) => end,
             None => pending().await,
@@ -333,8 +336,11 @@ impl DevSupervisor {
     }
 
     pub(super) fn listed(&self) -> Vec<ListedServer> {
-        let servers = self.plan.servers.iter();
-        servers.map(|planned| self.entry(planned)).collect()
+        self.plan
+            .servers
+            .iter()
+            .map(|planned| self.entry(planned))
+            .collect()
     }
 
     fn entry(&self, planned: &PlannedServer) -> ListedServer {

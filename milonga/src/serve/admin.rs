@@ -221,7 +221,8 @@ mod tests {
 
     #[tokio::test]
     async fn it_serves_metrics_in_seconds_buckets_and_says_why_it_is_not_ready() {
-        let (tasks, ready) = (Tasks::new(), Arc::default());
+        let tasks = Tasks::new();
+        let ready = Arc::default();
         let address = start(ANYWHERE.parse().unwrap(), &ready, &tasks)
             .await
             .unwrap();
@@ -263,7 +264,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_occupied_address_is_named() {
-        let (tasks, ready) = (Tasks::new(), Arc::default());
+        let tasks = Tasks::new();
+        let ready = Arc::default();
         let taken = start(ANYWHERE.parse().unwrap(), &ready, &tasks)
             .await
             .unwrap();

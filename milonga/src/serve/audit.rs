@@ -119,8 +119,10 @@ impl Service for AuditedService {
         let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else {
             return respond.send(Err(Refusal::busy("requests that wait for the audit log")));
         };
-        let (answered, who) = (self.answered.clone(), caller.clone());
-        let (does, term) = (request.head.request.verb(), request.head.term);
+        let answered = self.answered.clone();
+        let who = caller.clone();
+        let does = request.head.request.verb();
+        let term = request.head.term;
         let noted = Responder::new(request.head.id, move |head, payload| {
             // Fails only after a panic of the thread.
             let _ = answered.send(UnloggedAnswer {
@@ -155,7 +157,8 @@ impl AuditLog {
 
     /// The line for an answer; `None` for a refusal beyond the limit.
     fn line_of(&mut self, answer: &UnloggedAnswer) -> Option<String> {
-        let (who, refused) = (&answer.who, answer.reply.as_ref().err());
+        let who = &answer.who;
+        let refused = answer.reply.as_ref().err();
         let now = self.clock.wall_ms();
         if refused.is_some() {
             if self.second != now / 1_000 {
@@ -222,7 +225,8 @@ mod tests {
             term: Term(3),
             request,
         };
-        let (payload, (sender, answered)) = (Payload::new(), channel());
+        let payload = Payload::new();
+        let (sender, answered) = channel();
         let respond = Responder::new(7, move |head, _| drop(sender.send(head)));
         audited.serve(&caller, NetworkRequest { head, payload }, respond);
         answered
@@ -230,7 +234,8 @@ mod tests {
 
     #[test]
     fn a_change_that_finds_the_queue_full_is_refused_and_not_carried_out() {
-        let (file, service) = (Path::new("/dev/null"), Arc::<StalledService>::default());
+        let file = Path::new("/dev/null");
+        let service = Arc::<StalledService>::default();
         let server = "u-1".parse().unwrap();
         let audited = AuditedService::open(service.clone(), server, file, Clock::real()).unwrap();
         let seal = || send(&audited, Role::Admin, Wanted::Unit(UnitRequest::Seal));
@@ -253,8 +258,9 @@ mod tests {
         let ask = |role, request| assert_eq!(send(&audited, role, request).recv().unwrap().id, 7);
         let lines = || {
             let text = std::fs::read_to_string(&path).unwrap();
-            let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
-            lines.collect::<Vec<serde_json::Value>>()
+            text.lines()
+                .map(|line| serde_json::from_str(line).unwrap())
+                .collect::<Vec<serde_json::Value>>()
         };
         ask(Role::Admin, Wanted::Describe);
         ask(Role::Admin, Wanted::Unit(UnitRequest::Seal));

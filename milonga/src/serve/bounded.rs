@@ -37,7 +37,8 @@ pub(super) async fn serve(
             // Its descriptor is closed then.
             let _ = oldest.await;
         }
-        let (server, clock) = (server.clone(), clock.clone());
+        let server = server.clone();
+        let clock = clock.clone();
         let service = TowerToHyperService::new(routes.clone());
         connections.push_back(tokio::spawn(async move {
             let served = server.serve_connection(TokioIo::new(stream), service);
@@ -67,9 +68,12 @@ mod tests {
 
     /// Fails instead of waiting forever.
     async fn read_all(stream: &mut TcpStream) -> String {
-        let (mut answer, clock) = (String::new(), Clock::real());
-        let read = clock.within(Duration::from_secs(20), stream.read_to_string(&mut answer));
-        let _ = read.await.expect("the connection ends");
+        let mut answer = String::new();
+        let clock = Clock::real();
+        let _ = clock
+            .within(Duration::from_secs(20), stream.read_to_string(&mut answer))
+            .await
+            .expect("the connection ends");
         answer
     }
 

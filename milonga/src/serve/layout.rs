@@ -38,7 +38,8 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
         credentials: None,
     };
     let caretaker = start_caretaker(&settings, caretaker, service.reports(), health)?;
-    let (asked, ending) = (Arc::clone(&service), Arc::clone(&service));
+    let asked = Arc::clone(&service);
+    let ending = Arc::clone(&service);
     Ok(ServiceParts {
         node,
         settings,

@@ -35,7 +35,8 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
         .map_err(|error| Failure::from(error).about(dir.display()))?;
     let disk = DiskThread::start().map_err(Failure::failed)?;
     let service = UnitService::start(&node.host, Some(&disk), Box::new(store), cluster, config);
-    let (net, layout) = (Arc::clone(&node.host.net), settings.layout.clone());
+    let net = Arc::clone(&node.host.net);
+    let layout = settings.layout.clone();
     let ready = readiness::of_unit(&node, &settings, Arc::clone(&service));
     let drained = Arc::clone(&service);
     Ok(ServiceParts {
@@ -62,7 +63,8 @@ async fn announce_restart(net: Arc<dyn Network>, cluster: ClusterId, layout: Vec
     let request = NetworkRequest::new(cluster, None, Term::GENESIS, request);
     let sent = layout.into_iter().map(|address| {
         let peer = Peer::at(address, Some(ServerKind::Layout));
-        let (net, request) = (&net, request.clone());
+        let net = &net;
+        let request = request.clone();
         async move { net.call(&peer, request, REPORT_TIMEOUT).await.is_ok() }
     });
     let sent = join_all(sent).await.into_iter().filter(|sent| *sent);

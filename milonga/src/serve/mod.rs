@@ -52,7 +52,8 @@ pub(crate) struct RunningServer {
 pub(crate) fn settings(file: Option<&Path>, flags: toml::Table) -> Outcome<SettingsReader> {
     let text =
         file.map(|file| std::fs::read_to_string(file).map_err(|why| Failure::file(file, why)));
-    let (path, text) = (file.unwrap_or(Path::new("")), text.transpose()?);
+    let path = file.unwrap_or(Path::new(""));
+    let text = text.transpose()?;
     Ok(SettingsReader::new(path, text.unwrap_or_default(), flags)?)
 }
 
@@ -72,7 +73,8 @@ pub(crate) async fn start(role: ServerRole, settings: SettingsReader) -> Outcome
         finish,
         disk,
     } = parts;
-    let (name, clock) = (settings.name, node.host.clock.clone());
+    let name = settings.name;
+    let clock = node.host.clock.clone();
     if let Some(path) = settings.audit {
         let audited = AuditedService::open(service, name.clone(), &path, clock.clone())?;
         service = Arc::new(audited);

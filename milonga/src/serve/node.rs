@@ -24,7 +24,9 @@ impl Node {
         files: &CredentialFiles,
         client_connections: Option<usize>,
     ) -> Result<Self, Failure> {
-        let (clock, random, tasks) = (Clock::real(), Random::real(), Tasks::new());
+        let clock = Clock::real();
+        let random = Random::real();
+        let tasks = Tasks::new();
         let credentials = Credentials::load(files, &clock)?;
         let options = TransportOptions {
             connections_per_client_max: client_connections.unwrap_or(usize::MAX),

@@ -54,7 +54,8 @@ pub(super) fn open_node(settings: &ServerConfig, role: ServerRole) -> Outcome<No
         MetricsRegistry::install()?;
     }
     let node = Node::open(&settings.files, settings.client_connections)?;
-    let (name, caller) = (&settings.name, &node.caller);
+    let name = &settings.name;
+    let caller = &node.caller;
     if caller.name != *name {
         return Err(Failure::failed(format!(
             "the certificate was issued to `{}`, expected `{name}`; issue one with `milonga certs issue --name {name}`",

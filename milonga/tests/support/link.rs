@@ -55,7 +55,8 @@ impl SlowLink {
     pub(super) fn new(devices: [File; 2], slow: Slow) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let carried = Arc::new(AtomicU64::new(0));
-        let (until, count) = (Arc::clone(&stop), Arc::clone(&carried));
+        let until = Arc::clone(&stop);
+        let count = Arc::clone(&carried);
         let thread = std::thread::spawn(move || {
             super::load::runtime().block_on(async { carry(&devices, slow, &until, &count) });
         });
@@ -104,9 +105,11 @@ pub(super) fn device(name: &str) -> std::io::Result<File> {
 }
 
 fn carry(devices: &[File; 2], slow: Slow, stop: &AtomicBool, carried: &AtomicU64) {
-    let (clock, random) = (Clock::real(), Random::real());
+    let clock = Clock::real();
+    let random = Random::real();
     let mut kept: BTreeMap<(Moment, u64), (usize, Vec<u8>)> = BTreeMap::new();
-    let (mut number, mut packet) = (0, vec![0; PACKET_BYTES_MAX]);
+    let mut number = 0;
+    let mut packet = vec![0; PACKET_BYTES_MAX];
     while !stop.load(Ordering::Relaxed) {
         let now = clock.now();
         while let Some(first) = kept.first_entry()

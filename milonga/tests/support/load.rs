@@ -280,12 +280,15 @@ pub(crate) async fn layout(log: &Log, what: &str, is_so: impl Fn(&Layout) -> boo
 
 /// Names of the units in the open segment, by chain.
 pub(crate) fn names(layout: &Layout) -> Vec<Vec<String>> {
-    let chains = layout.open_segment().chains.iter();
-    let names = chains.map(|chain| {
-        let units = layout.units_of(chain);
-        units.map(|unit| unit.name.to_string()).collect()
-    });
-    names.collect()
+    layout
+        .open_segment()
+        .chains
+        .iter()
+        .map(|chain| {
+            let units = layout.units_of(chain);
+            units.map(|unit| unit.name.to_string()).collect()
+        })
+        .collect()
 }
 
 /// True if the layout lists a unit with this name in any chain.

@@ -92,7 +92,8 @@ impl Machines {
     }
 
     fn serve(&self, server: &Placed) -> Child {
-        let (role, name) = (server.role, server.name.as_str());
+        let role = server.role;
+        let name = server.name.as_str();
         let address = self.address(server);
         let mut command = milonga();
         command.args([role, "--name", name, "--certs", &self.text("certs")]);

@@ -59,8 +59,8 @@ impl Ran {
 
     /// Parses every line of the output as JSON.
     pub(crate) fn lines(&self) -> Vec<Value> {
-        let lines = self.out.lines();
-        lines
+        self.out
+            .lines()
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
     }

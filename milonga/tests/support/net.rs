@@ -76,7 +76,8 @@ impl Net {
     }
 
     fn build(&self) -> Result<(), String> {
-        let (mut all, mut within) = (String::new(), String::new());
+        let mut all = String::new();
+        let mut within = String::new();
         for (number, node) in self.nodes.iter().enumerate() {
             all += &format!("netns add {}\n", self.namespace(node));
             within += &format!(

@@ -65,7 +65,9 @@ pub(crate) struct Machines<'a> {
 fn blocks(path: &str) -> Vec<Block> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let text = std::fs::read_to_string(root.join(path)).unwrap();
-    let (mut blocks, mut section, mut inside) = (vec![], String::new(), None);
+    let mut blocks = vec![];
+    let mut section = String::new();
+    let mut inside = None;
     for (number, line) in text.lines().enumerate() {
         match (&mut inside, line.strip_prefix("```")) {
             (None, Some(info)) => {
@@ -135,7 +137,8 @@ fn plain(line: &str) -> String {
 
 /// True if a line matches the page, where `…` stands for anything.
 fn is_as_shown(shown: &str, printed: &str) -> bool {
-    let (shown, printed) = (plain(shown), plain(printed));
+    let shown = plain(shown);
+    let printed = plain(printed);
     let mut parts = shown.split('…');
     let Some(mut rest) = parts.next().and_then(|first| printed.strip_prefix(first)) else {
         return false;
@@ -219,8 +222,9 @@ impl Shell {
         .unwrap();
         let mut printed = vec![];
         loop {
-            let line = self.lines.recv_timeout(HANGS);
-            let line = line
+            let line = self
+                .lines
+                .recv_timeout(HANGS)
                 .unwrap_or_else(|_| panic!("`{command}` does not end; it printed {printed:#?}"));
             match line.strip_prefix(MARK) {
                 Some(code) => return (printed, code.trim().to_owned()),
@@ -260,8 +264,9 @@ pub(crate) fn run(path: &str, section: Option<&str>, first: &str, machines: &Mac
     std::fs::create_dir_all(&bin).unwrap();
     let _ = std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_milonga"), bin.join("milonga"));
     let mut shells = BTreeMap::new();
-    let blocks = blocks(path).into_iter();
-    let blocks = blocks.filter(|block| section.is_none_or(|section| block.section == section));
+    let blocks = blocks(path)
+        .into_iter()
+        .filter(|block| section.is_none_or(|section| block.section == section));
     let mut count = 0;
     if !first.is_empty() {
         let (said, code) = shells

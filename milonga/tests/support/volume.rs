@@ -51,7 +51,8 @@ impl Volume {
     }
 
     fn mount(&self, mebibytes: u64) -> Result<(), String> {
-        let (image, at) = (self.image(), self.path());
+        let image = self.image();
+        let at = self.path();
         let file = File::create(&image).map_err(|why| why.to_string())?;
         file.set_len(mebibytes << 20)
             .map_err(|why| why.to_string())?;
@@ -165,8 +166,11 @@ fn text(path: &Path) -> &str {
 /// Runs a tool, and returns its output.
 fn run(tool: &str, args: &[&str]) -> Result<String, String> {
     let mut command = Command::new(tool);
-    let output = command.args(args).stdin(Stdio::null()).output();
-    let output = output.map_err(|why| format!("{tool}: {why}"))?;
+    let output = command
+        .args(args)
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|why| format!("{tool}: {why}"))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

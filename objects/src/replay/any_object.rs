@@ -142,8 +142,7 @@ impl<O: Object> TypedObject<O> {
 
     fn restored(from: Position, mut image: ImageReader) -> Result<Self, ImageError> {
         let (changed, once) = read_header(&mut image)?;
-        let state = confined(|| Ok(O::restore(&mut image)));
-        let state = state.map_err(|why| ImageError {
+        let state = confined(|| Ok(O::restore(&mut image))).map_err(|why| ImageError {
             why: why.to_string(),
         })??;
         Ok(Self {

@@ -45,7 +45,8 @@ async fn updates_and_snapshots_that_cannot_be_decoded_are_refused() {
     let (objects, []) = process(&cluster, []);
     let view: View<OptionalNote> = objects.host(StreamId::of_name("n"));
     let none = OptionalNote::default();
-    let (key, lifetime) = ("key".into(), 9);
+    let key = "key".into();
+    let lifetime = 9;
 
     assert!(view.append(&none).await.is_err());
     assert!(

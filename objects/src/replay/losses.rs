@@ -152,10 +152,8 @@ mod tests {
 
     async fn lose(cluster: &Cluster, position: Position) {
         cluster.damage("u-00", position.0);
-        let (admin, request) = (
-            cluster.client(Role::Admin),
-            ChangeRequest::DeclareLost(Span::one(position)),
-        );
+        let admin = cluster.client(Role::Admin);
+        let request = ChangeRequest::DeclareLost(Span::one(position));
         control::apply_request(&admin, &request, "test")
             .await
             .unwrap();
@@ -165,7 +163,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_copy_gives_up_an_update_that_is_declared_lost() {
         let cluster = Cluster::new(1, 1, 1);
-        let (reader, writer) = (counter(&cluster).await, counter(&cluster).await);
+        let reader = counter(&cluster).await;
+        let writer = counter(&cluster).await;
         let lost = writer.add(1).await.unwrap();
         assert_eq!(writer.add_and_get(10).await.unwrap(), 11);
         assert_eq!(reader.get().await.unwrap(), 11);
@@ -226,10 +225,8 @@ mod tests {
 
             assert_eq!(running.get().await.unwrap(), 1);
             let saved = async { while manifests().await.is_empty() {} };
-            let (clock, deadline) = (
-                &running.log().host().clock,
-                running.log().options().deadline,
-            );
+            let clock = &running.log().host().clock;
+            let deadline = running.log().options().deadline;
             clock.within(deadline, saved).await.unwrap();
             assert_eq!(counter(&cluster).await.get().await.unwrap(), 1);
         }
@@ -240,7 +237,8 @@ mod tests {
     async fn a_copy_that_cannot_be_loaded_again_goes_on() {
         let cluster = Cluster::new(1, 1, 1);
         let running = counter(&cluster).await;
-        let (lost, damaged) = (running.add(1).await, running.add(10).await);
+        let lost = running.add(1).await;
+        let damaged = running.add(10).await;
         assert_eq!(running.get().await.unwrap(), 11);
         let damaged = damaged.unwrap();
         cluster.damage("u-00", damaged.0);

@@ -47,7 +47,8 @@ async fn an_operation_that_pauses_at_any_step_blocks_no_other() {
         for polls in 1.. {
             let cluster = Cluster::new(1, 1, 1);
             let open = async || Map::open(&Objects::new(&cluster.client(Role::Writer)), "m").await;
-            let (map, elsewhere) = (open().await.unwrap(), open().await.unwrap());
+            let map = open().await.unwrap();
+            let elsewhere = open().await.unwrap();
             map.sync().await.unwrap();
             // An own update has to read this one first.
             elsewhere.put("k", "theirs").await.unwrap();
@@ -96,7 +97,8 @@ async fn the_load_of_a_closed_object_ends() {
     let (_, [writer]) = process(&cluster, ["closed"]);
     writer.put("k", "v").await.unwrap();
     let (objects, [closed, other]) = process(&cluster, ["closed", "other"]);
-    let (clock, gate) = (&objects.log().host().clock, Gate::new());
+    let clock = &objects.log().host().clock;
+    let gate = Gate::new();
     cluster.rule(once("u-00", "read", Fault::Hold(gate.clone())));
     tokio::select! {
         biased;

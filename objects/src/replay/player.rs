@@ -216,13 +216,21 @@ impl Player {
         {
             self.play_before(own.first(), before).await?;
         }
-        let links = own.streams.iter().map(|stream| StreamLink {
-            stream: *stream,
-            backpointers: Backpointers::Unknown,
-        });
-        let links: Vec<StreamLink> = links.collect();
-        let numbered = own.appended.positions.iter().zip(&own.records).zip(0..);
-        let numbered: Vec<_> = numbered.collect();
+        let links: Vec<StreamLink> = own
+            .streams
+            .iter()
+            .map(|stream| StreamLink {
+                stream: *stream,
+                backpointers: Backpointers::Unknown,
+            })
+            .collect();
+        let numbered: Vec<_> = own
+            .appended
+            .positions
+            .iter()
+            .zip(&own.records)
+            .zip(0..)
+            .collect();
         for batch in numbered.chunks(RECORDS_PER_LOCK) {
             let mut state = self.replay_state.lock();
             for ((position, record), number) in batch {
@@ -249,8 +257,9 @@ impl Player {
         own: Position,
         before: &StreamsBefore,
     ) -> Result<(), PlayError> {
-        let links = before.streams.iter();
-        let mut last: BTreeMap<_, _> = links
+        let mut last: BTreeMap<_, _> = before
+            .streams
+            .iter()
             .map(|link| (link.stream, link.backpointers.clone()))
             .collect();
         let Some(mut others) = self.playback.queried_streams() else {
@@ -469,7 +478,8 @@ impl Player {
         let last = end.streams.first().map(|link| &link.backpointers);
         let span = Span::new(from.min(end.counter), end.counter);
         let mut reader = self.playback.log().stream_reader(stream, span, last);
-        let (clock, deadline) = (&self.log.host().clock, self.log.options().deadline);
+        let clock = &self.log.host().clock;
+        let deadline = self.log.options().deadline;
         self.scan.stream = Some(stream);
         self.scan.term = end.term;
         self.scan.scanned_to = span.start;
@@ -522,8 +532,10 @@ impl Player {
         if let Some(verdict) = state.decide(of, &commit) {
             return Ok(ReplayedDecision::Decided(verdict));
         }
-        let needed = commit.decided_by().into_iter();
-        let mut stopped = needed.filter_map(|object| state.stopped(object));
+        let mut stopped = commit
+            .decided_by()
+            .into_iter()
+            .filter_map(|object| state.stopped(object));
         Ok(match stopped.next() {
             Some(PlayError::Trimmed(_)) => ReplayedDecision::Trimmed,
             Some(why) => ReplayedDecision::Impossible(format!(

@@ -99,8 +99,9 @@ impl Playback {
     /// Prepares to read up to `end`: up to the counter, since positions above it were not issued in
     /// its term (O5).
     pub(crate) fn begin(&mut self, end: &End) {
-        let last = end.streams.iter();
-        let last = last
+        let last = end
+            .streams
+            .iter()
             .map(|link| (link.stream, link.backpointers.clone()))
             .collect();
         self.begin_to(end.counter, end.term, last);
@@ -152,7 +153,8 @@ impl Playback {
         let Some((reading, end, term)) = &mut self.reading else {
             return Ok(false);
         };
-        let (end, term) = (*end, *term);
+        let end = *end;
+        let term = *term;
         match reading.next(self.log.host()).await {
             Ok(Some(mut found)) => {
                 // Records of a later term may lie at positions that this term issued but never
@@ -162,7 +164,8 @@ impl Playback {
                 if let Some(first) = found.iter().position(later) {
                     let end = found[first].entry.position;
                     found.truncate(first);
-                    let (streams, empty) = (Arc::clone(&self.streams), Span::new(end, end));
+                    let streams = Arc::clone(&self.streams);
+                    let empty = Span::new(end, end);
                     let nothing = MergedReader::new(&self.log, streams, BTreeMap::new(), empty);
                     self.reading = Some((BatchSource::Here(nothing), end, term));
                 }
@@ -296,7 +299,8 @@ mod tests {
     async fn records_of_a_later_term_in_an_unread_stream_are_not_skipped() {
         let cluster = Cluster::new(2, 2, 2);
         let log = cluster.client(Role::Writer);
-        let (one, other) = (StreamId([1; 16]), StreamId([2; 16]));
+        let one = StreamId([1; 16]);
+        let other = StreamId([2; 16]);
         for stream in [one, other] {
             log.append_to("a", &[stream]).await.unwrap();
         }

@@ -82,8 +82,11 @@ impl Process {
     async fn digests(&self) -> Vec<u32> {
         self.objects.sync().await.unwrap();
         let replay_state = self.objects.replay_state();
-        let named = self.maps.iter().map(Map::named);
-        let named = named.chain([self.count.named(), self.set.named()]);
+        let named = self
+            .maps
+            .iter()
+            .map(Map::named)
+            .chain([self.count.named(), self.set.named()]);
         named
             .map(|named| {
                 let (parts, _) = replay_state

@@ -117,8 +117,9 @@ impl ReplayState {
     pub(crate) fn streams(&self) -> impl ExactSizeIterator<Item = (StreamId, Position)> {
         let from =
             |objects: &Vec<Box<dyn AnyObject>>| objects.iter().map(|object| object.start()).min();
-        let all = self.objects.iter();
-        all.map(move |(stream, objects)| (*stream, from(objects).unwrap_or(Position::FIRST)))
+        self.objects
+            .iter()
+            .map(move |(stream, objects)| (*stream, from(objects).unwrap_or(Position::FIRST)))
     }
 
     /// Everything below this position is in `object`, and nothing at or above it.
@@ -135,14 +136,17 @@ impl ReplayState {
     }
 
     pub(crate) fn object_mut(&mut self, named: &ObjectId) -> Option<&mut Box<dyn AnyObject>> {
-        let mut all = self.objects.get_mut(&named.stream)?.iter_mut();
-        all.find(|object| object.kind() == named.kind)
+        self.objects
+            .get_mut(&named.stream)?
+            .iter_mut()
+            .find(|object| object.kind() == named.kind)
     }
 
     /// The object of any type, unless it has stopped.
     pub(crate) fn any_playable(&self, object: &ObjectId) -> Result<&dyn AnyObject, PlayError> {
-        let found = self.object(object);
-        let found = found.ok_or_else(|| PlayError::Unopened(object.clone()))?;
+        let found = self
+            .object(object)
+            .ok_or_else(|| PlayError::Unopened(object.clone()))?;
         found.stopped().map_or(Ok(found), |why| Err(why.clone()))
     }
 
@@ -156,19 +160,24 @@ impl ReplayState {
         &self,
         object: &ObjectId,
     ) -> Result<&TypedObject<O>, PlayError> {
-        let typed = self.typed::<O>(object.stream);
-        let typed = typed.ok_or_else(|| PlayError::Unopened(object.clone()))?;
+        let typed = self
+            .typed::<O>(object.stream)
+            .ok_or_else(|| PlayError::Unopened(object.clone()))?;
         typed.stopped().map_or(Ok(typed), |why| Err(why.clone()))
     }
 
     pub(crate) fn typed<O: Object>(&self, stream: StreamId) -> Option<&TypedObject<O>> {
-        let mut all = self.objects.get(&stream)?.iter();
-        all.find_map(|object| typed_ref(&**object))
+        self.objects
+            .get(&stream)?
+            .iter()
+            .find_map(|object| typed_ref(&**object))
     }
 
     pub(crate) fn typed_mut<O: Object>(&mut self, stream: StreamId) -> Option<&mut TypedObject<O>> {
-        let mut all = self.objects.get_mut(&stream)?.iter_mut();
-        all.find_map(|object| (&mut **object as &mut dyn Any).downcast_mut())
+        self.objects
+            .get_mut(&stream)?
+            .iter_mut()
+            .find_map(|object| (&mut **object as &mut dyn Any).downcast_mut())
     }
 
     pub(crate) fn take<O: Object>(&mut self, stream: StreamId) -> Option<Box<TypedObject<O>>> {
@@ -246,8 +255,10 @@ impl ReplayState {
 
     /// Stops the objects of `stream`, or all, since records from `position` on were trimmed.
     pub(crate) fn stop_trimmed(&mut self, stream: Option<StreamId>, position: Position) {
-        let all = self.objects.iter_mut();
-        let affected = all.filter(|(own, _)| stream.is_none_or(|stream| stream == **own));
+        let affected = self
+            .objects
+            .iter_mut()
+            .filter(|(own, _)| stream.is_none_or(|stream| stream == **own));
         for object in affected.flat_map(|(_, objects)| objects) {
             object.stop(PlayError::Trimmed(position));
         }
@@ -262,7 +273,8 @@ impl ReplayState {
                 .iter()
                 .filter(|it| it.start() < end && it.stopped().is_none())
             {
-                let (stream, kind) = (*stream, object.kind().to_owned());
+                let stream = *stream;
+                let kind = object.kind().to_owned();
                 loaded.push((ObjectId { stream, kind }, object.changed()));
             }
         }
@@ -321,7 +333,8 @@ impl ReplayState {
         let own =
             below.filter(|(_, (streams, _))| stream.is_none_or(|stream| streams.contains(&stream)));
         own.map(|(of, (streams, verdict))| {
-            let (of, verdict) = (*of, verdict.clone());
+            let of = *of;
+            let verdict = verdict.clone();
             (streams.clone(), TransactionDecision { of, verdict })
         })
         .collect()
@@ -347,8 +360,11 @@ impl ReplayState {
     fn affected_stream(&self, position: Position, links: &[StreamLink]) -> Option<StreamId> {
         let mut streams = links.iter().map(|link| link.stream);
         streams.find(|stream| {
-            let mut all = self.objects.get(stream).into_iter().flatten();
-            all.any(|object| must_apply(&**object, position))
+            self.objects
+                .get(stream)
+                .into_iter()
+                .flatten()
+                .any(|object| must_apply(&**object, position))
         })
     }
 

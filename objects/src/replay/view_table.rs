@@ -112,11 +112,16 @@ impl ViewTable {
         }
         self.awaited.retain(|it| self.pending.contains_key(it));
         // Callers may wait for hundreds of objects. Loading them in turn would take seconds.
-        let others = self.pending.iter();
-        let others = others.filter(|(it, _)| which.is_none() || self.awaited.contains(*it));
+        let others = self
+            .pending
+            .iter()
+            .filter(|(it, _)| which.is_none() || self.awaited.contains(*it));
         let asked = which.and_then(|it| self.pending.get_key_value(it));
-        let batch = others.take(LOADED_TOGETHER).chain(asked);
-        let mut batch: BTreeMap<_, _> = batch.map(|(it, kind)| (it.clone(), *kind)).collect();
+        let mut batch: BTreeMap<_, _> = others
+            .take(LOADED_TOGETHER)
+            .chain(asked)
+            .map(|(it, kind)| (it.clone(), *kind))
+            .collect();
         // Objects of one stream may start at different positions. One would then wait for decisions
         // on records that the other's snapshot covers. So they are loaded one after the other.
         let mut streams = BTreeSet::new();

@@ -139,7 +139,8 @@ impl RetentionPolicy {
 
     /// Writes empty snapshots of the runtime's objects that are lost, and returns their names.
     async fn reset_lost_runtime(&self) -> Result<Vec<String>, RetentionError> {
-        let (log, mut lost) = (self.log(), vec![]);
+        let log = self.log();
+        let mut lost = vec![];
         for name in RUNTIME {
             let kind = self.runtime_kind(name);
             let view = UntypedView::new(self.objects(), StreamId::of_name(name), kind);
@@ -156,10 +157,8 @@ impl RetentionPolicy {
                 Err(PlayError::Trimmed(_)) if newest_manifest().await? == before => {}
                 Err(error) => return Err(error.into()),
             }
-            let (object, empty) = (
-                view.object().clone(),
-                (kind.fresh)(Position::FIRST).snapshot(),
-            );
+            let object = view.object().clone();
+            let empty = (kind.fresh)(Position::FIRST).snapshot();
             let written = snapshot::write(log, object, as_of, false, empty, None).await;
             written.map_err(SnapshotError::from)?;
             lost.push(format!("milonga/{name}"));
@@ -173,8 +172,9 @@ impl RetentionPolicy {
         let named = self.objects().all().await?;
         let remaining = self.histories_after_trim(to).await?;
         let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
-        let lost = named.into_iter();
-        let lost = lost.filter(|(_, listed)| !remaining.contains(&listed.stream));
+        let lost = named
+            .into_iter()
+            .filter(|(_, listed)| !remaining.contains(&listed.stream));
         Ok(lost.map(|(name, _)| name).collect())
     }
 
@@ -210,10 +210,8 @@ mod tests {
     /// Creates the counter `saved` with a snapshot and `lost` without, and returns a position above
     /// both.
     async fn two_counters(cluster: &Cluster) -> Position {
-        let (saved, lost) = (
-            counter(cluster, "saved").await,
-            counter(cluster, "lost").await,
-        );
+        let saved = counter(cluster, "saved").await;
+        let lost = counter(cluster, "lost").await;
         saved.add(1).await.unwrap();
         let last = lost.add(1).await.unwrap();
         saved.snapshot().await.unwrap();
@@ -301,11 +299,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_update_made_during_a_snapshot_is_needed_like_its_parts() {
         let cluster = Cluster::new(1, 1, 1);
-        let (writer, other) = (counter(&cluster, "c").await, counter(&cluster, "c").await);
+        let writer = counter(&cluster, "c").await;
+        let other = counter(&cluster, "c").await;
         let as_of = writer.set(0).await.unwrap().next();
         let to = other.add(1).await.unwrap().next();
         let image = (ObjectKind::of::<CounterState>().fresh)(Position::FIRST).snapshot();
-        let (log, object) = (writer.log(), writer.named().clone());
+        let log = writer.log();
+        let object = writer.named().clone();
         let written = snapshot::write(log, object, as_of, false, image, None).await;
         written.unwrap();
 
@@ -341,8 +341,10 @@ mod tests {
         let cluster = Cluster::new(1, 1, 1);
         let admin = policy(&cluster, Role::Control);
         let cursors = Cursors::of(admin.objects());
-        let moved = cursors.move_to("c", Position::FIRST, CursorCondition::Always);
-        moved.await.unwrap();
+        cursors
+            .move_to("c", Position::FIRST, CursorCondition::Always)
+            .await
+            .unwrap();
         let to = two_counters(&cluster).await;
         admin.log().trim(to).await.unwrap();
 
@@ -362,10 +364,8 @@ mod tests {
     async fn an_unreadable_manifest_blocks_all_trims_until_it_is_back() {
         let cluster = Cluster::new(1, 1, 1);
         let admin = policy(&cluster, Role::Control);
-        let (mut task, saved) = (
-            RetentionTask::new(admin.objects()),
-            counter(&cluster, "c").await,
-        );
+        let mut task = RetentionTask::new(admin.objects());
+        let saved = counter(&cluster, "c").await;
         let to = saved.add(1).await.unwrap().next();
         task.trim(to).await.unwrap();
         let manifests = snapshot::manifests(admin.log(), saved.named()).await;

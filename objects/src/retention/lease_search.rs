@@ -28,8 +28,10 @@ pub(super) struct LeaseSearch {
 
 impl LeaseSearch {
     pub(super) fn start(objects: &Objects, all: Vec<NamedEntry>) -> Self {
-        let ((report, found), dropped) = (mpsc::unbounded_channel(), CancellationToken::new());
-        let (search, until) = (search(objects.clone(), all, report), dropped.clone());
+        let (report, found) = mpsc::unbounded_channel();
+        let dropped = CancellationToken::new();
+        let search = search(objects.clone(), all, report);
+        let until = dropped.clone();
         objects.log().host().tasks.spawn(async move {
             until.run_until_cancelled(search).await;
         });

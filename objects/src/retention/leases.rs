@@ -174,14 +174,17 @@ impl LeaseWatch {
 
     /// Returns the streams of objects with new leases below `end`, and true if there may be others.
     async fn read_new_leases(&self, end: &End) -> Result<(BTreeSet<StreamId>, bool), PlayError> {
-        let (log, shared) = (self.objects.log(), leases_stream());
+        let log = self.objects.log();
+        let shared = leases_stream();
         let (term, read_to) = self.read_to.unzip();
         let is_same_term = term == Some(end.term);
         let back = if is_same_term { 0 } else { LOOK_BACK };
         let from = read_to.map_or(end.counter, |to| to.min(end.counter));
         let from = Position(from.0.saturating_sub(back));
         let last = end.streams.first().map(|link| &link.backpointers);
-        let (mut leased, mut is_any_trimmed, mut is_any_lost) = (BTreeSet::new(), false, false);
+        let mut leased = BTreeSet::new();
+        let mut is_any_trimmed = false;
+        let mut is_any_lost = false;
         let is_new = match last {
             Some(Backpointers::Known(last)) => last.iter().any(|position| *position >= from),
             Some(Backpointers::Unknown) | None => true,
@@ -233,7 +236,8 @@ impl LeaseWatch {
     }
 
     fn watch(&mut self, listed: &DirectoryEntry) {
-        let (objects, stream) = (&self.objects, listed.stream);
+        let objects = &self.objects;
+        let stream = listed.stream;
         if listed.kind == LockState::KIND {
             let lock = || (objects.host(stream), ObservedLeases::default());
             self.locks.entry(stream).or_insert_with(lock);

@@ -188,7 +188,8 @@ fn extend_for_decisions(objects: &mut [ObjectHistory]) {
     let mut sorted: Vec<_> = objects.iter_mut().collect();
     sorted.sort_unstable_by_key(|history| history.as_of());
     // Needs, lowest first, each with the position at which it ends.
-    let (mut with_roll_back, mut without_roll_back) = (BTreeSet::new(), BTreeSet::new());
+    let mut with_roll_back = BTreeSet::new();
+    let mut without_roll_back = BTreeSet::new();
     for history in sorted {
         let at = history.as_of();
         while let Some((span, point)) = starts.next_if(|(span, _)| span.start <= at) {
@@ -261,9 +262,12 @@ impl RetentionPolicy {
         to: Position,
     ) -> BoxFuture<'_, Result<Option<RequiredRange>, PlayError>> {
         Box::pin(async move {
-            let histories = self.histories().await?.into_iter();
-            let lowest = histories.min_by_key(|it| (it.without_roll_back, it.is_for_decisions));
-            let lowest = lowest.filter(|it| it.without_roll_back < to);
+            let lowest = self
+                .histories()
+                .await?
+                .into_iter()
+                .min_by_key(|it| (it.without_roll_back, it.is_for_decisions))
+                .filter(|it| it.without_roll_back < to);
             Ok(lowest.map(|history| RequiredRange {
                 what: RangeOwner::Object(history.name),
                 from: history.without_roll_back,
@@ -391,8 +395,10 @@ impl RetentionPolicy {
         let save = async {
             // A later term may issue positions again, but none below this.
             let as_of = log.watermark().await.map_err(PlayError::from)?;
-            let end = log.end_of(&RUNTIME.map(StreamId::of_name)).await;
-            let end = end.map_err(PlayError::from)?;
+            let end = log
+                .end_of(&RUNTIME.map(StreamId::of_name))
+                .await
+                .map_err(PlayError::from)?;
             let is_unused = |link: &StreamLink| link.backpointers == Backpointers::Known(vec![]);
             if trimmed == Position::FIRST || end.streams.iter().all(is_unused) {
                 return Ok(());
@@ -430,7 +436,8 @@ async fn read_history(
     since: Option<Position>,
     to: Position,
 ) -> Result<Option<ObjectHistory>, PlayError> {
-    let (log, mut before) = (objects.log(), None);
+    let log = objects.log();
+    let mut before = None;
     loop {
         let (mut manifests, unreadable) = snapshot::manifests_and_gap(log, object).await?;
         let newest = manifests.last_key_value().map(|(position, _)| *position);
@@ -462,8 +469,10 @@ async fn without_lost(
     objects: &Objects,
     manifests: &BTreeMap<Position, SnapshotManifest>,
 ) -> Result<Option<BTreeMap<Position, SnapshotManifest>>, PlayError> {
-    let (log, known) = (objects.log(), objects.losses().snapshot_parts.clone());
-    let (decided, mut intact) = (log.layout().await?, None);
+    let log = objects.log();
+    let known = objects.losses().snapshot_parts.clone();
+    let decided = log.layout().await?;
+    let mut intact = None;
     for (position, manifest) in manifests.iter().filter(|(_, it)| !it.is_past) {
         let mut parts = manifest.chunks.clone();
         // A declared range may include records that have survived.
@@ -485,8 +494,11 @@ async fn history_of(
     manifests: &BTreeMap<Position, SnapshotManifest>,
 ) -> Result<Option<ObjectHistory>, PlayError> {
     let (past, usable): (Vec<_>, Vec<_>) = manifests.iter().partition(|(_, it)| it.is_past);
-    let newest = usable.iter().map(|(_, it)| *it);
-    let newest = newest.max_by_key(|it| it.as_of).cloned();
+    let newest = usable
+        .iter()
+        .map(|(_, it)| *it)
+        .max_by_key(|it| it.as_of)
+        .cloned();
     let start = match since {
         Some(since) => Some(since),
         None if usable.is_empty() => first_position(log, object.stream).await?,
@@ -506,8 +518,9 @@ async fn history_of(
             // R3.
             let back = past
                 .iter()
-                .filter(|(position, _)| as_of <= position.plus(ROLL_BACK_WINDOW));
-            let back = back.map(|(_, it)| it.needs()).min();
+                .filter(|(position, _)| as_of <= position.plus(ROLL_BACK_WINDOW))
+                .map(|(_, it)| it.needs())
+                .min();
             let with_roll_back = back.map_or(needs, |back| back.min(needs));
             StartPoint {
                 as_of,
@@ -517,8 +530,7 @@ async fn history_of(
         })
         .collect();
     start_points.sort_unstable();
-    let roll_back_until = past.iter().map(|(at, _)| at.plus(ROLL_BACK_WINDOW));
-    let roll_back_until = roll_back_until.max();
+    let roll_back_until = past.iter().map(|(at, _)| at.plus(ROLL_BACK_WINDOW)).max();
     Ok(start_points.last().copied().map(|last| ObjectHistory {
         name: name.to_owned(),
         object: object.clone(),

@@ -222,14 +222,16 @@ impl SnapshotWriter {
         &self,
         histories: &[ObjectHistory],
     ) -> Result<Option<Position>, PlayError> {
-        let held = histories.iter().filter_map(|history| {
-            let last = self.examined.get(&history.object)?;
-            let Some(SnapshotOutcome::HeldAt(position)) = last.outcome else {
-                return None;
-            };
-            Some((position, history, last.log_size.end))
-        });
-        let mut held: Vec<_> = held.collect();
+        let mut held: Vec<_> = histories
+            .iter()
+            .filter_map(|history| {
+                let last = self.examined.get(&history.object)?;
+                let Some(SnapshotOutcome::HeldAt(position)) = last.outcome else {
+                    return None;
+                };
+                Some((position, history, last.log_size.end))
+            })
+            .collect();
         held.sort_by_key(|(position, ..)| *position);
         for (position, history, since) in held {
             if self.count_records(history, since).await? == Some(0) {
@@ -241,21 +243,25 @@ impl SnapshotWriter {
 
     /// Checks whether an object may have enough updates for a snapshot, without loading it.
     async fn may_be_due(&mut self, history: &ObjectHistory) -> Result<bool, PlayError> {
-        let (every, now) = (self.every.for_size(history.snapshot_bytes()), self.log_size);
+        let every = self.every.for_size(history.snapshot_bytes());
+        let now = self.log_size;
         if self
             .unsaved(history)
             .is_some_and(|it| !every.is_reached_by(it))
         {
             return Ok(false);
         }
-        let last = self.examined.get(&history.object).copied();
-        let last = last.unwrap_or(LastExamination {
-            log_size: LogSize {
-                end: history.as_of(),
-                bytes: 0,
-            },
-            outcome: Some(SnapshotOutcome::NotDue),
-        });
+        let last = self
+            .examined
+            .get(&history.object)
+            .copied()
+            .unwrap_or(LastExamination {
+                log_size: LogSize {
+                    end: history.as_of(),
+                    bytes: 0,
+                },
+                outcome: Some(SnapshotOutcome::NotDue),
+            });
         let then = last.log_size;
         let mut positions = every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
         if let Some(SnapshotOutcome::DueAfter(expected)) = last.outcome {
@@ -310,7 +316,8 @@ impl SnapshotWriter {
     /// Writes the snapshots that are due. Returns true if an object that blocked the trim may have
     /// a new one. An object that cannot be replayed doesn't keep others from getting theirs.
     async fn write_all(&mut self, candidates: &[SnapshotCandidate], to: Position) -> bool {
-        let (mut turn, mut is_any_blocking) = (None, false);
+        let mut turn = None;
+        let mut is_any_blocking = false;
         let runs = candidates.chunk_by(|one, next| one.is_small && next.is_small);
         let batches: Vec<_> = runs.flat_map(|run| run.chunks(CONCURRENCY)).collect();
         for batch in batches {
@@ -338,7 +345,8 @@ impl SnapshotWriter {
                         self.lock = None;
                     }
                 }
-                let (log_size, outcome) = (self.log_size, outcome.ok());
+                let log_size = self.log_size;
+                let outcome = outcome.ok();
                 let last = LastExamination { log_size, outcome };
                 self.examined.insert(object.clone(), last);
             }
@@ -380,7 +388,8 @@ impl SnapshotWriter {
         candidate: &SnapshotCandidate,
         to: Position,
     ) -> Result<SnapshotOutcome, RetentionError> {
-        let (history, objects) = (&candidate.history, self.policy.objects());
+        let history = &candidate.history;
+        let objects = self.policy.objects();
         // Another task may have written one while this one waited for the lock. That one may still
         // block the trim.
         let newest = snapshot::manifests(self.log(), &history.object).await?;
@@ -519,12 +528,14 @@ mod tests {
     async fn a_steadily_updated_object_is_loaded_twice_for_a_snapshot() {
         let cluster = Cluster::new(1, 1, 1);
         let (log, counters) = many_counters(&cluster, 1).await;
-        let (counter, mut writer) = (&counters[0], caretaker(&cluster));
+        let counter = &counters[0];
+        let mut writer = caretaker(&cluster);
         let every = SnapshotInterval {
             updates: 1_600,
             ..EVERY
         };
-        let (mut examinations, mut rounds) = (BTreeSet::new(), 0);
+        let mut examinations = BTreeSet::new();
+        let mut rounds = 0;
 
         while snapshot::manifests(&log, counter.named())
             .await
@@ -551,16 +562,20 @@ mod tests {
         many_counters(&cluster, 3 * CONCURRENCY).await;
         let mut writer = caretaker(&cluster);
         let objects = writer.policy.objects().clone();
-        let (loaded_max, runtime) = (Arc::new(AtomicUsize::new(0)), objects.clone());
+        let loaded_max = Arc::new(AtomicUsize::new(0));
+        let runtime = objects.clone();
         let seen = Arc::clone(&loaded_max);
         cluster.rule(move |_, _| {
             seen.fetch_max(runtime.replay_state().streams().len(), Ordering::Relaxed);
             None
         });
 
-        let (histories, end) = (writer.policy.histories().await, objects.log().end().await);
-        let written = writer.write_due(histories.unwrap(), end.unwrap().counter, EVERY);
-        written.await.unwrap();
+        let histories = writer.policy.histories().await;
+        let end = objects.log().end().await;
+        writer
+            .write_due(histories.unwrap(), end.unwrap().counter, EVERY)
+            .await
+            .unwrap();
 
         // The directory, the policy and the lock stay loaded.
         assert_eq!(loaded_max.load(Ordering::Relaxed), CONCURRENCY + 3);

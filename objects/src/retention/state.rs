@@ -172,8 +172,9 @@ impl RetentionState {
     /// Like [`RetentionState::retained_from`], with a size limit of at least `bytes_min`.
     pub(super) fn retained_at_least(&self, now_ms: Option<u64>, bytes_min: u64) -> Position {
         let Retention { age_ms, bytes } = self.retention;
-        let by_age = age_ms.zip(now_ms);
-        let by_age = by_age.map(|(age, now)| self.older_than(age, now));
+        let by_age = age_ms
+            .zip(now_ms)
+            .map(|(age, now)| self.older_than(age, now));
         let by_size = bytes.map(|bytes| self.position_before(bytes.max(bytes_min)));
         by_age.max(by_size).unwrap_or(Position::FIRST)
     }

@@ -248,7 +248,8 @@ impl RetentionTask {
             let every = self.policy.read(RetentionState::every).await?;
             let lost_parts = || self.policy.objects().losses().snapshot_parts.len();
             loop {
-                let (known, histories) = (lost_parts(), self.policy.histories().await?);
+                let known = lost_parts();
+                let histories = self.policy.histories().await?;
                 self.snapshots.write_due(histories, to, every).await?;
                 let result = self.policy.trim(to).await?;
                 // Otherwise the trim has found a snapshot that must be replaced.

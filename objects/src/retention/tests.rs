@@ -188,8 +188,8 @@ async fn unpublished_outcomes_are_published_before_a_snapshot() {
     let orphan = append_untold(&objects, |txn| {
         txn.get(&checked, b"k").unwrap();
         txn.put(&written, "k", "2");
-    });
-    let orphan = orphan.await;
+    })
+    .await;
     let half = Objects::new(&cluster.client(Role::Control));
     let half = Map::open(&half, "written").await.unwrap();
     cluster.rule(|_, request| match request {
@@ -237,8 +237,8 @@ async fn records_that_decide_an_unpublished_transaction_are_kept() {
     let untold = append_untold(&objects, |txn| {
         txn.get(&checked, b"k").unwrap();
         txn.put(&written, "k", "2");
-    });
-    let untold = untold.await;
+    })
+    .await;
     checked.put("k", "3").await.unwrap();
     checked.snapshot().await.unwrap();
     let policy = RetentionPolicy::of(&objects);
@@ -285,8 +285,12 @@ async fn a_task_for_one_kind_or_name_leaves_the_others_alone() {
         map.put("k", number.to_string()).await.unwrap();
     }
     let has_snapshot = async || {
-        let mut histories = policy.histories().await.unwrap().into_iter();
-        histories.any(|history| history.name == "m" && history.newest.is_some())
+        policy
+            .histories()
+            .await
+            .unwrap()
+            .into_iter()
+            .any(|history| history.name == "m" && history.newest.is_some())
     };
     let task = RetentionTask::new(&objects);
     task.only::<RetentionState>().work().await.unwrap();
@@ -401,7 +405,8 @@ async fn values_beyond_the_size_limit_are_not_copied_while_idle() {
 async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
     let cluster = Cluster::new(1, 2, 1);
     let objects = Objects::new(&cluster.client(Role::Control));
-    let (log, mut task) = (objects.log(), RetentionTask::new(&objects));
+    let log = objects.log();
+    let mut task = RetentionTask::new(&objects);
     let retention = RetentionUpdate::Retain(Retention {
         age_ms: None,
         bytes: Some(20_000),
@@ -480,8 +485,9 @@ async fn a_trim_does_not_rely_on_the_snapshots_of_another_task() {
                 log.host().clock.sleep(Duration::from_millis(1)).await;
             }
             let image = (ObjectKind::of::<CounterState>().fresh)(Position::FIRST).snapshot();
-            let written = snapshot::write(&log, counter.named().clone(), as_of, false, image, None);
-            written.await.unwrap();
+            snapshot::write(&log, counter.named().clone(), as_of, false, image, None)
+                .await
+                .unwrap();
             guard.unwrap().release().await.unwrap();
         };
 
@@ -683,7 +689,8 @@ async fn a_full_disk_is_trimmed_though_objects_need_what_lies_there() {
 
 /// Limits the log to the age `age`, and notes its end. Returns the task that did so.
 async fn retain_for(objects: &Objects, age: Duration) -> RetentionTask {
-    let (age_ms, bytes) = (Some(age.as_millis() as u64), None);
+    let age_ms = Some(age.as_millis() as u64);
+    let bytes = None;
     let retain = RetentionUpdate::Retain(Retention { age_ms, bytes });
     RetentionPolicy::of(objects).update(&retain).await.unwrap();
     let mut task = RetentionTask::new(objects);
@@ -699,7 +706,8 @@ async fn a_full_disk_is_trimmed_by_age_unless_that_needs_large_snapshots() {
     for (value_bytes, is_trimmed) in [(1, true), (400 << 10, false)] {
         let cluster = Cluster::new(2, 1, 1_000);
         let objects = Objects::new(&cluster.client(Role::Control));
-        let (log, mut last) = (objects.log(), Position::FIRST);
+        let log = objects.log();
+        let mut last = Position::FIRST;
         let mut task = retain_for(&objects, HOUR).await;
         for name in ["a", "b", "c", "d", "e"] {
             let map = Map::open(&objects, name).await.unwrap();
@@ -734,8 +742,10 @@ async fn a_full_disk_is_trimmed_by_age_unless_that_needs_large_snapshots() {
 /// Regression: the task of an etcd front end never learnt of the promotion, and the disks filled.
 #[tokio::test(start_paused = true)]
 async fn a_task_that_ran_on_a_mirror_works_after_the_promotion() {
-    let (source, cluster) = (miniature::Cluster::another(1), Cluster::parallel(1));
-    let (log, minute) = (cluster.client(Role::Control), Duration::from_secs(60));
+    let source = miniature::Cluster::another(1);
+    let cluster = Cluster::parallel(1);
+    let log = cluster.client(Role::Control);
+    let minute = Duration::from_secs(60);
     let (host, caller) = source.connect(Role::Control);
     let source = Log::new(host, caller, vec![source.address()], Options::default());
     MirrorCopier::begin(&source, &log, false).await.unwrap();
@@ -759,7 +769,8 @@ async fn a_task_that_ran_on_a_mirror_works_after_the_promotion() {
 async fn a_limit_that_is_removed_during_a_round_trims_nothing() {
     let cluster = Cluster::new(1, 1, 1);
     let objects = Objects::new(&cluster.client(Role::Control));
-    let (log, minute) = (objects.log(), Duration::from_secs(60));
+    let log = objects.log();
+    let minute = Duration::from_secs(60);
     log.append("kept").await.unwrap();
     let mut task = retain_for(&objects, minute).await;
     let lock = Lock::open(&objects, "milonga/keeper").await.unwrap();
@@ -908,8 +919,10 @@ async fn an_object_whose_next_snapshot_comes_while_it_is_looked_at_is_not_lost()
         new.needs
     };
     let (needs, from) = futures_util::future::join(looking.needs(), next).await;
-    let own = needs.unwrap().into_iter();
-    let own = own.filter(|need| need.what.to_string() == "object m");
+    let own = needs
+        .unwrap()
+        .into_iter()
+        .filter(|need| need.what.to_string() == "object m");
     assert_eq!(own.map(|need| need.from).collect::<Vec<_>>(), [from]);
 }
 
@@ -918,7 +931,8 @@ async fn an_object_whose_next_snapshot_comes_while_it_is_looked_at_is_not_lost()
 #[tokio::test(start_paused = true)]
 async fn unrenewed_leases_expire_though_no_client_has_the_object_open() {
     let cluster = Cluster::new(1, 2, 1);
-    let (lease, second) = (Duration::from_secs(3), Duration::from_secs(1));
+    let lease = Duration::from_secs(3);
+    let second = Duration::from_secs(1);
     let caretaker = Objects::new(&cluster.client(Role::Control));
     let clock = caretaker.log().host().clock.clone();
     let mut watch = LeaseWatch::new(&caretaker);
@@ -1034,12 +1048,15 @@ async fn the_snapshot_of_an_unused_object_covers_no_unwritten_position() {
 fn a_trim_is_overdue_once_it_is_late_and_a_large_part_of_the_log() {
     const HOUR_MS: u64 = 3_600_000;
     let mut state = RetentionState::default();
-    let (age_ms, bytes) = (Some(HOUR_MS), None);
+    let age_ms = Some(HOUR_MS);
+    let bytes = None;
     state.apply(
         Position(0),
         RetentionUpdate::Retain(Retention { age_ms, bytes }),
     );
-    let (wall_ms, end, bytes) = (HOUR_MS, Position(5_000), 0);
+    let wall_ms = HOUR_MS;
+    let end = Position(5_000);
+    let bytes = 0;
     state.apply(
         end,
         RetentionUpdate::Mark(TimedEnd {

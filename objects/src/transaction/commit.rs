@@ -192,10 +192,13 @@ impl Objects {
     ) -> Result<(Position, TransactionOutcome), DecideError> {
         let log = self.log();
         let waiter = VerdictWaiter::new(self);
-        let (records, streams) = (std::slice::from_ref(&encoded.record), &encoded.streams[..]);
+        let records = std::slice::from_ref(&encoded.record);
+        let streams = &encoded.streams[..];
         let update = self.begin_update();
-        let appended = log.append_batch(records, streams);
-        let appended = appended.await.map_err(UpdateError::from)?;
+        let appended = log
+            .append_batch(records, streams)
+            .await
+            .map_err(UpdateError::from)?;
         let position = appended.positions[0];
         let undecided = |why| DecideError::Undecided { position, why };
         let mut verdict = waiter.take(position);
@@ -398,8 +401,10 @@ impl TransactionBuilder {
         lost: LostAttempt,
         is_over: bool,
     ) -> Result<(), Box<ConflictReport>> {
-        let mut expected = attempt.expected.iter();
-        let is_final = expected.any(|(object, part)| (object, part) == (&lost.object, &lost.part));
+        let is_final = attempt
+            .expected
+            .iter()
+            .any(|(object, part)| (object, part) == (&lost.object, &lost.part));
         let metrics = self.objects.metrics();
         if !is_final && lost.attempts < self.attempts && !is_over {
             metrics.retried.increment(1);
@@ -449,8 +454,12 @@ impl TransactionBuilder {
         part: &ObjectPart,
         span: Span,
     ) -> Option<(Position, Stamp)> {
-        let read = self.objects.log().read_stream(object.stream, span, None);
-        let entries = read.await.ok()?;
+        let entries = self
+            .objects
+            .log()
+            .read_stream(object.stream, span, None)
+            .await
+            .ok()?;
         let state = self.objects.replay_state();
         let loaded = state.object(object)?;
         let mut entries = entries.iter().rev();

@@ -47,7 +47,8 @@ impl Writes {
 
     /// Updates `object`.
     pub fn update<O: Object>(&mut self, object: &View<O>, update: &O::Update) {
-        let (number, encoded) = (self.number(object.named()), bytes_of(update));
+        let number = self.number(object.named());
+        let encoded = bytes_of(update);
         if let Err(why) = codec::decode::<O::Update>(&encoded) {
             self.refused.get_or_insert(UpdateError::undecodable(why));
         }
@@ -111,7 +112,8 @@ impl Writes {
         }
         let written = self.all.iter().map(|write| write.object as usize);
         let streams: BTreeSet<StreamId> = written.map(|it| self.objects[it].stream).collect();
-        let (asked, limit) = (streams.len(), STREAMS_PER_ENTRY_MAX);
+        let asked = streams.len();
+        let limit = STREAMS_PER_ENTRY_MAX;
         if asked > limit {
             return Err(UpdateError::TooMany { asked, limit });
         }
@@ -272,8 +274,9 @@ impl<'a> Transaction<'a> {
 
     /// Expected parts. A conflict there is final: another attempt would not change it.
     pub(crate) fn expected(&self) -> Vec<(ObjectId, ObjectPart)> {
-        let all = self.expected.iter();
-        all.map(|check| (self.writes.object(check.object), check.part.clone()))
+        self.expected
+            .iter()
+            .map(|check| (self.writes.object(check.object), check.part.clone()))
             .collect()
     }
 
@@ -305,12 +308,11 @@ impl<'a> Transaction<'a> {
         let protected: Vec<(u32, ObjectPart, PartVersion)> = match self.isolation {
             Isolation::Serializable => vec![],
             Isolation::Snapshot => self.touched,
-            Isolation::WriteWrite => {
-                let touched = self.touched.into_iter();
-                touched
-                    .filter(|(number, part, _)| is_read(*number, part))
-                    .collect()
-            }
+            Isolation::WriteWrite => self
+                .touched
+                .into_iter()
+                .filter(|(number, part, _)| is_read(*number, part))
+                .collect(),
         };
         let mut checks = match self.isolation {
             Isolation::Serializable => self.others,

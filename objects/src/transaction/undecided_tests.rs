@@ -126,7 +126,8 @@ async fn a_checked_object_is_removed_after_its_transactions_are_decided() {
         let objects = Objects::new(&cluster.client(Role::Writer));
         Map::open(&objects, name).await.unwrap()
     };
-    let (checked, written) = (open("a").await, open("b").await);
+    let checked = open("a").await;
+    let written = open("b").await;
     let before = checked.put("k", "1").await.unwrap();
     written.put("k", "1").await.unwrap();
     written.snapshot().await.unwrap();
@@ -138,8 +139,11 @@ async fn a_checked_object_is_removed_after_its_transactions_are_decided() {
         seen: PartVersion::one(None),
     };
     let encoded = writes.encode(vec![check], None).unwrap();
-    let commit = written.log().append_to(encoded.record, &encoded.streams);
-    let of = commit.await.unwrap();
+    let of = written
+        .log()
+        .append_to(encoded.record, &encoded.streams)
+        .await
+        .unwrap();
     let admin = RetentionPolicy::of(&Objects::new(&cluster.client(Role::Admin)));
 
     admin.decide_checks_of("a").await.unwrap();

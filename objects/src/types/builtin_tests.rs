@@ -29,8 +29,11 @@ async fn a_counter_counts_what_all_add() {
         counters.push(Counter::open(&objects(&cluster), "c").await.unwrap());
     }
     join_all(counters.iter().map(|counter| counter.add(5))).await;
-    let sums = join_all(counters.iter().map(|counter| counter.add_and_get(-1))).await;
-    let mut sums: Vec<i64> = sums.into_iter().map(Result::unwrap).collect();
+    let mut sums: Vec<i64> = join_all(counters.iter().map(|counter| counter.add_and_get(-1)))
+        .await
+        .into_iter()
+        .map(Result::unwrap)
+        .collect();
     sums.sort_unstable();
     assert_eq!(sums, [16, 17, 18, 19]);
     counters[0].set(i64::MAX).await.unwrap();
@@ -87,7 +90,8 @@ async fn updates_get_their_outcomes_though_the_first_of_their_batch_is_cancelled
 #[tokio::test(start_paused = true)]
 async fn a_waiter_is_woken_by_changes_of_its_object_alone() {
     let cluster = Cluster::new(1, 2, 3);
-    let (here, there) = (objects(&cluster), objects(&cluster));
+    let here = objects(&cluster);
+    let there = objects(&cluster);
     let remote = Counter::open(&there, "c").await.unwrap();
     let other = Counter::open(&here, "other").await.unwrap();
     remote.add(1).await.unwrap();
@@ -277,11 +281,10 @@ async fn objects_work_in_a_trimmed_log_whose_sequencer_does_not_know_their_strea
     let trim = RetentionTask::new(old.objects()).trim(to).await;
     assert_eq!(trim.unwrap().trimmed, to);
     let objects = connect();
-    let (checked, written) = (
-        Map::open(&objects, "a").await,
-        Map::open(&objects, "b").await,
-    );
-    let (checked, written) = (checked.unwrap(), written.unwrap());
+    let checked = Map::open(&objects, "a").await;
+    let written = Map::open(&objects, "b").await;
+    let checked = checked.unwrap();
+    let written = written.unwrap();
     let unused = ["cursors", "keeping"].map(StreamId::of_name);
     for stream in [checked.stream(), written.stream()]
         .into_iter()

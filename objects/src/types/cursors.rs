@@ -92,8 +92,9 @@ impl CursorsState {
 
     /// All cursors, ordered by name.
     pub fn all(&self) -> impl Iterator<Item = (&str, Cursor)> {
-        let cursors = self.cursors.iter();
-        cursors.map(|(name, cursor)| (name.as_str(), *cursor))
+        self.cursors
+            .iter()
+            .map(|(name, cursor)| (name.as_str(), *cursor))
     }
 }
 
@@ -143,8 +144,10 @@ impl Object for CursorsState {
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
         part.keys_version(|keys| {
-            let all = self.cursors.iter();
-            let all = all.filter(|(name, _)| keys.contains(&name.as_bytes().to_vec().into()));
+            let all = self
+                .cursors
+                .iter()
+                .filter(|(name, _)| keys.contains(&name.as_bytes().to_vec().into()));
             PartVersion::all(all.map(|(_, cursor)| cursor.version))
         })
     }
@@ -252,7 +255,8 @@ mod tests {
     use crate::testing::Cluster;
 
     fn at(position: u64, version: u64) -> Cursor {
-        let (position, version) = (Position(position), Position(version));
+        let position = Position(position);
+        let version = Position(version);
         Cursor { position, version }
     }
 

@@ -127,8 +127,10 @@ impl Object for DirectoryState {
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
         part.keys_version(|keys| {
-            let all = self.names.iter();
-            let all = all.filter(|(name, _)| keys.contains(&name.as_bytes().to_vec().into()));
+            let all = self
+                .names
+                .iter()
+                .filter(|(name, _)| keys.contains(&name.as_bytes().to_vec().into()));
             PartVersion::all(all.map(|(_, listed)| listed.since))
         })
     }

@@ -93,7 +93,8 @@ impl Map {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Position, UpdateError> {
-        let (key, value) = (checked(key)?, value.into());
+        let key = checked(key)?;
+        let value = value.into();
         self.append(&MapUpdate::Put { key, value }).await
     }
 

@@ -38,8 +38,9 @@ impl ObservedLeases {
 
     /// Leases that were not renewed for their whole lifetime.
     pub(crate) fn unrenewed(&self) -> impl Iterator<Item = LastRenewal> {
-        let over = self.leases.iter();
-        over.filter(|(_, (lifetime, counted))| counted >= lifetime)
+        self.leases
+            .iter()
+            .filter(|(_, (lifetime, counted))| counted >= lifetime)
             .map(|(lease, _)| *lease)
     }
 
@@ -58,7 +59,8 @@ mod tests {
     /// its lease.
     #[test]
     fn a_lease_outlives_a_time_in_which_it_could_not_be_renewed() {
-        let (start, second) = (Clock::real().now(), Duration::from_secs(1));
+        let start = Clock::real().now();
+        let second = Duration::from_secs(1);
         let lease = ((Position(1), Position(2)), second * 10);
         let mut observed = ObservedLeases::default();
         for (at, is_over) in [(0, false), (4, false), (300, false), (301, true)] {

@@ -316,7 +316,8 @@ impl Queue {
         if self.read(QueueState::is_empty).await? {
             return Ok(None);
         }
-        let (owner, lease_ms) = (owner.into(), millis(lease));
+        let owner = owner.into();
+        let lease_ms = millis(lease);
         let began = self.log().host().clock.now();
         let update = QueueUpdate::Claim { owner, lease_ms };
         let (position, taken) = self.update_leased(&update).await?;
@@ -389,7 +390,8 @@ impl Queue {
         F: Future<Output = Result<Option<T>, E>>,
     {
         let host = self.log().host();
-        let (mut pause, mut observed) = (BACKOFF.0, ObservedLeases::default());
+        let mut pause = BACKOFF.0;
+        let mut observed = ObservedLeases::default();
         loop {
             if let Some(taken) = take().await? {
                 return Ok(taken);

@@ -121,8 +121,11 @@ async fn work(args: &ClientArgs) -> Result<()> {
             values: Arc::clone(&values),
             stop: Arc::clone(&stop),
         };
-        let retries = retries.iter().filter(|retry| retry.0 == client.number);
-        let retries = retries.map(|retry| (retry.1, retry.2)).collect();
+        let retries = retries
+            .iter()
+            .filter(|retry| retry.0 == client.number)
+            .map(|retry| (retry.1, retry.2))
+            .collect();
         let watched = watched.filter(|_| number == 0);
         tasks.push(tokio::spawn(client.run(retries, watched)));
     }
@@ -253,7 +256,9 @@ impl Client {
     }
 
     async fn write(&self) {
-        let ((number, map), key, value) = (self.map(), self.key(), self.value());
+        let (number, map) = self.map();
+        let key = self.key();
+        let value = self.value();
         let kind = value.map_or(Kind::Delete, |_| Kind::Put);
         let asked = self.ask_write(kind, &[((number, key), value)], Mode::Serializable, None);
         let result = match value {
@@ -319,7 +324,9 @@ impl Client {
     }
 
     async fn cas(&self) {
-        let ((number, map), key, value) = (self.map(), self.key(), self.value());
+        let (number, map) = self.map();
+        let key = self.key();
+        let value = self.value();
         let held = map.get_stale(&bytes_of(key));
         let expected = match fetched(&map, key, held).await {
             Ok(expected) => expected,
@@ -351,7 +358,8 @@ impl Client {
     }
 
     async fn get(&self) {
-        let ((number, map), key) = (self.map(), self.key());
+        let (number, map) = self.map();
+        let key = self.key();
         let asked = self.recorder.ask(self.number, Kind::Get, Invocation::Read);
         let found = map.get(&bytes_of(key)).await;
         let reads = found.map(|found| vec![((number, key), found_of(found.as_ref()))]);
@@ -434,8 +442,9 @@ impl Client {
 
     /// Draws writes of up to `count` keys.
     fn plan(&self, count: u64) -> Vec<(Key, Value)> {
-        let writes = (0..count).map(|_| ((self.map().0, self.key()), self.value()));
-        let writes: BTreeMap<Key, Value> = writes.collect();
+        let writes: BTreeMap<Key, Value> = (0..count)
+            .map(|_| ((self.map().0, self.key()), self.value()))
+            .collect();
         writes.into_iter().collect()
     }
 
@@ -484,11 +493,14 @@ impl Client {
             ],
         );
         let writes = self.plan(*pick(&self.random, &[0, 1, 1, 2, 3]));
-        let reads = (0..self.random.below(4)).map(|_| (self.map().0, self.key()));
-        let reads: Vec<Key> = reads.collect();
+        let reads: Vec<Key> = (0..self.random.below(4))
+            .map(|_| (self.map().0, self.key()))
+            .collect();
         // Transactions often read the keys that they write.
-        let own = writes.iter().map(|(key, _)| *key);
-        let own = own.filter(|_| flip(&self.random));
+        let own = writes
+            .iter()
+            .map(|(key, _)| *key)
+            .filter(|_| flip(&self.random));
         let reads: Vec<Key> = own.chain(reads).collect();
         let scanned = (self.random.below(8) == 0).then(|| self.map().0);
         let is_once = !writes.is_empty() && self.random.below(4) == 0;
@@ -510,14 +522,18 @@ impl Client {
         if let Some(once) = once {
             transact = transact.once(once_of(once));
         }
-        let hosted = self.maps.iter();
-        let maps = hosted.map(|map| (*map, self.replica.map(*map))).collect();
+        let maps = self
+            .maps
+            .iter()
+            .map(|map| (*map, self.replica.map(*map)))
+            .collect();
         let mut last = vec![];
-        let result = transact.run(|txn| {
-            last = body(&maps, txn, &reads, scanned, self.keys, &writes)?;
-            Ok(last.clone())
-        });
-        let result = result.await;
+        let result = transact
+            .run(|txn| {
+                last = body(&maps, txn, &reads, scanned, self.keys, &writes)?;
+                Ok(last.clone())
+            })
+            .await;
         let told = self.transacted(result, last).await;
         self.recorder.tell(asked, told);
     }
@@ -578,7 +594,8 @@ impl Client {
             let asked = now_ns();
             match watching.watch.next_ready().await {
                 Ok(Some(change)) => {
-                    let (at, value) = (change.position, change.value.as_ref());
+                    let at = change.position;
+                    let value = change.value.as_ref();
                     let change = change_of(watching.map, at, &change.key, value);
                     self.recorder.changed(watching.number, change);
                 }

@@ -169,8 +169,10 @@ impl Cluster {
     /// Runs a command against this cluster.
     async fn ask(&self, args: &[&str]) -> Result<Vec<u8>> {
         let file = self.file("milonga.toml");
-        let args = args.iter().map(std::ffi::OsStr::new);
-        let args = args.chain(["--cluster".as_ref(), file.as_os_str()]);
+        let args = args
+            .iter()
+            .map(std::ffi::OsStr::new)
+            .chain(["--cluster".as_ref(), file.as_os_str()]);
         self.run(args.collect()).await
     }
 

@@ -34,7 +34,8 @@ impl Disks {
         std::fs::create_dir(&disks)?;
         let mut made = BTreeMap::new();
         for name in servers {
-            let (kept, disk) = (cluster.join(name), disks.join(name));
+            let kept = cluster.join(name);
+            let disk = disks.join(name);
             let image = image(&disk);
             std::fs::create_dir(&disk)?;
             std::fs::File::create(&image)?.set_len(BYTES)?;

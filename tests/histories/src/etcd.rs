@@ -235,8 +235,12 @@ impl Client<'_> {
             let chunks: Vec<Bytes> = sent.await?.collect().await;
             serde_json::from_slice(&chunks.concat()).ok()
         };
-        let answer = self.clock.within(ANSWER_WITHIN, answer).await;
-        let answer: Option<Value> = answer.ok().flatten();
+        let answer: Option<Value> = self
+            .clock
+            .within(ANSWER_WITHIN, answer)
+            .await
+            .ok()
+            .flatten();
         if answer.is_some() {
             self.progress.answered.fetch_add(1, Ordering::Relaxed);
         } else {
@@ -287,8 +291,10 @@ impl Client<'_> {
         let key = format!("{LEASED}{}", &self.unique()[1..]);
         let sent = self.clock.now();
         let wanted = json!({"TTL": TTL.as_secs()});
-        let granted = self.ask("lease/grant", &wanted);
-        let lease = granted.await.map_or(0, |granted| integer(&granted["ID"]));
+        let lease = self
+            .ask("lease/grant", &wanted)
+            .await
+            .map_or(0, |granted| integer(&granted["ID"]));
         let put = Request::Put(self.unique());
         if lease == 0
             || !matches!(
@@ -414,10 +420,13 @@ fn answer_of(request: &Request, answer: &Value) -> Answer {
 fn changes_of(response: &[u8]) -> Vec<Change> {
     let response: Value = serde_json::from_slice(response).unwrap_or_default();
     let events = response["result"]["events"].as_array();
-    let changes = events.into_iter().flatten().map(|event| Change {
-        revision: integer(&event["kv"]["mod_revision"]),
-        key: text(&event["kv"]["key"]),
-        value: (event["type"] != "DELETE").then(|| text(&event["kv"]["value"])),
-    });
-    changes.collect()
+    events
+        .into_iter()
+        .flatten()
+        .map(|event| Change {
+            revision: integer(&event["kv"]["mod_revision"]),
+            key: text(&event["kv"]["key"]),
+            value: (event["type"] != "DELETE").then(|| text(&event["kv"]["value"])),
+        })
+        .collect()
 }

@@ -144,7 +144,8 @@ impl Faults {
             let name = &server.name;
             let away = random.jittered(SERVER_AWAY);
             if let Some(disks) = self.disks.as_ref().filter(|_| flip(&random)) {
-                let (wires, disk) = (&Harm::OF_WIRES[..], &Harm::OF_DISKS[..]);
+                let wires = &Harm::OF_WIRES[..];
+                let disk = &Harm::OF_DISKS[..];
                 let disk = match role {
                     "sequencer" => vec![],
                     "logunit" => [disk, &[Harm::LyingDisk]].concat(),

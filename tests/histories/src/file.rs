@@ -263,10 +263,12 @@ impl Recording {
     /// # Errors
     /// If it cannot be read or has another format.
     pub fn read(&mut self, path: &Path) -> Result<()> {
-        let (first, first_watch) = (self.operations.len(), self.watches.len());
+        let first = self.operations.len();
+        let first_watch = self.watches.len();
         let mut frames = Frames::open(path)?;
         // Several clients write to it, so two concurrent calls may be out of order.
-        let (mut places, mut watches) = (BTreeMap::new(), BTreeMap::new());
+        let mut places = BTreeMap::new();
+        let mut watches = BTreeMap::new();
         let strange = || format!("{} names what it does not have", path.display());
         while let Some(event) = frames.next()? {
             match event {

@@ -212,11 +212,12 @@ fn record_and_check(args: &RunArgs, mut checked: CheckArgs) -> Result<ExitCode> 
         io::stdout().write_all(text.as_bytes())?;
         return Ok(ExitCode::from(u8::from(!report.violations.is_empty())));
     }
-    let result = runtime.block_on(run::record(&wanted, &dir, say));
-    let result = result.and_then(|()| {
-        say(format_args!("checking"));
-        check(&dir, &checked)
-    });
+    let result = runtime
+        .block_on(run::record(&wanted, &dir, say))
+        .and_then(|()| {
+            say(format_args!("checking"));
+            check(&dir, &checked)
+        });
     let is_sound = matches!(result, Ok(ExitCode::SUCCESS));
     if is_sound || checked.plant.is_some() && result.is_ok() {
         // Histories are kept; the cluster was healthy.

@@ -88,7 +88,8 @@ impl Outages {
         let mut units = servers.iter().filter(|server| server.role == "logunit");
         let unit = units.next().context("there are log units")?;
         let other = units.next().context("there are several")?;
-        let (mut whom, mut spoilt) = (unit.name.clone(), *pick(random, &DiskDamage::ALL));
+        let mut whom = unit.name.clone();
+        let mut spoilt = *pick(random, &DiskDamage::ALL);
         let dir = cluster.file(&whom);
         match spoilt {
             DiskDamage::No => {}
@@ -103,7 +104,8 @@ impl Outages {
                 Some(copied) => {
                     let dir = cluster.file(&copied);
                     // A unit that was reset since then has another identity.
-                    let (copy, name) = (copy_of(&dir), "identity");
+                    let copy = copy_of(&dir);
+                    let name = "identity";
                     if std::fs::read(copy.join(name))? == std::fs::read(dir.join(name))? {
                         clear(&dir)?;
                         copy_all(&copy, &dir)?;
@@ -212,7 +214,8 @@ fn copy_of(dir: &Path) -> PathBuf {
 }
 
 fn copy_all(from: &Path, to: &Path) -> Result<()> {
-    let (from, to) = (from.join("."), to.display().to_string());
+    let from = from.join(".");
+    let to = to.display().to_string();
     run(
         "cp",
         &["-a", "--sparse=always", &from.display().to_string(), &to],
@@ -221,7 +224,8 @@ fn copy_all(from: &Path, to: &Path) -> Result<()> {
 
 /// Exchanges the directories of two units.
 fn exchange(cluster: &Cluster, one: &Server, other: &Server) -> Result<()> {
-    let (one, other) = (cluster.file(&one.name), cluster.file(&other.name));
+    let one = cluster.file(&one.name);
+    let other = cluster.file(&other.name);
     let aside = copy_of(&one).with_extension("aside");
     rename(&one, &aside)?;
     rename(&other, &one)?;

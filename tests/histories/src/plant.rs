@@ -41,8 +41,10 @@ pub fn plant(
 
 fn draw<T: Copy>(candidates: &[T], random: &Random) -> Result<T> {
     let place = random.below(candidates.len() as u64) as usize;
-    let drawn = candidates.get(place).copied();
-    drawn.context("this history has nothing that could be changed so; make it longer")
+    candidates
+        .get(place)
+        .copied()
+        .context("this history has nothing that could be changed so; make it longer")
 }
 
 fn reads(operation: &Operation) -> Option<(u64, &Reads)> {
@@ -68,7 +70,8 @@ fn set_over(
 
 /// Replaces the value of one read by the one before it.
 fn age(operation: &mut Operation, place: usize, truth: &Truth) -> String {
-    let (client, asked) = (operation.client, operation.asked);
+    let client = operation.client;
+    let asked = operation.asked;
     let mut what = String::new();
     if let Some((_, Completion::Found(reads) | Completion::Done(_, reads))) = &mut operation.told {
         let (key, found) = &mut reads[place];
@@ -124,19 +127,21 @@ fn lost_update(recording: &mut Recording, truth: &Truth, random: &Random) -> Res
 fn reordered_watch(recording: &mut Recording, random: &Random) -> Result<String> {
     let mut candidates = vec![];
     for (number, watch) in recording.watches.iter().enumerate() {
-        let pairs = watch.changes.windows(2).enumerate();
-        let apart = pairs.filter(|(_, pair)| pair[0].1.position != pair[1].1.position);
+        let apart = watch
+            .changes
+            .windows(2)
+            .enumerate()
+            .filter(|(_, pair)| pair[0].1.position != pair[1].1.position);
         candidates.extend(apart.map(|(place, _)| (number, place)));
     }
     let (number, place) = draw(&candidates, random)?;
     let watch = &mut recording.watches[number];
-    let (first, second) = (
-        watch.changes[place].1.clone(),
-        watch.changes[place + 1].1.clone(),
-    );
+    let first = watch.changes[place].1.clone();
+    let second = watch.changes[place + 1].1.clone();
     watch.changes[place].1 = second.clone();
     watch.changes[place + 1].1 = first.clone();
-    let (map, from) = (watch.map, watch.from);
+    let map = watch.map;
+    let from = watch.from;
     Ok(format!(
         "a watch of map {map} from {from} told {second:?} before {first:?}"
     ))

@@ -152,8 +152,11 @@ impl Processes {
             if let Some(child) = &mut slot.child
                 && let Some(status) = child.try_wait()?
             {
-                let said = slot.histories.last().map(|path| path.with_extension("log"));
-                let said = said.and_then(|path| std::fs::read_to_string(path).ok());
+                let said = slot
+                    .histories
+                    .last()
+                    .map(|path| path.with_extension("log"))
+                    .and_then(|path| std::fs::read_to_string(path).ok());
                 bail!("a client ended ({status}): {}", said.unwrap_or_default());
             }
         }
@@ -164,16 +167,20 @@ impl Processes {
     pub(super) async fn finish(&self) -> Result<()> {
         let mut children: Vec<Child> = {
             let mut slots = self.slots();
-            let children = slots.iter_mut().filter_map(|slot| slot.child.take());
-            children.collect()
+            slots
+                .iter_mut()
+                .filter_map(|slot| slot.child.take())
+                .collect()
         };
         let clock = Clock::real();
         for child in &mut children {
             drop(child.stdin.take());
         }
         for mut child in children {
-            let status = clock.within(END_WITHIN, child.wait()).await;
-            let status = status.context("a client does not end")??;
+            let status = clock
+                .within(END_WITHIN, child.wait())
+                .await
+                .context("a client does not end")??;
             if !status.success() {
                 bail!("a client ended: {status}");
             }
@@ -194,8 +201,7 @@ impl Fleet for Processes {
     }
 
     async fn kill(&self, slot: usize) -> Result<()> {
-        let child = self.slots()[slot].child.take();
-        let mut child = child.context("it runs")?;
+        let mut child = self.slots()[slot].child.take().context("it runs")?;
         child.start_kill()?;
         child.wait().await?;
         Ok(())

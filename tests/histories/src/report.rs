@@ -126,7 +126,8 @@ impl Report {
         change: Option<Plant>,
         seed: u64,
     ) -> anyhow::Result<Self> {
-        let (clock, count) = (Clock::real(), changes.len() as u64);
+        let clock = Clock::real();
+        let count = changes.len() as u64;
         let began = clock.now();
         let truth = Truth::new(changes);
         let mut report = Self {
@@ -225,8 +226,9 @@ impl Report {
             self.writes_percent,
             self.seed
         ));
-        let faults = self.faults.iter();
-        let faults: Vec<String> = faults
+        let faults: Vec<String> = self
+            .faults
+            .iter()
             .map(|(what, times)| format!("{what} {times}"))
             .collect();
         line(format!("faults: {}", faults.join(", ")));

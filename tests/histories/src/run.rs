@@ -125,7 +125,8 @@ pub async fn record(
     if wanted.calm {
         faults.stop();
     }
-    let (servers, others) = (Random::seeded(random.next()), Random::seeded(random.next()));
+    let servers = Random::seeded(random.next());
+    let others = Random::seeded(random.next());
     let answered = || {
         clients.all_run()?;
         Ok(clients.answered())
@@ -163,8 +164,9 @@ pub async fn record(
     cluster.stop().await?;
     let truth = Truth::new(changes);
     let end = Position(u64::MAX);
-    let wrong = found.iter();
-    let mut wrong = wrong.filter_map(|(number, found)| contents(&truth, *number, end, found));
+    let mut wrong = found
+        .iter()
+        .filter_map(|(number, found)| contents(&truth, *number, end, found));
     wrong.next().map_or(Ok(()), |wrong| bail!("{wrong}"))
 }
 
@@ -187,10 +189,12 @@ pub(crate) async fn enough(
 ) -> Result<()> {
     let clock = Clock::real();
     let began = clock.now();
-    let (mut said, mut last) = (began, (0, began));
+    let mut said = began;
+    let mut last = (0, began);
     loop {
         clock.sleep(LOOK).await;
-        let (answered, now) = (answered()?, clock.now());
+        let answered = answered()?;
+        let now = clock.now();
         if answered != last.0 || faults.is_out() {
             last = (answered, now);
         }
@@ -242,12 +246,14 @@ async fn replay(cluster: &Cluster) -> Result<(Vec<Change>, Vec<(u64, Contents)>)
     };
     let log = log.with_options(options);
     let newcomer = Replica::new(&log, 0..MAPS, []);
-    let (mut found, mut changes) = (vec![], vec![]);
+    let mut found = vec![];
+    let mut changes = vec![];
     for (number, map) in &newcomer.maps {
         found.push((*number, contents_now(map).await?));
         let mut watch = map.watch(Keys::all(), Position::FIRST);
         while let Some(change) = watch.next_ready().await? {
-            let (at, value) = (change.position, change.value.as_ref());
+            let at = change.position;
+            let value = change.value.as_ref();
             changes.push(change_of(*number, at, &change.key, value));
         }
     }

@@ -195,8 +195,7 @@ impl Cluster {
         let fault = self.links().arrive(caller, &name, &request.head.request);
         self.links().hide_tails(&mut request.head.request);
         let serve = async {
-            let answer = self.serve(&name, caller, request);
-            answer
+            self.serve(&name, caller, request)
                 .await
                 .map_err(|_| lost(peer, "the server dropped it"))
         };

@@ -163,8 +163,9 @@ impl State {
                 actions.push(Action::GiveUp);
             }
         } else if self.budget.resolves > 0 {
-            let end = self.sequencers[self.sequencers.len() - 1].counter;
-            let end = end.max(self.newest().open.start);
+            let end = self.sequencers[self.sequencers.len() - 1]
+                .counter
+                .max(self.newest().open.start);
             actions.extend((0..end).map(Action::BeginResolve));
         }
     }

@@ -98,7 +98,8 @@ impl State {
             }
         };
         for unit in next.listed().iter() {
-            let (before, after) = (base.member(unit), next.member(unit));
+            let before = base.member(unit);
+            let after = next.member(unit);
             if let (Some(before), Some(after)) = (before, after) {
                 let restarted = before.incarnation != after.incarnation;
                 saw(restarted, Event::RestartedListed);
@@ -127,7 +128,8 @@ impl State {
 
     pub(super) fn announce(&mut self, rules: &Rules<'_>, unit: UnitId) -> Option<()> {
         let layout = self.newest();
-        let (term, start) = (layout.term, layout.open.start);
+        let term = layout.term;
+        let start = layout.open.start;
         let member = layout.member(unit)?;
         if layout.unreachable.contains(unit) {
             return None;
@@ -188,8 +190,7 @@ impl State {
 
 /// Positions of the stream that `unit` holds or has trimmed (8.1).
 fn stream_index(scope: &Scope, unit: &Unit) -> Bits {
-    let held = unit.held().iter();
-    let held = held.filter(|&position| {
+    let held = unit.held().iter().filter(|&position| {
         unit.cell(position)
             .is_some_and(|entry| in_stream(scope, entry))
     });

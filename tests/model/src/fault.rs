@@ -60,8 +60,10 @@ impl State {
     pub(super) fn trim(&mut self, rules: &Rules<'_>, unit: UnitId) -> Option<()> {
         let end = self.read.iter().take_while(|entry| entry.is_some()).count() as Position;
         let read = self.read.iter().flatten().zip(0..end);
-        let stream = read.filter(|&(&entry, _)| in_stream(rules.scope, entry));
-        let stream = stream.map(|(_, position)| position).collect();
+        let stream = read
+            .filter(|&(&entry, _)| in_stream(rules.scope, entry))
+            .map(|(_, position)| position)
+            .collect();
         let unit = &mut self.units[usize::from(unit)];
         if unit.listing.is_none() || unit.trim >= end {
             return None;

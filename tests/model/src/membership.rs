@@ -197,12 +197,15 @@ impl MembershipModel {
         };
         let mut state = from.clone();
         for _ in 0..CARETAKER_STEPS_MAX {
-            let steps = state.caretaker_steps(answering).into_iter();
-            let next = steps.filter(is_due).find_map(|step| {
-                let mut next = state.clone();
-                self.take_step(&mut next, step, answering)?;
-                (next != state).then_some(next)
-            });
+            let next = state
+                .caretaker_steps(answering)
+                .into_iter()
+                .filter(is_due)
+                .find_map(|step| {
+                    let mut next = state.clone();
+                    self.take_step(&mut next, step, answering)?;
+                    (next != state).then_some(next)
+                });
             match next {
                 Some(next) => state = next,
                 None => return Some(state),

@@ -90,8 +90,11 @@ pub fn all() -> Vec<Property<Milonga>> {
 
 /// Every acknowledged append, with the value that its position must hold.
 fn acknowledged(state: &State) -> impl Iterator<Item = (Position, Value)> {
-    let appends = state.acknowledged.iter().enumerate();
-    appends.filter_map(|(id, position)| position.map(|at| (at, Value::Record(id as u8))))
+    state
+        .acknowledged
+        .iter()
+        .enumerate()
+        .filter_map(|(id, position)| position.map(|at| (at, Value::Record(id as u8))))
 }
 
 fn terms(state: &State) -> impl Iterator<Item = Term> {
@@ -108,8 +111,11 @@ fn acknowledged_stays(model: &Milonga, state: &State) -> bool {
             answer.entry()
         });
         let first = state.read[usize::from(position)];
-        let listed = state.newest().chain(position).iter();
-        let held = listed.filter_map(|unit| state.unit(unit).cell(position));
+        let held = state
+            .newest()
+            .chain(position)
+            .iter()
+            .filter_map(|unit| state.unit(unit).cell(position));
         !tails.chain(first).chain(held).any(is_other)
     })
 }
@@ -146,8 +152,9 @@ fn no_absence(model: &Milonga, state: &State) -> bool {
 
 fn expected(model: &Milonga, state: &State) -> bool {
     let read = state.read.iter().zip(0..);
-    let stream = read.filter_map(|(entry, position)| entry.map(|entry| (position, entry)));
-    let stream = stream.filter(|&(_, entry)| in_stream(&model.scope, entry));
+    let stream = read
+        .filter_map(|(entry, position)| entry.map(|entry| (position, entry)))
+        .filter(|&(_, entry)| in_stream(&model.scope, entry));
     let mut before = Bits::EMPTY;
     for (position, entry) in stream {
         if !entry.expect.is_none_or(|expect| expect.covers(before)) {
@@ -160,8 +167,11 @@ fn expected(model: &Milonga, state: &State) -> bool {
 
 fn agreement(state: &State) -> bool {
     (0..state.read.len() as Position).all(|position| {
-        let listed = state.newest().chain(position).iter();
-        let mut held = listed.filter_map(|unit| state.unit(unit).cell(position));
+        let mut held = state
+            .newest()
+            .chain(position)
+            .iter()
+            .filter_map(|unit| state.unit(unit).cell(position));
         let first = held.next();
         held.all(|entry| Some(entry) == first)
     })
@@ -169,8 +179,7 @@ fn agreement(state: &State) -> bool {
 
 fn held(state: &State) -> bool {
     acknowledged(state).all(|(position, value)| {
-        let mut listed = state.newest().chain(position).iter();
-        listed.any(|unit| {
+        state.newest().chain(position).iter().any(|unit| {
             let unit = state.unit(unit);
             let trimmed = position < unit.trim;
             trimmed
@@ -187,7 +196,10 @@ fn nothing_skipped(model: &Milonga, state: &State) -> bool {
     };
     let skipped = Bits::range(0, model.scope.input).minus(latest.records);
     skipped.iter().all(|record| {
-        let mut read = state.read.iter().flatten();
-        read.any(|entry| entry.value == Value::Record(record))
+        state
+            .read
+            .iter()
+            .flatten()
+            .any(|entry| entry.value == Value::Record(record))
     })
 }

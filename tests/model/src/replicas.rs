@@ -62,8 +62,11 @@ impl State {
         if before == Some(position) || rules.scope.min_replicas == 1 {
             return;
         }
-        let listed = self.layout(view).chain(position).iter();
-        let held = listed.filter_map(|unit| self.unit(unit).cell(position));
+        let held = self
+            .layout(view)
+            .chain(position)
+            .iter()
+            .filter_map(|unit| self.unit(unit).cell(position));
         let copies = held
             .filter(|entry| entry.value == Value::Record(id))
             .count();

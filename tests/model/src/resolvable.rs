@@ -15,8 +15,9 @@ impl State {
             let unit = self.unit(unit);
             unit.term == layout.term && unit.listing.is_some()
         };
-        let end = self.sequencers[usize::from(layout.term)].counter;
-        let end = end.max(layout.open.start);
+        let end = self.sequencers[usize::from(layout.term)]
+            .counter
+            .max(layout.open.start);
         let answer = |at: &Position| layout.chain(*at).iter().all(answers);
         let mut open = (0..end).filter(|&at| !self.is_resolved(at)).filter(answer);
         let Some(first) = open.next() else {

@@ -343,7 +343,9 @@ impl Scope {
 
     /// Every append: its writer, and its relation to the stream. The index is its id.
     pub fn appends(&self) -> impl Iterator<Item = (usize, Append)> {
-        let writers = self.writers.iter().enumerate();
-        writers.flat_map(|(writer, appends)| appends.iter().map(move |&append| (writer, append)))
+        self.writers
+            .iter()
+            .enumerate()
+            .flat_map(|(writer, appends)| appends.iter().map(move |&append| (writer, append)))
     }
 }

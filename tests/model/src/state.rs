@@ -225,8 +225,9 @@ impl State {
 
     /// True if the segment that `term` has for `position` was opened for parallel writes.
     pub(super) fn is_parallel(&self, rules: &Rules<'_>, term: Term, position: Position) -> bool {
-        let opened = (0..=term).rfind(|&opened| self.layout(opened).open.start <= position);
-        let opened = opened.filter(|_| rules.guards.hold(Guard::SegmentKeepsMode));
+        let opened = (0..=term)
+            .rfind(|&opened| self.layout(opened).open.start <= position)
+            .filter(|_| rules.guards.hold(Guard::SegmentKeepsMode));
         rules.scope.writes.are_parallel(opened.unwrap_or(term))
     }
 

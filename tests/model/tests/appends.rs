@@ -26,7 +26,8 @@ fn every_acknowledgement_has_enough_copies() {
 /// 4.4: the only unit that has the record is the only one that stays listed.
 #[test]
 fn without_4_4_waiting_a_resolved_append_has_one_copy() {
-    let (guard, scope) = (Guard::ResolvedWaitsForCopies, Scope::two_copies());
+    let guard = Guard::ResolvedWaitsForCopies;
+    let scope = Scope::two_copies();
     caught(guard, &scope, ENOUGH_COPIES, 7);
     caught(guard, &scope.in_parallel(), ENOUGH_COPIES, 5);
 }
@@ -34,7 +35,8 @@ fn without_4_4_waiting_a_resolved_append_has_one_copy() {
 /// 4.4: a chain of one unit takes a new append.
 #[test]
 fn without_4_4_refusals_a_new_append_has_one_copy() {
-    let (guard, scope) = (Guard::ShortChainIssuesNothing, Scope::two_copies());
+    let guard = Guard::ShortChainIssuesNothing;
+    let scope = Scope::two_copies();
     caught(guard, &scope, ENOUGH_COPIES, 7);
     caught(guard, &scope.in_parallel(), ENOUGH_COPIES, 7);
 }
@@ -54,7 +56,8 @@ fn a_resume_appends_exactly_the_absent_records() {
 /// 4.6: a reader completes the second record, and the only holder of the first one is removed.
 #[test]
 fn without_4_6_judging_each_record_a_resume_repeats_one() {
-    let (guard, scope) = (Guard::ResumeJudgesEachRecord, Scope::resumed_once());
+    let guard = Guard::ResumeJudgesEachRecord;
+    let scope = Scope::resumed_once();
     caught(guard, &scope, ONE_ENTRY, 13);
     caught(guard, &scope.in_parallel(), ONE_ENTRY, 10);
 }
@@ -62,7 +65,8 @@ fn without_4_6_judging_each_record_a_resume_repeats_one() {
 /// 4.6: the same happens to the slice of a resume, and the next one takes the rest for a prefix.
 #[test]
 fn without_4_6_numbers_a_second_resume_repeats_one_record_and_skips_another() {
-    let (guard, scope) = (Guard::ResumedCarryNumbers, Scope::resumed_twice());
+    let guard = Guard::ResumedCarryNumbers;
+    let scope = Scope::resumed_twice();
     caught(guard, &scope, ONE_ENTRY, 20);
     caught(guard, &scope, NOTHING_SKIPPED, 19);
     let scope = scope.in_parallel();

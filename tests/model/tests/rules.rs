@@ -165,7 +165,8 @@ fn without_3_3_incarnations_a_restarted_unit_is_taken_for_the_old_one() {
 /// 3.3: sealed for a term that is not announced, the tail does not know what it may have lost.
 #[test]
 fn without_3_3_own_terms_a_sealed_tail_denies_what_it_forgot() {
-    let (guard, scope) = (Guard::UnwrittenNeedsTerm, &Scope::forgetful_for_two_terms());
+    let guard = Guard::UnwrittenNeedsTerm;
+    let scope = &Scope::forgetful_for_two_terms();
     caught(guard, scope, ABSENCE, 8);
 }
 
@@ -186,14 +187,16 @@ fn without_3_4_refusals_a_fill_overwrites_what_is_unknown() {
 /// 3.4: the writer of the lost entry is still writing down the chain.
 #[test]
 fn without_3_4_waiting_unknown_is_filled_under_a_writer() {
-    let (guard, scope) = (Guard::UnknownWaitsForLaterTerm, &Scope::forgetful_unit());
+    let guard = Guard::UnknownWaitsForLaterTerm;
+    let scope = &Scope::forgetful_unit();
     caught(guard, scope, ACKNOWLEDGED_STAYS, 9);
 }
 
 /// 3.6; H22: a process that lost entries continues as if it had not restarted.
 #[test]
 fn without_3_6_a_restarted_unit_takes_junk_for_what_it_forgot() {
-    let (guard, scope) = (Guard::RestartedWaitsForListing, &Scope::forgetful_unit());
+    let guard = Guard::RestartedWaitsForListing;
+    let scope = &Scope::forgetful_unit();
     caught(guard, scope, ACKNOWLEDGED_STAYS, 6);
 }
 
@@ -207,14 +210,16 @@ fn without_3_6_decisions_a_restore_brings_back_what_was_appended_again() {
 /// 3.6; H38: read at the tail, then lost with the unit that it was restored from.
 #[test]
 fn without_3_6_order_a_restored_entry_is_read_and_replaced() {
-    let (guard, scope) = (Guard::RestoreHeadFirst, &Scope::restart_of_three());
+    let guard = Guard::RestoreHeadFirst;
+    let scope = &Scope::restart_of_three();
     caught(guard, scope, ACKNOWLEDGED_STAYS, 16);
 }
 
 /// 3.6; H35: another unit still holds what the head forgot.
 #[test]
 fn without_3_6_questions_junk_replaces_what_another_unit_holds() {
-    let (guard, scope) = (Guard::RestoreAsksEveryUnit, &Scope::forgetful_unit());
+    let guard = Guard::RestoreAsksEveryUnit;
+    let scope = &Scope::forgetful_unit();
     caught(guard, scope, ACKNOWLEDGED_STAYS, 11);
 }
 
@@ -245,24 +250,24 @@ fn without_6_3_seals_an_append_is_done_twice() {
 /// 6.3; H36: the unit that lost entries is the only one asked.
 #[test]
 fn without_6_3_completeness_a_restarted_unit_survives_alone() {
-    let (guard, scope) = (Guard::SurvivorIsComplete, &Scope::forgetful_unit());
+    let guard = Guard::SurvivorIsComplete;
+    let scope = &Scope::forgetful_unit();
     caught(guard, scope, END_ABOVE, 7);
 }
 
 /// 6.3; H54: the unit with the older directory starts first.
 #[test]
 fn without_6_3_pairs_an_older_directory_takes_the_log_back() {
-    let (guard, scope) = (Guard::RestartedInPairs, &Scope::older_directory());
+    let guard = Guard::RestartedInPairs;
+    let scope = &Scope::older_directory();
     caught(guard, scope, END_ABOVE, 8);
 }
 
 /// 6.3; H35: the last holder of a closed range is dropped in favour of a unit that does not know.
 #[test]
 fn without_6_3_waiting_the_last_holder_is_dropped() {
-    let (guard, scope) = (
-        Guard::ClosedKeepsIncomplete,
-        &Scope::forgetful_for_two_terms(),
-    );
+    let guard = Guard::ClosedKeepsIncomplete;
+    let scope = &Scope::forgetful_for_two_terms();
     caught(guard, scope, ACKNOWLEDGED_STAYS, 14);
 }
 
@@ -318,14 +323,16 @@ fn without_3_3_terms_an_evicted_units_late_write_goes_on_down_the_new_chain() {
 /// 7.1; H6: after a second bootstrap in its term, the sequencer misses a token in flight.
 #[test]
 fn without_7_1_backpointers_miss_a_token_in_flight() {
-    let (guard, scope) = (Guard::SequencerWaitsForTerm, &Scope::restarted_sequencer());
+    let guard = Guard::SequencerWaitsForTerm;
+    let scope = &Scope::restarted_sequencer();
     caught(guard, scope, EXPECTED, 11);
 }
 
 /// 7.2; H4: the tails come from the one unit that did not have the entry yet.
 #[test]
 fn without_7_2_backpointers_miss_what_only_the_head_held() {
-    let (guard, scope) = (Guard::BootstrapAsksEveryUnit, &Scope::forgetful_index());
+    let guard = Guard::BootstrapAsksEveryUnit;
+    let scope = &Scope::forgetful_index();
     caught(guard, scope, EXPECTED, 14);
 }
 

@@ -69,14 +69,16 @@ fn main() -> io::Result<ExitCode> {
             write_corpus(decoder, &folder.join(decoder.name))?;
             continue;
         }
-        let (samples, random) = ((decoder.samples)(), Random::seeded(seed));
+        let samples = (decoder.samples)();
+        let random = Random::seeded(seed);
         let began = Clock::real().wall_ms();
         for number in 0..arguments.executions {
             let bytes = mutated(&random, &samples);
             if catch_unwind(AssertUnwindSafe(|| (decoder.read)(&bytes))).is_err() {
                 let file = std::env::temp_dir().join(format!("{}-{seed}-{number}", decoder.name));
                 std::fs::write(&file, &bytes)?;
-                let (name, file) = (decoder.name, file.display());
+                let name = decoder.name;
+                let file = file.display();
                 writeln!(
                     out,
                     "BROKEN: {name}; replay: decoders --only {name} --file {file}"

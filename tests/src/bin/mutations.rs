@@ -47,8 +47,11 @@ fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
     let mut out = io::stdout();
     let all = Mutations::read()?.all;
-    let wanted = all.iter().enumerate();
-    let wanted: Vec<(usize, &Mutation)> = wanted.filter(|(_, one)| arguments.wants(one)).collect();
+    let wanted: Vec<(usize, &Mutation)> = all
+        .iter()
+        .enumerate()
+        .filter(|(_, one)| arguments.wants(one))
+        .collect();
     if arguments.list {
         for (
             _,
@@ -86,7 +89,8 @@ fn main() -> anyhow::Result<ExitCode> {
     let built = clock.wall_ms();
     writeln!(out, "built in {} s", (built - began) / 1_000)?;
 
-    let (mut survivors, mut table) = (0, vec![]);
+    let mut survivors = 0;
+    let mut table = vec![];
     let mut is_green = BTreeMap::new();
     for (number, mutation) in &wanted {
         let began = clock.wall_ms();
@@ -115,7 +119,8 @@ fn main() -> anyhow::Result<ExitCode> {
         out.flush()?;
         if let Some(simulation) = &simulation {
             let hazards: Vec<&str> = mutation.hazards.iter().map(String::as_str).collect();
-            let (hazards, package) = (hazards.join(", "), &mutation.package);
+            let hazards = hazards.join(", ");
+            let package = &mutation.package;
             let package = package.trim_start_matches("milonga-");
             let runs = simulation.runs_until_red(*number)?;
             table.push(format!(
@@ -126,7 +131,8 @@ fn main() -> anyhow::Result<ExitCode> {
     for row in table {
         writeln!(out, "{row}")?;
     }
-    let (count, seconds) = (wanted.len(), (clock.wall_ms() - began) / 1_000);
+    let count = wanted.len();
+    let seconds = (clock.wall_ms() - began) / 1_000;
     writeln!(out, "mutations: {count}, {survivors} not red, {seconds} s")?;
     Ok(ExitCode::from(u8::from(survivors > 0)))
 }
@@ -140,7 +146,8 @@ fn copy_sources(from: &Path, to: &Path) -> io::Result<()> {
         if name.to_string_lossy().starts_with('.') || name == "target" {
             continue;
         }
-        let (from, to) = (entry.path(), to.join(&name));
+        let from = entry.path();
+        let to = to.join(&name);
         if entry.file_type()?.is_dir() {
             copy_sources(&from, &to)?;
         } else {
@@ -199,7 +206,8 @@ impl Simulation {
             .stderr(Stdio::null())
             .spawn()?;
         let stdout = child.stdout.take().context("it prints")?;
-        let (mut runs, mut red) = (0, None);
+        let mut runs = 0;
+        let mut red = None;
         for line in BufReader::new(stdout).lines() {
             let line = line?;
             runs += u64::from(line.contains(": hash "));
@@ -279,8 +287,11 @@ fn build(
                 .args(["--list", "--format", "terse"])
                 .output()?;
             let list = String::from_utf8(list.stdout)?;
-            let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
-            let tests = tests.map(str::to_owned).collect();
+            let tests = list
+                .lines()
+                .filter_map(|line| line.strip_suffix(": test"))
+                .map(str::to_owned)
+                .collect();
             let folder = manifest.parent().unwrap_or(copy).to_owned();
             binaries.insert(
                 target.name,

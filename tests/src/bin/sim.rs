@@ -110,7 +110,8 @@ fn report(
     if outcome.violations.is_empty() {
         return Ok(());
     }
-    let (seed, profile) = (outcome.seed, &arguments.profile);
+    let seed = outcome.seed;
+    let profile = &arguments.profile;
     let level = if arguments.packets { " --packets" } else { "" };
     writeln!(out, "FAILED: {name}, seed {seed}")?;
     for violation in outcome.violations.iter().take(SHOWN) {
@@ -174,7 +175,8 @@ impl Total {
             }
         }
         let runs: u64 = self.runs.values().sum();
-        let (failed, seconds) = (self.failed, self.virtual_ms / 1_000);
+        let failed = self.failed;
+        let seconds = self.virtual_ms / 1_000;
         writeln!(
             out,
             "simulation: {runs} runs, {failed} failed, {seconds} virtual seconds"

@@ -20,8 +20,8 @@ const ENTRIES: u64 = 60;
 const DISK_BYTES: u64 = 1 << 20;
 
 fn files_of(disk: &MemoryDisk) -> Files {
-    let names = disk.names().into_iter();
-    names
+    disk.names()
+        .into_iter()
         .filter_map(|name| Some((name.clone(), disk.bytes(&name)?)))
         .collect()
 }

@@ -52,8 +52,9 @@ async fn work(world: &World, profile: &Profile) -> anyhow::Result<()> {
         stripe_width: 4,
         parallel: false,
     };
-    let cluster = Cluster::start(world, profile, &shape).await;
-    let cluster = cluster.map_err(anyhow::Error::msg)?;
+    let cluster = Cluster::start(world, profile, &shape)
+        .await
+        .map_err(anyhow::Error::msg)?;
     let client = world.add_client("c-1", Role::Admin, 0);
     let options = Options::default();
     let log = log(world, client, Role::Admin, &cluster.layout, options);
@@ -99,8 +100,7 @@ fn image<O: Object>(object: &O) -> Vec<u8> {
 }
 
 fn of(is_wanted: impl Fn(&str, &[u8]) -> bool) -> Vec<Vec<u8>> {
-    let all = all().iter();
-    let wanted = all.filter(|(kind, bytes)| is_wanted(kind, bytes));
+    let wanted = all().iter().filter(|(kind, bytes)| is_wanted(kind, bytes));
     wanted.map(|(_, bytes)| bytes.clone()).collect()
 }
 

@@ -18,8 +18,10 @@ pub fn check(history: &[Operation]) -> Vec<String> {
         .map(|(_, position, told)| (told, position))
         .collect();
     for read in history {
-        let data = read.seen().iter();
-        let data = data.filter(|(_, seen)| matches!(seen, Observation::Data(_)));
+        let data = read
+            .seen()
+            .iter()
+            .filter(|(_, seen)| matches!(seen, Observation::Data(_)));
         known.extend(data.map(|(position, _)| (read.told_at(), *position)));
     }
     known.sort_unstable();

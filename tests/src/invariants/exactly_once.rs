@@ -19,8 +19,10 @@ pub fn check(history: &[Operation]) -> Vec<String> {
         };
         asked.extend(values.iter().map(|value| (*value, operation.asked)));
         if let Some((told, Completion::Outcomes(fates))) = &operation.told {
-            let proved = values.iter().zip(fates);
-            let proved = proved.filter(|(_, fate)| **fate == AppendOutcome::Nowhere);
+            let proved = values
+                .iter()
+                .zip(fates)
+                .filter(|(_, fate)| **fate == AppendOutcome::Nowhere);
             nowhere.extend(proved.map(|(value, _)| (*value, *told)));
         }
     }

@@ -15,7 +15,8 @@ pub fn check(history: &[DecidedLayout], trimmed: Position) -> Vec<String> {
     let mut violations = vec![];
     let mut left: BTreeMap<Identity, Term> = BTreeMap::new();
     for pair in history.windows(2) {
-        let (old, new) = (&pair[0].layout, &pair[1].layout);
+        let old = &pair[0].layout;
+        let new = &pair[1].layout;
         let term = new.term;
         if term != old.term.next() {
             violations.push(format!(

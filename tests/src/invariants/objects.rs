@@ -69,13 +69,15 @@ impl Truth {
     }
 
     fn hold(&self, reads: &Reads, end: Position) -> bool {
-        let mut reads = reads.iter();
-        reads.all(|(key, found)| self.below(*key, end) == *found)
+        reads
+            .iter()
+            .all(|(key, found)| self.below(*key, end) == *found)
     }
 
     /// True if all reads hold at one position from `start` to `limit`.
     fn held(&self, reads: &Reads, start: Position, limit: Position) -> bool {
-        let (mut start, mut limit) = (start, limit);
+        let mut start = start;
+        let mut limit = limit;
         // A value holds from its own position to the next change of its key.
         for (key, version) in reads
             .iter()
@@ -89,8 +91,10 @@ impl Truth {
         if start > limit {
             return false;
         }
-        let changes = reads.iter().filter_map(|(key, _)| self.keys.get(key));
-        let changes = changes.flat_map(|changes| changes.range(start..limit));
+        let changes = reads
+            .iter()
+            .filter_map(|(key, _)| self.keys.get(key))
+            .flat_map(|changes| changes.range(start..limit));
         let places = changes.map(|(at, _)| at.next());
         let mut places = std::iter::once(start).chain(places);
         places.any(|place| self.hold(reads, place))
@@ -191,7 +195,8 @@ struct Bounds {
 
 impl Bounds {
     fn new(truth: &Truth, operations: &[Operation], watches: &[WatchReport]) -> Self {
-        let (mut known, mut later) = (vec![], vec![]);
+        let mut known = vec![];
+        let mut later = vec![];
         for Operation {
             asked, what, told, ..
         } in operations
@@ -307,8 +312,11 @@ fn write(
         }
     };
     if is_wrong {
-        let found = places.iter().chain(&position).map(|at| (at, truth.at(*at)));
-        let found: BTreeMap<&Position, Changes> = found.collect();
+        let found: BTreeMap<&Position, Changes> = places
+            .iter()
+            .chain(&position)
+            .map(|at| (at, truth.at(*at)))
+            .collect();
         return Some(format!("O8: the effects are {found:?}"));
     }
     if position.is_some_and(|position| position < floor) {
@@ -474,11 +482,14 @@ pub fn watch(
 ) -> Option<String> {
     let WatchReport { map, from, .. } = watched;
     let wrong = |what: String| Some(format!("O3: a watch of map {map} from {from} {what}"));
-    let all = truth.positions.range(from..).map(|(position, changes)| {
-        let own = changes.iter().filter(|(key, _)| key.0 == *map);
-        (*position, own.map(|(key, value)| (*key, *value)).collect())
-    });
-    let all = all.filter(|(_, changes): &(Position, Changes)| !changes.is_empty());
+    let all = truth
+        .positions
+        .range(from..)
+        .map(|(position, changes)| {
+            let own = changes.iter().filter(|(key, _)| key.0 == *map);
+            (*position, own.map(|(key, value)| (*key, *value)).collect())
+        })
+        .filter(|(_, changes): &(Position, Changes)| !changes.is_empty());
     let mut told: Vec<(Position, Changes)> = vec![];
     for (_, change) in &watched.changes {
         if told.last().is_none_or(|(at, _)| *at != change.position) {
@@ -505,9 +516,10 @@ pub fn watch(
             return wrong(format!("reported {changes:?} at {at} instead of {there:?}"));
         }
     }
-    let positions = expected.iter();
-    let positions = positions.flat_map(|(at, changes)| changes.iter().map(|_| *at));
-    let positions: Vec<Position> = positions.collect();
+    let positions: Vec<Position> = expected
+        .iter()
+        .flat_map(|(at, changes)| changes.iter().map(|_| *at))
+        .collect();
     watched.caught_up.iter().find_map(|(asked, told)| {
         let missing = positions.get(*told).filter(|at| **at < floor(*asked))?;
         wrong(format!("had caught up without the change at {missing}"))

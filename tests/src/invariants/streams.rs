@@ -56,8 +56,10 @@ pub fn check(history: &[Operation]) -> Vec<String> {
         for (position, (value, since)) in known.range(span.start..span.end) {
             let wanted = *since < read.asked && belongs(*value, *stream);
             // One entry covers everything trimmed between it and the next.
-            let gap = brought.range(..=*position).next_back();
-            let gap = gap.is_some_and(|(_, seen)| *seen == Observation::Trimmed);
+            let gap = brought
+                .range(..=*position)
+                .next_back()
+                .is_some_and(|(_, seen)| *seen == Observation::Trimmed);
             let excused = brought.contains_key(position) || gap && *position < trimmed;
             if wanted && !excused {
                 violations.push(format!(
@@ -185,15 +187,18 @@ mod tests {
     #[test]
     fn a_backpointer_that_skips_a_record_is_found() {
         let links = |before: &[&[u64]]| -> Links {
-            let linked = before.iter().enumerate().map(|(index, before)| {
-                let before = before.iter().map(|at| Position(*at)).collect();
-                let link = StreamLink {
-                    stream: StreamId::of_name("a"),
-                    backpointers: Backpointers::Known(before),
-                };
-                (Position(10 * index as u64), vec![link])
-            });
-            linked.collect()
+            before
+                .iter()
+                .enumerate()
+                .map(|(index, before)| {
+                    let before = before.iter().map(|at| Position(*at)).collect();
+                    let link = StreamLink {
+                        stream: StreamId::of_name("a"),
+                        backpointers: Backpointers::Known(before),
+                    };
+                    (Position(10 * index as u64), vec![link])
+                })
+                .collect()
         };
         assert_eq!(
             check_links(&links(&[&[], &[0], &[15, 10, 0]])),

@@ -34,8 +34,12 @@ pub fn check(history: &[Operation]) -> Vec<String> {
         }
     }
     for read in history {
-        let achieved = done.iter().filter(|(told, _)| *told < read.asked);
-        let achieved = achieved.map(|(_, point)| *point).max().unwrap_or_default();
+        let achieved = done
+            .iter()
+            .filter(|(told, _)| *told < read.asked)
+            .map(|(_, point)| *point)
+            .max()
+            .unwrap_or_default();
         let most = asked_before(history, read.told_at());
         for (position, seen) in read.seen() {
             if *seen == Observation::Trimmed && *position >= most {
@@ -44,7 +48,8 @@ pub fn check(history: &[Operation]) -> Vec<String> {
                 ));
             }
             if *seen != Observation::Trimmed && *position < achieved {
-                let (client, asked) = (read.client, read.asked);
+                let client = read.client;
+                let asked = read.asked;
                 violations.push(format!(
                     "I7: position {position} lies below a trim to {achieved} and was read as {seen:?} by client {client}, asked at {asked}"
                 ));

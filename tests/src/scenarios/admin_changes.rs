@@ -223,8 +223,10 @@ impl Operator {
             let mut all = layout.units.iter().chain(&layout.spares);
             all.any(|server: &ServerEntry| server.name == name)
         };
-        let units = self.cluster.servers[2].iter();
-        let left: Vec<&NodeId> = units.filter(|node| !named(node)).collect();
+        let left: Vec<&NodeId> = self.cluster.servers[2]
+            .iter()
+            .filter(|node| !named(node))
+            .collect();
         if left.is_empty() {
             return;
         }

@@ -120,7 +120,8 @@ pub fn play_on(
         since = world.clock().now();
         while !is_done() {
             if world.clock().now().since(since) > REST {
-                let (records, terms) = (workload.history.acknowledged(), world.terms());
+                let records = workload.history.acknowledged();
+                let terms = world.terms();
                 let text = format!("only {records} records and {terms} terms");
                 world.violation(text);
                 break;

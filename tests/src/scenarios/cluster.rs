@@ -117,7 +117,8 @@ struct UnitMachine {
 impl Machine for UnitMachine {
     fn start(&self, host: Host) -> BoxFuture<'_, Result<Arc<dyn Service>, String>> {
         Box::pin(async move {
-            let (cluster, config) = (self.cluster, self.config.clone());
+            let cluster = self.cluster;
+            let config = self.config.clone();
             let store = self.drive.open(&host.random, |disk| {
                 let options = config.store(cluster);
                 milonga_logunit::store::UnitStore::open(disk, options, &host.random)
@@ -400,7 +401,9 @@ fn add<M: Machine>(
 ) -> NodeId {
     let id = world.add_server(name, role, skew_ppm, Arc::new(machine));
     let random = world.random(&format!("power of {name}"));
-    let (watching, clock, drive) = (world.clone(), world.clock().clone(), Arc::clone(drive));
+    let watching = world.clone();
+    let clock = world.clock().clone();
+    let drive = Arc::clone(drive);
     world.watch(async move {
         loop {
             drive.power_fails().await;

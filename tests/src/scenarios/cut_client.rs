@@ -78,8 +78,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         let from_all = random.below(3) == 0;
         let dies = dies && !from_all;
         let others = if from_all {
-            let servers = cluster.servers.iter().flatten();
-            let mut all: Vec<NodeId> = servers.copied().collect();
+            let mut all: Vec<NodeId> = cluster.servers.iter().flatten().copied().collect();
             all.extend([cut, appending.0]);
             all
         } else {
@@ -107,8 +106,10 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             flapping.await;
             None
         };
-        let newest = cut_log.newest_layout().await;
-        let newest = newest.map_or(before.layout.term, |newest| newest.layout.term);
+        let newest = cut_log
+            .newest_layout()
+            .await
+            .map_or(before.layout.term, |newest| newest.layout.term);
         let made = if from_all {
             // The server's place is filled and healed, and it may return. Only its removals count.
             let host = cut_log.host();
@@ -226,8 +227,11 @@ async fn kill(
     world.clock().sleep(wait).await;
     let units = layout.units.iter().map(|unit| &unit.name);
     let sequencer = Some(&layout.sequencer.name).filter(|_| !layout.standbys.is_empty());
-    let names = units.chain(sequencer).cloned();
-    let names: Vec<ServerName> = names.filter(|name| *name != world.name(spared)).collect();
+    let names: Vec<ServerName> = units
+        .chain(sequencer)
+        .cloned()
+        .filter(|name| *name != world.name(spared))
+        .collect();
     let victim = pick(&random, &names).clone();
     let mut servers = cluster.servers.iter().flatten();
     let node = servers.find(|id| world.name(**id) == victim);
@@ -245,10 +249,10 @@ async fn kill(
     // On every chain.
     witness.append(20, &[]).await;
     let history = workload.history.operations();
-    let told = history
+    let mut told = history
         .iter()
-        .filter(|operation| operation.client == process);
-    let mut told = told.filter_map(|operation| operation.told.as_ref());
+        .filter(|operation| operation.client == process)
+        .filter_map(|operation| operation.told.as_ref());
     let is_at = |fate: &AppendOutcome| matches!(fate, AppendOutcome::At(_));
     let goes_on = told.any(|(_, told)| match told {
         Completion::Outcomes(fates) => fates.iter().all(is_at),
@@ -273,10 +277,8 @@ fn only_victim_left(
     victim: &ServerName,
     far: &ServerName,
 ) {
-    let (left, kept) = (
-        times_left_out(history, victim),
-        times_left_out(history, far),
-    );
+    let left = times_left_out(history, victim);
+    let kept = times_left_out(history, far);
     if left != 1 || kept != 0 {
         world.violation(format!(
             "H29: {victim}, which failed, was removed {left} times, and {far}, which is healthy, {kept} times"
@@ -310,10 +312,8 @@ async fn flap(
 ) {
     let random = world.random("flaps");
     let until = world.now_us() + seconds * 1_000_000;
-    let (down, up) = (
-        *pick(&random, &[300, 1_500, 4_000]),
-        *pick(&random, &[300, 1_500, 20_000]),
-    );
+    let down = *pick(&random, &[300, 1_500, 4_000]);
+    let up = *pick(&random, &[300, 1_500, 20_000]);
     let mut pairs = vec![];
     for other in others.iter().filter(|other| **other != server) {
         if matches!(way, Way::To | Way::Both) {

@@ -23,7 +23,8 @@ pub(super) async fn damage_disk(
     random: Random,
     trims: bool,
 ) {
-    let (drive, clock) = (cluster.drive(node), world.clock().clone());
+    let drive = cluster.drive(node);
+    let clock = world.clock().clone();
     let a_while = || clock.sleep(Duration::from_millis(random.below(8_000)));
     let mut restarts = flip(&random);
     match random.below(if trims { 4 } else { 5 }) {

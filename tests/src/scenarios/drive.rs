@@ -102,7 +102,8 @@ impl Drive {
 
     /// Cuts the end off the newest data file.
     pub fn cut_data(&self, random: &Random) {
-        let (medium, disk) = (self.disk(), self.disk().attach());
+        let medium = self.disk();
+        let disk = self.disk().attach();
         let Some(name) = self.data_files().pop() else {
             return;
         };
@@ -110,8 +111,9 @@ impl Drive {
         let cut = *pick(random, &[64, 4_096, bytes.len() as u64 / 2]);
         let left = &bytes[..bytes.len().saturating_sub(cut as usize)];
         disk.remove(&name).expect("the file is there");
-        let file = disk.create(&name, left.len() as u64);
-        let file = file.expect("there was more room before");
+        let file = disk
+            .create(&name, left.len() as u64)
+            .expect("there was more room before");
         file.write_at(0, &[IoSlice::new(left)])
             .and_then(|()| file.sync())
             .and_then(|()| disk.sync_names())
@@ -120,8 +122,9 @@ impl Drive {
 
     /// Names of a log unit's data files, oldest first.
     fn data_files(&self) -> Vec<String> {
-        let names = self.disk().names().into_iter();
-        names
+        self.disk()
+            .names()
+            .into_iter()
             .filter(|name| name.strip_suffix(".data").is_some())
             .collect()
     }
@@ -129,8 +132,10 @@ impl Drive {
     /// The contents of a log unit's data files.
     pub fn data(&self) -> Vec<Vec<u8>> {
         let names = self.data_files();
-        let files = names.iter().filter_map(|name| self.disk().bytes(name));
-        files.collect()
+        names
+            .iter()
+            .filter_map(|name| self.disk().bytes(name))
+            .collect()
     }
 
     /// Flips a bit in each copy of `payload`.
@@ -194,11 +199,11 @@ impl Drive {
     }
 
     fn fail_as_said(&self, disk: &MemoryDisk) {
-        let (random, world) = (
-            self.world.random(&format!("disk of {}", self.of)),
-            self.world.clone(),
-        );
-        let (torn, lies, state) = (self.torn, self.lies, Arc::clone(&self.state));
+        let random = self.world.random(&format!("disk of {}", self.of));
+        let world = self.world.clone();
+        let torn = self.torn;
+        let lies = self.lies;
+        let state = Arc::clone(&self.state);
         disk.set_faults(Some(Box::new(move |operation| {
             if state.powerless.load(Ordering::Relaxed) {
                 return OperationOutcome::Fail(ErrorKind::Other);

@@ -110,7 +110,8 @@ fn mild(network: &NetworkFaults) -> NetworkFaults {
 
 /// Crashes a unit, the sequencer, or both. Some restart, the others stay down.
 async fn fail(world: &World, cluster: &Cluster, before: &DecidedLayout, random: &Random) {
-    let (sequencers, units) = (&cluster.servers[1], &cluster.servers[2]);
+    let sequencers = &cluster.servers[1];
+    let units = &cluster.servers[2];
     let what = random.below(3);
     let mut victims: Vec<NodeId> = vec![];
     if what != 0 {
@@ -155,7 +156,8 @@ async fn die_after_a_decision(
         &cluster.layout,
         Options::default(),
     );
-    let (workload, control_log) = (workload.clone(), log.clone());
+    let workload = workload.clone();
+    let control_log = log.clone();
     world.host(node).tasks.spawn(async move {
         if let Err(error) = control::reconfigure(&control_log, "first", None).await {
             note(&workload, "first", &error);
@@ -217,7 +219,8 @@ async fn duel(
         }
         let mortal = number > SURVIVORS;
         let wait = Duration::from_millis(random.below(spread));
-        let (workload, converged) = (workload.clone(), Arc::clone(&converged));
+        let workload = workload.clone();
+        let converged = Arc::clone(&converged);
         world.host(node).tasks.spawn(async move {
             log.host().clock.sleep(wait).await;
             make_well(&workload, &log).await;

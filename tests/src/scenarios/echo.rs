@@ -59,7 +59,8 @@ impl Service for Echo {
             .entry((self.name.clone(), caller.name.clone()))
             .or_default()
             .push(number);
-        let (clock, wait) = (self.clock.clone(), self.random.below(5));
+        let clock = self.clock.clone();
+        let wait = self.random.below(5);
         self.tasks.spawn(async move {
             clock.sleep(Duration::from_millis(wait)).await;
             let reply = if number.is_multiple_of(7) {
@@ -161,7 +162,9 @@ async fn ask(
         let mut calls = vec![];
         for _ in 0..wave {
             next += 1;
-            let (number, host, peer) = (next, host.clone(), peer.clone());
+            let number = next;
+            let host = host.clone();
+            let peer = peer.clone();
             let request = NetworkRequest {
                 head: RequestHead {
                     id: 0,

@@ -111,8 +111,10 @@ impl SavedLog for Saved {
             let last = all.iter().rev().take(BACKPOINTERS);
             Backpointers::Known(last.copied().collect())
         };
-        let streams = self.streams.iter();
-        streams.map(|(stream, all)| (*stream, last(all))).collect()
+        self.streams
+            .iter()
+            .map(|(stream, all)| (*stream, last(all)))
+            .collect()
     }
 }
 
@@ -146,7 +148,8 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         let nemesis = Nemesis::start(&world, &profile, &targets);
         let began = world.clock().now();
         let mut tries = 0;
-        let (mut nemesis, mut calm) = (Some(nemesis), None);
+        let mut nemesis = Some(nemesis);
+        let mut calm = None;
         loop {
             tries += 1;
             if world.clock().now().since(began) > profile.busy
@@ -239,8 +242,10 @@ async fn compare(log: &Log, saved: &Saved, end: Position) -> Result<(), String> 
     for (stream, positions) in &saved.streams {
         let last = log.end_of(&[*stream]).await.map_err(|error| told(&error))?;
         let last = last.streams.first().map(|link| &link.backpointers);
-        let found = log.read_stream(*stream, span, last).await;
-        let found = found.map_err(|error| told(&error))?;
+        let found = log
+            .read_stream(*stream, span, last)
+            .await
+            .map_err(|error| told(&error))?;
         let data = found.iter().filter(|entry| entry.payload().is_some());
         let found: Vec<Position> = data.map(|entry| entry.position).collect();
         let wanted = positions.iter().filter(|one| span.contains(**one));

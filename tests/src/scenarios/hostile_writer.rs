@@ -57,7 +57,8 @@ pub fn play(world: World, _: Profile) -> BoxFuture<'static, ()> {
         let mischief = tokio::spawn(hostile.run());
         let process = workload.processes.fetch_add(1, Ordering::Relaxed);
         let honest = Client::new(workload.clone(), process, client("honest"));
-        let (clock, began) = (world.clock(), world.clock().now());
+        let clock = world.clock();
+        let began = world.clock().now();
         while clock.now().since(began) < PLAYED {
             let asked = clock.now();
             honest.append(1 + random.below(3), &[]).await;

@@ -77,9 +77,11 @@ async fn held(host: &Host, layout: &Layout, end: Position) -> Vec<String> {
     for (chain, stripes) in layout.chains() {
         for unit in layout.units_of(chain) {
             let below = Span::new(Position::FIRST, end);
-            let runs = stripes.runs_from(Position::FIRST);
-            let runs = runs.map(|run| run.intersect(below));
-            let runs = runs.take_while(|run| !run.is_empty()).collect();
+            let runs = stripes
+                .runs_from(Position::FIRST)
+                .map(|run| run.intersect(below))
+                .take_while(|run| !run.is_empty())
+                .collect();
             if let Err(why) = hold(host, layout, unit, runs, &mut all).await {
                 violations.push(format!("{} in the audit: {why}", unit.name));
             }
@@ -163,8 +165,11 @@ async fn ask(
         address: unit.address.clone(),
         kind: Some(ServerKind::LogUnit),
     };
-    let response = host.net.call(&peer, request, WITHIN).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = host
+        .net
+        .call(&peer, request, WITHIN)
+        .await
+        .map_err(|error| error.to_string())?;
     match response.reply {
         Ok(Reply::Unit(reply)) => Ok((reply, response.payload)),
         Ok(_) => Err("the reply is not from a log unit".to_owned()),
@@ -189,9 +194,11 @@ async fn hold(
         let (UnitReply::Read(answers), payload) = ask(host, layout, unit, request).await? else {
             return Err("the reply is not for a read".to_owned());
         };
-        let next = answers.last().map(|answer| answer.span().end);
-        let next = next.filter(|next| *next > first.start);
-        let next = next.ok_or("no progress")?;
+        let next = answers
+            .last()
+            .map(|answer| answer.span().end)
+            .filter(|next| *next > first.start)
+            .ok_or("no progress")?;
         while rest.front().is_some_and(|front| front.end <= next) {
             rest.pop_front();
         }

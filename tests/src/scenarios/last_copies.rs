@@ -141,7 +141,8 @@ impl FaultyCluster {
             async move { take_care(&world, &caretaker, server, &|| true).await }
         });
         let has_read = Arc::new(AtomicBool::new(false));
-        let (watched, flag) = (world.clone(), Arc::clone(&has_read));
+        let watched = world.clone();
+        let flag = Arc::clone(&has_read);
         world.watch(async move {
             watched.request(is_read, 0).await;
             flag.store(true, Ordering::Relaxed);
@@ -188,7 +189,8 @@ impl FaultyCluster {
         let (Some(unit), true) = (self.pick_listed().await, flip(&self.random)) else {
             return;
         };
-        let (unit, force) = (self.world.name(unit).to_string(), false);
+        let unit = self.world.name(unit).to_string();
+        let force = false;
         let chain = self.random.below(2) as usize;
         let request = match self.random.below(12) {
             0 => return self.trim().await,
@@ -221,7 +223,8 @@ impl FaultyCluster {
             10 => ChangeRequest::Writes(WriteMode::Chain),
             _ => ChangeRequest::Replicas(*pick(&self.random, &[1, 2, 3])),
         };
-        let (log, world) = (self.log.clone(), self.world.clone());
+        let log = self.log.clone();
+        let world = self.world.clone();
         let change = async move {
             let done = control::apply_request(&log, &request, "maintenance").await;
             world.count(done.as_ref().map_or("change refused", |_| "change made"));
@@ -252,8 +255,10 @@ impl FaultyCluster {
     }
 
     fn copy_directories(&mut self) {
-        let units = self.units().iter();
-        let copies = units.map(|unit| (*unit, self.cluster.drive(*unit).copy()));
+        let copies = self
+            .units()
+            .iter()
+            .map(|unit| (*unit, self.cluster.drive(*unit).copy()));
         self.older = copies.collect();
     }
 
@@ -265,8 +270,11 @@ impl FaultyCluster {
     /// The running units that the newest layout lists.
     async fn listed(&self) -> Vec<NodeId> {
         let newest = self.log.newest_layout().await;
-        let names = newest.iter().flat_map(|newest| &newest.layout.units);
-        let names: Vec<_> = names.map(|unit| unit.name.clone()).collect();
+        let names: Vec<_> = newest
+            .iter()
+            .flat_map(|newest| &newest.layout.units)
+            .map(|unit| unit.name.clone())
+            .collect();
         let is_listed = |unit: &NodeId| names.contains(&self.world.name(*unit));
         let units = self.units().iter().copied().filter(is_listed);
         units.filter(|unit| self.world.is_up(*unit)).collect()
@@ -343,8 +351,10 @@ impl FaultyCluster {
 
     /// The numbers of the records that are intact on the disk of a unit that has not died.
     fn stored(&self) -> BTreeSet<u64> {
-        let units = self.units().iter();
-        let units = units.filter(|unit| !self.world.is_buried(**unit));
+        let units = self
+            .units()
+            .iter()
+            .filter(|unit| !self.world.is_buried(**unit));
         let files = units.flat_map(|unit| self.cluster.drive(*unit).data());
         files.flat_map(|bytes| numbers_in(&bytes)).collect()
     }
@@ -420,13 +430,21 @@ impl FaultyCluster {
         };
         let layout = &newest.layout;
         let is_silent = |unit: &&ServerEntry| !answering.contains_key(&unit.identity);
-        let silent = layout.units.iter().filter(is_silent);
-        let silent: Vec<String> = silent.map(|unit| unit.name.to_string()).collect();
+        let silent: Vec<String> = layout
+            .units
+            .iter()
+            .filter(is_silent)
+            .map(|unit| unit.name.to_string())
+            .collect();
         if is_blocked {
             let runs =
                 |unit: &ServerEntry| answering.get(&unit.identity) == Some(&unit.incarnation);
-            let open = layout.open_segment().chains.iter().enumerate();
-            let down = open.filter(|(_, chain)| !layout.units_of(chain).any(runs));
+            let down = layout
+                .open_segment()
+                .chains
+                .iter()
+                .enumerate()
+                .filter(|(_, chain)| !layout.units_of(chain).any(runs));
             let chains: Vec<usize> = down.map(|(number, _)| number).collect();
             // Each chain of a closed segment needs a unit of its own.
             let most_chains = layout.segments.iter().map(|it| it.chains.len()).max();
@@ -440,7 +458,8 @@ impl FaultyCluster {
             for unit in self.take_from_reserve(1) {
                 self.ask(ChangeRequest::AddSpare { unit }).await;
             }
-            let (unit, force) = (silent.join(","), true);
+            let unit = silent.join(",");
+            let force = true;
             self.ask(ChangeRequest::Evict { unit, force }).await;
         }
         damage::repair(&self.world, &self.log).await;
@@ -503,6 +522,7 @@ fn record(number: u64) -> Bytes {
 fn numbers_in(bytes: &[u8]) -> Vec<u64> {
     let marks = memchr::memmem::find_iter(bytes, RECORD_MARK);
     let digits = marks.filter_map(|at| bytes[at + RECORD_MARK.len()..].get(..NUMBER_DIGITS));
-    let numbers = digits.filter_map(|digits| str::from_utf8(digits).ok()?.parse().ok());
-    numbers.collect()
+    digits
+        .filter_map(|digits| str::from_utf8(digits).ok()?.parse().ok())
+        .collect()
 }

@@ -53,7 +53,8 @@ impl OldRecords {
             client.append_large(BATCH_RECORDS).await;
         }
         let end = client.end().await.unwrap_or(Position::FIRST);
-        let (writer, workload) = (new_client("mixer", Role::Writer), workload.clone());
+        let writer = new_client("mixer", Role::Writer);
+        let workload = workload.clone();
         world.watch(async move {
             loop {
                 workload.world.request(is_copy, 0).await;

@@ -70,8 +70,12 @@ pub(super) async fn check_appends(workload: &Workload, cluster: &Cluster) {
         process,
         log.with_deadline(Duration::from_secs(1)),
     );
-    let servers = cluster.servers.iter().flatten();
-    let farthest = servers.map(|server| world.distance(*server)).max();
+    let farthest = cluster
+        .servers
+        .iter()
+        .flatten()
+        .map(|server| world.distance(*server))
+        .max();
     let round_trip = 4 * farthest.unwrap_or_default();
     let limit = APPENDS_WITHIN + WIDE_ROUND_TRIPS * round_trip;
     let mut is_appended = false;
@@ -191,8 +195,11 @@ pub(super) async fn missing_replicas(world: &World, log: &Log, layout: &Layout) 
             .units_of(chain)
             .find(|unit| !alive.contains(&unit.identity));
         if let Some(gone) = gone {
-            let all = layout.units_of(chain).map(|unit| unit.name.as_str());
-            let all = all.collect::<Vec<_>>().join(" > ");
+            let all = layout
+                .units_of(chain)
+                .map(|unit| unit.name.as_str())
+                .collect::<Vec<_>>()
+                .join(" > ");
             return Some(format!(
                 "{} is down and listed for {}: {all}",
                 gone.name, stripes.span
@@ -200,8 +207,12 @@ pub(super) async fn missing_replicas(world: &World, log: &Log, layout: &Layout) 
         }
     }
     let replicas = usize::from(layout.settings.replicas);
-    let short = layout.open_segment().chains.iter();
-    let short = short.filter(|chain| chain.units.len() < replicas).count();
+    let short = layout
+        .open_segment()
+        .chains
+        .iter()
+        .filter(|chain| chain.units.len() < replicas)
+        .count();
     let ready = layout
         .spares
         .iter()

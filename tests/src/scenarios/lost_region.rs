@@ -108,13 +108,19 @@ async fn lose(world: &World, regions: &[Region], random: &Random) {
         return;
     }
     world.count("region cut off");
-    let others = regions.iter().enumerate().filter(|(it, _)| *it != lost);
-    let others: Vec<NodeId> = others.flat_map(|(_, region)| region.nodes()).collect();
-    let ways = regions[lost].nodes().flat_map(|inside| {
-        let both = |outside: &NodeId| [(inside, *outside), (*outside, inside)];
-        others.iter().flat_map(both).collect::<Vec<_>>()
-    });
-    let ways: Vec<(NodeId, NodeId)> = ways.collect();
+    let others: Vec<NodeId> = regions
+        .iter()
+        .enumerate()
+        .filter(|(it, _)| *it != lost)
+        .flat_map(|(_, region)| region.nodes())
+        .collect();
+    let ways: Vec<(NodeId, NodeId)> = regions[lost]
+        .nodes()
+        .flat_map(|inside| {
+            let both = |outside: &NodeId| [(inside, *outside), (*outside, inside)];
+            others.iter().flat_map(both).collect::<Vec<_>>()
+        })
+        .collect();
     ways.iter().for_each(|(from, to)| world.block(*from, *to));
     clock.sleep(wait).await;
     ways.iter().for_each(|(from, to)| world.unblock(*from, *to));

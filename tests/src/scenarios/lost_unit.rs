@@ -228,13 +228,14 @@ impl UnitKiller {
             return;
         };
         let layout = &newest.layout;
-        let units = layout.units.iter();
-        let mortal = units.filter(|unit| {
-            self.is_up(&unit.name)
-                && !self.spoilt.contains(&self.node(&unit.name))
-                && self.may_die(layout, unit.identity)
-        });
-        let mortal: Vec<_> = mortal
+        let mortal: Vec<_> = layout
+            .units
+            .iter()
+            .filter(|unit| {
+                self.is_up(&unit.name)
+                    && !self.spoilt.contains(&self.node(&unit.name))
+                    && self.may_die(layout, unit.identity)
+            })
             .map(|unit| (unit.identity, unit.name.clone()))
             .collect();
         if mortal.is_empty() {
@@ -250,7 +251,8 @@ impl UnitKiller {
         }
         if self.disks && self.random.below(4) > 0 {
             self.spoilt.insert(node);
-            let (world, cluster) = (self.world.clone(), Arc::clone(&self.cluster));
+            let world = self.world.clone();
+            let cluster = Arc::clone(&self.cluster);
             let random = Random::seeded(self.random.next());
             let spoiling = damage::damage_disk(world, cluster, node, random, self.workload.trims);
             return self.returning.push(tokio::spawn(spoiling));
@@ -286,11 +288,14 @@ impl UnitKiller {
 
     /// The other complete units of every chain that lists `unit`.
     fn solid(&self, layout: &Layout, unit: Identity) -> Vec<Vec<NodeId>> {
-        let chains = layout.chains().map(|(chain, _)| chain);
-        let chains = chains.filter(|chain| chain.units.contains(&unit));
+        let chains = layout
+            .chains()
+            .map(|(chain, _)| chain)
+            .filter(|chain| chain.units.contains(&unit));
         let others = chains.map(|chain| {
-            let others = layout.units_of(chain);
-            let others = others.filter(|other| other.identity != unit);
+            let others = layout
+                .units_of(chain)
+                .filter(|other| other.identity != unit);
             let nodes = others.map(|other| (self.node(&other.name), other.identity));
             // A unit that restarted, as after a power failure, may lack entries. One that was cut
             // off may be removed.
@@ -308,8 +313,10 @@ impl UnitKiller {
 
     /// Restarts the unit some time later. If wiped, it may be offered as a spare.
     fn come_back(&mut self, node: NodeId, wiped: bool) {
-        let (world, cluster) = (self.world.clone(), Arc::clone(&self.cluster));
-        let (workload, log) = (self.workload.clone(), self.log.clone());
+        let world = self.world.clone();
+        let cluster = Arc::clone(&self.cluster);
+        let workload = self.workload.clone();
+        let log = self.log.clone();
         let wait = Duration::from_millis(
             self.random
                 .below(*pick(&self.random, &[100, 5_000, 40_000])),

@@ -186,7 +186,9 @@ impl MapClient {
     }
 
     async fn write(&self) {
-        let ((number, map), key, value) = (self.map(), self.key(), self.value());
+        let (number, map) = self.map();
+        let key = self.key();
+        let value = self.value();
         let asked = self.ask_write(&[((number, key), value)], Mode::Serializable, None);
         let result = match value {
             Some(value) => map.put(bytes_of(key), bytes_of(value)).await,
@@ -255,7 +257,9 @@ impl MapClient {
     }
 
     async fn cas(&self) {
-        let ((number, map), key, value) = (self.map(), self.key(), self.value());
+        let (number, map) = self.map();
+        let key = self.key();
+        let value = self.value();
         let held = map.get_stale(&bytes_of(key));
         let expected = match fetched(&map, key, held).await {
             Ok(expected) => expected,
@@ -332,7 +336,8 @@ impl MapClient {
     }
 
     async fn write_together(&self) {
-        let (mut all, mut writes) = (vec![], Writes::new());
+        let mut all = vec![];
+        let mut writes = Writes::new();
         for ((number, key), value) in self.plan(1 + self.random.below(4)) {
             let map = self.replica.map(number);
             match value {
@@ -351,8 +356,9 @@ impl MapClient {
 
     /// Draws writes of up to `count` keys.
     fn plan(&self, count: u64) -> Vec<(Key, Value)> {
-        let writes = (0..count).map(|_| ((self.number(), self.key()), self.value()));
-        let writes: BTreeMap<Key, Value> = writes.collect();
+        let writes: BTreeMap<Key, Value> = (0..count)
+            .map(|_| ((self.number(), self.key()), self.value()))
+            .collect();
         writes.into_iter().collect()
     }
 
@@ -368,7 +374,9 @@ impl MapClient {
     }
 
     async fn write_once(&self) {
-        let ((number, map), key, value) = (self.map(), self.key(), self.shared.history.value());
+        let (number, map) = self.map();
+        let key = self.key();
+        let value = self.shared.history.value();
         let (name, once) = self.once(number);
         let writes = [((number, key), Some(value))];
         let asked = self.ask_write(&writes, Mode::Serializable, Some(name));
@@ -404,8 +412,10 @@ impl MapClient {
             .map(|_| (self.number(), self.key()))
             .collect();
         // Transactions often read the keys that they write.
-        let own = writes.iter().map(|(key, _)| *key);
-        let own = own.filter(|_| self.random.below(2) == 0);
+        let own = writes
+            .iter()
+            .map(|(key, _)| *key)
+            .filter(|_| self.random.below(2) == 0);
         let reads: Vec<Key> = own.chain(reads).collect();
         let scanned = (self.random.below(5) == 0).then(|| self.number());
         let is_once = !writes.is_empty() && self.random.below(4) == 0;
@@ -429,14 +439,18 @@ impl MapClient {
         }
         let read = reads.iter().map(|(map, _)| *map);
         let written = writes.iter().map(|((map, _), _)| *map);
-        let maps = read.chain(written).chain(scanned);
-        let maps = maps.map(|map| (map, self.replica.map(map))).collect();
+        let maps = read
+            .chain(written)
+            .chain(scanned)
+            .map(|map| (map, self.replica.map(map)))
+            .collect();
         let mut last = vec![];
-        let result = transact.run(|txn| {
-            last = body(&maps, txn, &reads, scanned, KEYS, &writes)?;
-            Ok(last.clone())
-        });
-        let result = result.await;
+        let result = transact
+            .run(|txn| {
+                last = body(&maps, txn, &reads, scanned, KEYS, &writes)?;
+                Ok(last.clone())
+            })
+            .await;
         let told = self.transacted(result, last).await;
         self.shared.history.tell(asked, told);
     }
@@ -564,7 +578,8 @@ impl MapClient {
             match watch.next_ready().await {
                 Ok(Some(change)) => {
                     self.count("change watched");
-                    let (at, value) = (change.position, change.value.as_ref());
+                    let at = change.position;
+                    let value = change.value.as_ref();
                     let change = change_of(*number, at, &change.key, value);
                     self.shared.history.changed(*id, change);
                 }

@@ -49,7 +49,8 @@ impl Replica {
     pub(crate) fn draw(log: &Log, random: &Random) -> Self {
         let first = random.below(MAPS);
         let some = |count: u64| (0..count).map(move |more| (first + more) % MAPS);
-        let (maps, tapes) = (*pick(random, &[1, 2, MAPS, MAPS]), random.below(MAPS + 1));
+        let maps = *pick(random, &[1, 2, MAPS, MAPS]);
+        let tapes = random.below(MAPS + 1);
         Self::new(log, some(maps), some(tapes))
     }
 
@@ -122,8 +123,8 @@ pub async fn contents_at(map: &Map, position: Position) -> Result<Option<Content
 
 /// Converts the result of a scan.
 pub fn contents_of(page: &Page) -> Contents {
-    let entries = page.entries.iter();
-    entries
+    page.entries
+        .iter()
         .map(|(key, found)| (number_of(key), (number_of(&found.value), found.version)))
         .collect()
 }
@@ -163,8 +164,9 @@ pub fn body(
     }
     if let Some(number) = scanned {
         let page = txn.scan(&maps[&number], &Keys::all(), usize::MAX)?;
-        let entries = page.entries.iter();
-        let contents = entries
+        let contents = page
+            .entries
+            .iter()
             .map(|(key, found)| (number_of(key), (number_of(&found.value), found.version)))
             .collect();
         all.extend(reads_of(number, keys, &contents));

@@ -225,8 +225,9 @@ impl Operator {
         let followed = async {
             let error = |error: &dyn std::fmt::Display| error.to_string();
             let end = mirror.end().await.map_err(|why| error(&why))?.counter;
-            let copier = MirrorCopier::begin(&mirror, &source, false).await;
-            let mut copier = copier.map_err(|why| error(&why))?;
+            let mut copier = MirrorCopier::begin(&mirror, &source, false)
+                .await
+                .map_err(|why| error(&why))?;
             while copier.position() < end {
                 copier.copy().await.map_err(|why| error(&why))?;
             }

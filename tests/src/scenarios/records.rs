@@ -92,7 +92,10 @@ async fn ask(
         },
         payload: Payload::new(),
     };
-    let response = host.net.call(peer, request, WITHIN).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = host
+        .net
+        .call(peer, request, WITHIN)
+        .await
+        .map_err(|error| error.to_string())?;
     response.reply.map_err(|refusal| refusal.to_string())
 }

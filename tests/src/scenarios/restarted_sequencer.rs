@@ -109,7 +109,8 @@ fn appenders(
     cluster: &Cluster,
     random: &Random,
 ) -> (Vec<NodeId>, Vec<JoinHandle<()>>) {
-    let (mut nodes, mut loops) = (vec![], vec![]);
+    let mut nodes = vec![];
+    let mut loops = vec![];
     for number in 1..=2 + random.below(3) {
         // Clients with the control role recover the cluster at the same time, so proposers compete
         // (H19, H21).
@@ -139,7 +140,8 @@ fn appenders(
 }
 
 async fn append(workload: Workload, client: Client, log: Log, streams: Vec<StreamId>) {
-    let (random, clock) = (log.host().random.clone(), log.host().clock.clone());
+    let random = log.host().random.clone();
+    let clock = log.host().clock.clone();
     while !workload.stop.load(Ordering::Relaxed) {
         client.append(1 + random.below(3), &streams).await;
         // With a short pause, since more appends only make a run longer.

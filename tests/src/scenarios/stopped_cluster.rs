@@ -102,8 +102,12 @@ async fn stop_and_start(world: &World, cluster: &Cluster, random: &Random) {
         }
     });
     let apart_ms = *pick(random, &[0, 2_000, 20_000, 120_000]);
-    let servers = cluster.servers.iter().flatten();
-    let mut starts: Vec<_> = servers.map(|server| (up_to(apart_ms), *server)).collect();
+    let mut starts: Vec<_> = cluster
+        .servers
+        .iter()
+        .flatten()
+        .map(|server| (up_to(apart_ms), *server))
+        .collect();
     starts.sort_unstable();
     let mut passed = Duration::ZERO;
     for (at, server) in starts {
@@ -137,15 +141,20 @@ async fn whole(world: &World, cluster: &Cluster, random: &Random) -> Option<Node
     }
     let newest = log.newest_layout().await.ok()?;
     let layout = &newest.layout;
-    let units = layout.units.iter();
-    let mortal = units.filter(|unit| has_others(layout, unit.identity));
-    let mortal: Vec<_> = mortal.map(|unit| unit.name.clone()).collect();
+    let mortal: Vec<_> = layout
+        .units
+        .iter()
+        .filter(|unit| has_others(layout, unit.identity))
+        .map(|unit| unit.name.clone())
+        .collect();
     if mortal.is_empty() {
         return None;
     }
     let name = pick(random, &mortal);
-    let mut nodes = cluster.servers[2].iter();
-    nodes.find(|node| world.name(**node) == *name).copied()
+    cluster.servers[2]
+        .iter()
+        .find(|node| world.name(**node) == *name)
+        .copied()
 }
 
 fn has_others(layout: &Layout, unit: Identity) -> bool {

@@ -20,8 +20,8 @@ pub struct Tape {
 impl Tape {
     /// Returns all changes, as those of map number `map`.
     pub fn told(&self, map: u64) -> Vec<Change> {
-        let changes = self.changes.iter();
-        changes
+        self.changes
+            .iter()
             .map(|(position, key, value)| change_of(map, *position, key, value.as_ref()))
             .collect()
     }

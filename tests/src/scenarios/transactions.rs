@@ -113,7 +113,8 @@ async fn clients(shared: &Shared, count: u64) -> Vec<NodeId> {
 
 /// Crashes clients after some request, mostly in the middle of a transaction, and restarts them.
 async fn kill(shared: Shared, clients: Vec<NodeId>, every: Duration) {
-    let (world, random) = (&shared.world, shared.world.random("killer"));
+    let world = &shared.world;
+    let random = shared.world.random("killer");
     while !shared.stop.load(Ordering::Relaxed) {
         let victim = *pick(&random, &clients);
         if world.is_up(victim) {
@@ -151,7 +152,8 @@ async fn audit(shared: &Shared, cluster: &Cluster) {
         Ok(truth) => truth,
         Err(why) => return world.violation(format!("the maps cannot be replayed: {why}")),
     };
-    let (operations, watches) = (shared.history.operations(), shared.history.watches());
+    let operations = shared.history.operations();
+    let watches = shared.history.watches();
     for violation in objects::check(&truth, &operations, &watches) {
         world.violation(violation);
     }
@@ -176,7 +178,8 @@ async fn replay(newcomer: &Replica) -> Result<Truth, PlayError> {
     for (number, map) in &newcomer.maps {
         let mut watch = map.watch(Keys::all(), Position::FIRST);
         while let Some(change) = watch.next_ready().await? {
-            let (at, value) = (change.position, change.value.as_ref());
+            let at = change.position;
+            let value = change.value.as_ref();
             changes.push(change_of(*number, at, &change.key, value));
         }
     }

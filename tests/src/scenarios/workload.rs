@@ -371,8 +371,8 @@ impl Client {
     /// any more.
     async fn fates(&self, error: AppendError, count: usize) -> (Completion, bool) {
         let known = |positions: Vec<Option<Position>>| -> Vec<AppendOutcome> {
-            let fates = positions.into_iter();
-            fates
+            positions
+                .into_iter()
                 .map(|position| position.map_or(AppendOutcome::Nowhere, AppendOutcome::At))
                 .collect()
         };

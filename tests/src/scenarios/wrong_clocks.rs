@@ -51,7 +51,8 @@ pub fn play(world: World, _: Profile) -> BoxFuture<'static, ()> {
         }
         let mut task = RetentionTask::new(&objects);
         let mut appended: Vec<(Moment, Position)> = vec![];
-        let (clock, began) = (world.clock(), world.clock().now());
+        let clock = world.clock();
+        let began = world.clock().now();
         while clock.now().since(began) < PLAYED {
             put_clocks_off(&world, &cluster, &random);
             if flip(&random) {

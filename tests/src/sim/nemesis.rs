@@ -26,14 +26,23 @@ pub struct Targets {
 
 impl Targets {
     fn all(&self) -> Vec<NodeId> {
-        let servers = self.servers.iter().flatten();
-        servers.chain(&self.clients).copied().collect()
+        self.servers
+            .iter()
+            .flatten()
+            .chain(&self.clients)
+            .copied()
+            .collect()
     }
 
     fn victims(&self) -> Vec<NodeId> {
         let clients = self.clients.iter().filter(|_| self.clients_crash);
-        let all = self.servers.iter().flatten().chain(clients).copied();
-        all.filter(|victim| !self.spared.contains(victim)).collect()
+        self.servers
+            .iter()
+            .flatten()
+            .chain(clients)
+            .copied()
+            .filter(|victim| !self.spared.contains(victim))
+            .collect()
     }
 
     /// Draws one side of a partition: half of all nodes, one node with a few others, or one server
@@ -78,7 +87,8 @@ impl Nemesis {
         }
         if let Some(every) = profile.partition_every {
             let faults = FaultLoop::new(world, &stop, "partitions", every);
-            let (longest, one_way) = (profile.partition_max, profile.one_way);
+            let longest = profile.partition_max;
+            let one_way = profile.one_way;
             tasks.push(tokio::spawn(faults.part(targets.clone(), longest, one_way)));
         }
         if let Some(every) = profile.freeze_every {

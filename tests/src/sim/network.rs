@@ -103,7 +103,8 @@ fn send(
     let mut state = shared.lock();
     let state = &mut *state;
     state.calls_made += 1;
-    let (call, from) = (state.calls_made, network.from);
+    let call = state.calls_made;
+    let from = network.from;
     let verb = request.head.request.verb();
     let head = RequestHead {
         id: call,
@@ -273,12 +274,10 @@ pub(super) fn deliver_request(shared: &Arc<Shared>, now: u64, in_flight: FrameIn
         let mut state = shared.lock();
         let state = &mut *state;
         let text = describe(state, in_flight.from, in_flight.to, head.request.verb());
-        let (from, to, call, length) = (
-            in_flight.from,
-            in_flight.to,
-            in_flight.call,
-            frame.wire_bytes(),
-        );
+        let from = in_flight.from;
+        let to = in_flight.to;
+        let call = in_flight.call;
+        let length = frame.wire_bytes();
         let Some(arrived) = pass(state, now, in_flight, Event::Request) else {
             trace(state, now, text, length, "held or lost", &[]);
             return;
@@ -339,9 +338,12 @@ fn serve(
     request: NetworkRequest,
 ) {
     let world: Weak<Shared> = Arc::downgrade(shared);
-    let (server, client, client_boot, call) =
-        (arrived.to, arrived.from, arrived.from_boot, arrived.call);
-    let (verb, term) = (request.head.request.verb(), request.head.term);
+    let server = arrived.to;
+    let client = arrived.from;
+    let client_boot = arrived.from_boot;
+    let call = arrived.call;
+    let verb = request.head.request.verb();
+    let term = request.head.term;
     let request_frame = arrived.clone();
     let respond = Responder::new(call, move |head: ReplyHead, payload: Payload| {
         let Some(shared) = world.upgrade() else {

@@ -126,7 +126,8 @@ pub(super) fn deliver_datagram(shared: &Shared, now: u64, datagram: Datagram) {
     let reader = {
         let mut state = shared.lock();
         let state = &mut *state;
-        let (from, to) = (datagram.from, datagram.to);
+        let from = datagram.from;
+        let to = datagram.to;
         if state.blocked.contains(&(from, to)) {
             return state.trace.count("packet lost in a partition");
         }
@@ -266,8 +267,11 @@ pub(super) struct TracedService {
 
 impl Service for TracedService {
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
-        let (shared, server, boot) = (Arc::clone(&self.shared), self.server, self.boot);
-        let (verb, term) = (request.head.request.verb(), request.head.term);
+        let shared = Arc::clone(&self.shared);
+        let server = self.server;
+        let boot = self.boot;
+        let verb = request.head.request.verb();
+        let term = request.head.term;
         let text = {
             let now = shared.now_us();
             let mut state = shared.lock();

@@ -57,7 +57,8 @@ impl Trace {
             self.sample(&kind.replace(|c: char| c.is_ascii_digit(), ""), bytes);
         }
         if self.print {
-            let (seconds, rest) = (at_us / 1_000_000, at_us % 1_000_000);
+            let seconds = at_us / 1_000_000;
+            let rest = at_us % 1_000_000;
             // A closed pipe must not change the run.
             let _ = writeln!(std::io::stdout(), "{seconds:6}.{rest:06} {text}");
         }

@@ -212,7 +212,8 @@ impl World {
             let state = self.0.lock();
             let node = state.node(id);
             let calls = SimNetwork::new(Arc::clone(&self.0), id, node);
-            let (clock, tasks) = (node.clock.clone(), node.tasks.clone());
+            let clock = node.clock.clone();
+            let tasks = node.tasks.clone();
             (calls, node.name.clone(), node.boot, clock, tasks)
         };
         let net: Arc<dyn Network> = match &self.0.authority {
@@ -256,8 +257,10 @@ impl World {
             boot,
             service,
         });
-        let serving = transport.serve(&address, watched).await;
-        let serving = serving.map_err(|error| error.to_string())?;
+        let serving = transport
+            .serve(&address, watched)
+            .await
+            .map_err(|error| error.to_string())?;
         let mut state = self.0.lock();
         let node = state.node_mut(id);
         let is_same = node.boot == boot;

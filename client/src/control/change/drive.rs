@@ -163,8 +163,7 @@ async fn survey_cluster(
     suspect: Option<&ServerName>,
 ) -> Result<(DecidedLayout, HealthSurvey), ChangeError> {
     let known = log.shared.layouts.read().await?;
-    let mut progress = known.progress.iter();
-    let accepted = progress.any(|next| next.accepted.is_some());
+    let accepted = known.progress.iter().any(|next| next.accepted.is_some());
     let mut survey = HealthSurvey::collect(log, &known.decided, suspect).await;
     survey.unfinished_term |= accepted;
     Ok((known.decided, survey))
@@ -399,7 +398,8 @@ fn seal_and_plan<'a>(
             join_all(up.map(|it| async move { (it, seal_sequencer(log, it, term).await) }));
         let (mut seals, counters) = join(seals, counters).await;
         raise_trim_points(log, term, &mut seals).await;
-        let (mut units, mut damaged) = (BTreeMap::new(), BTreeSet::new());
+        let mut units = BTreeMap::new();
+        let mut damaged = BTreeSet::new();
         for (unit, sealed) in seals {
             let failure = match sealed {
                 Ok((sealed, is_damaged)) => {
@@ -425,7 +425,8 @@ fn seal_and_plan<'a>(
         // Only the old sequencer's counter counts; a standby's is of an earlier term. The first
         // sequencer that answers issues positions next.
         let wanted = change.sequencer.as_ref();
-        let (mut counter, mut first) = (None, None);
+        let mut counter = None;
+        let mut first = None;
         let down = sequencers.filter(is_down);
         let mut silent: Vec<String> = down.map(|it| format!("{} is down", it.name)).collect();
         for (server, sealed) in counters {
@@ -506,7 +507,10 @@ fn call_layout_servers<'a>(
         });
         let needed = previous.layout.majority();
         let mut running: FuturesUnordered<_> = calls.collect();
-        let (mut agreed, mut why, mut outranked, mut forbidden) = (vec![], vec![], false, None);
+        let mut agreed = vec![];
+        let mut why = vec![];
+        let mut outranked = false;
+        let mut forbidden = None;
         while let Some((server, answer)) = running.next().await {
             match answer {
                 Ok(reply) => agreed.push((server.clone(), reply)),

@@ -25,8 +25,10 @@ pub(crate) fn expected_seals(
         .chain(change.arrivals());
     let units = units.filter_map(|unit| {
         let description = descriptions.get(&unit.identity)?;
-        let segments = layout.segments.iter();
-        let mut listing = segments.filter(|segment| lists(segment, &unit.identity));
+        let mut listing = layout
+            .segments
+            .iter()
+            .filter(|segment| lists(segment, &unit.identity));
         let sealed = SealReply {
             identity: unit.identity,
             incarnation: description.incarnation,
@@ -49,14 +51,17 @@ pub(crate) fn expected_seals(
     let mut full_copies: BTreeSet<(Position, usize, Identity)> =
         change.list.iter().copied().collect();
     for ((start, number), chain, _) in closed_chains(layout) {
-        let answering = chain.units.iter().filter(|unit| units.contains_key(unit));
-        let answering = answering.filter(|unit| !damaged.contains(unit));
+        let answering = chain
+            .units
+            .iter()
+            .filter(|unit| units.contains_key(unit))
+            .filter(|unit| !damaged.contains(unit));
         full_copies.extend(answering.map(|unit| (start, number, *unit)));
     }
     // A restarted sequencer has no counter.
-    let counter = descriptions.get(&layout.sequencer.identity);
-    let counter =
-        counter.filter(|description| description.incarnation == layout.sequencer.incarnation);
+    let counter = descriptions
+        .get(&layout.sequencer.identity)
+        .filter(|description| description.incarnation == layout.sequencer.incarnation);
     SealAnswers {
         units,
         counter: counter.map(|description| description.end),

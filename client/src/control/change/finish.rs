@@ -124,8 +124,7 @@ async fn collect_tails(
     let mut tails: BTreeMap<StreamId, Backpointers> = BTreeMap::new();
     // Below this position a silent unit may hold entries that no other tail shows (H39).
     let mut doubt = Position::FIRST;
-    let units = layout.units.iter();
-    let reported = units.map(|unit| async move {
+    let reported = layout.units.iter().map(|unit| async move {
         if !is_expected(log, layout, down, unit).await {
             return (Ok(None), Ok(0));
         }
@@ -179,8 +178,8 @@ async fn bootstrap(
 ) -> Result<(), ChangeError> {
     let layout = &decided.layout;
     let driver = log.host().random.id();
-    let tails = tails.into_iter();
     let tails: Vec<StreamTail> = tails
+        .into_iter()
         .map(|(stream, last)| StreamTail { stream, last })
         .collect();
     let mut parts: Vec<_> = tails.chunks(STREAM_TAILS_PAGE_MAX as usize).collect();
@@ -208,10 +207,11 @@ async fn bootstrap(
 
 /// The end of the last closed segment that lists `unit`.
 fn last_closed_end(layout: &Layout, unit: &ServerEntry) -> Position {
-    let segments = layout.segments.iter();
-    let naming = segments.filter(|segment| {
-        let mut chains = segment.chains.iter();
-        chains.any(|chain| chain.units.contains(&unit.identity))
+    let naming = layout.segments.iter().filter(|segment| {
+        segment
+            .chains
+            .iter()
+            .any(|chain| chain.units.contains(&unit.identity))
     });
     naming
         .filter_map(|segment| segment.end)
@@ -277,8 +277,11 @@ async fn recover_missing(log: &Log, layout: &Layout) {
                 break;
             };
             let window = recovery_step(layout, lacking).intersect(closed);
-            let runs = stripes.runs_from(lacking).map(|run| run.intersect(window));
-            let runs: Vec<Span> = runs.take_while(|run| !run.is_empty()).collect();
+            let runs: Vec<Span> = stripes
+                .runs_from(lacking)
+                .map(|run| run.intersect(window))
+                .take_while(|run| !run.is_empty())
+                .collect();
             if runs.last().is_none_or(|last| last.end <= recovered) {
                 is_whole &= runs.is_empty();
                 break;

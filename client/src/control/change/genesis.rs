@@ -225,8 +225,10 @@ fn check_spread(layout: &Layout) -> Result<(), InitError> {
     let Some(number) = layout.badly_spread_chains().first().copied() else {
         return Ok(());
     };
-    let units = layout.units_of(&layout.open_segment().chains[number]);
-    let units: Vec<&str> = units.map(|unit| unit.name.as_str()).collect();
+    let units: Vec<&str> = layout
+        .units_of(&layout.open_segment().chains[number])
+        .map(|unit| unit.name.as_str())
+        .collect();
     Err(InitError::BadSpread(
         units.join(", "),
         layout.settings.spread,

@@ -38,8 +38,11 @@ pub(crate) async fn find_full_copies(
     let mut questions = vec![];
     for (name, chain, stripes) in closed_chains(old) {
         let stays = |unit: &Identity| sealed.contains_key(unit) && !change.leaves(unit);
-        let listed = change.list.iter().filter(|(at, of, _)| (*at, *of) == name);
-        let listed = listed.map(|(_, _, unit)| (*unit, UNBOUNDED));
+        let listed = change
+            .list
+            .iter()
+            .filter(|(at, of, _)| (*at, *of) == name)
+            .map(|(_, _, unit)| (*unit, UNBOUNDED));
         let loses = !chain.units.iter().all(stays);
         let members = chain.units.iter().filter(|_| loses).map(|unit| {
             let intact = sealed.get(unit).filter(|_| !damaged.contains(unit));
@@ -127,7 +130,9 @@ async fn measure_copy(
 ) -> Result<Option<CopyExtent>, ServerFailure> {
     let (unit, watermark) = first_missing(log, unit, term, stripes).await?;
     let watermark = watermark.min(stripes.span.end);
-    let (mut runs, mut end, mut empty_pages) = (stripes.runs_from(watermark), watermark, 0);
+    let mut runs = stripes.runs_from(watermark);
+    let mut end = watermark;
+    let mut empty_pages = 0;
     while empty_pages < HOLE_PAGES_MAX {
         let page: Vec<Span> = runs.by_ref().take(SPANS_MAX).collect();
         if page.is_empty() {

@@ -114,7 +114,9 @@ pub(crate) async fn send_history(
 ) -> Result<(), ChangeError> {
     let (sender, mut results) = mpsc::unbounded_channel();
     for server in servers {
-        let (server, decided, sender) = (server.clone(), decided.clone(), sender.clone());
+        let server = server.clone();
+        let decided = decided.clone();
+        let sender = sender.clone();
         log.background(|log| async move {
             // The receiver is closed once a majority was enough.
             let _ = sender.send(catch_up_server(&log, &server, &decided).await);
@@ -122,7 +124,8 @@ pub(crate) async fn send_history(
     }
     drop(sender);
     let needed = servers.len() / 2 + 1;
-    let (mut got, mut why) = (0, vec![]);
+    let mut got = 0;
+    let mut why = vec![];
     while let Some(result) = results.recv().await {
         match result {
             Ok(()) => got += 1,

@@ -221,8 +221,10 @@ async fn a_change_of_layout_servers_is_finished_by_anyone_wherever_its_proposer_
         let layout = cluster.layout();
         assert!([1, 3].contains(&layout.layout_servers.len()), "{last}");
         assert!(!finished || layout.layout_servers.len() == 3, "{last}");
-        let holding = layout.layout_servers.iter();
-        let holding = holding.filter(|one| cluster.knows(one.name.as_str()) == Some(layout.term));
+        let holding = layout
+            .layout_servers
+            .iter()
+            .filter(|one| cluster.knows(one.name.as_str()) == Some(layout.term));
         assert!(holding.count() >= layout.majority(), "{last}");
         apply_request(&other, &set(&[&first, &a, &b]), "a test")
             .await

@@ -105,7 +105,8 @@ async fn a_lost_chain_takes_no_position_with_it_that_is_issued_again() {
 async fn a_repeated_removal_of_a_chain_removes_no_other() {
     let cluster = Cluster::new(3, 1, 4);
     let log = cluster.client(Role::Control);
-    let (request, mut targets) = (ChangeRequest::RemoveChains { chains: vec![0] }, None);
+    let request = ChangeRequest::RemoveChains { chains: vec![0] };
+    let mut targets = None;
     let asked = renumber_chains(&request, &cluster.layout(), &mut targets);
     assert_eq!(asked, Some(request.clone()));
     let mut last = None;
@@ -133,7 +134,8 @@ async fn a_healthy_chain_is_not_given_up() {
     let cluster = Cluster::new(3, 1, 4);
     let log = cluster.client(Role::Admin);
     dead(&cluster, "u-00");
-    let (chains, instead) = (vec![0], vec![]);
+    let chains = vec![0];
+    let instead = vec![];
     let lose = ChangeRequest::LoseChains { chains, instead };
     done(&log, lose.clone()).await;
 
@@ -380,8 +382,10 @@ async fn restarted_without(count: u8, lost: [&[u64]; 2]) -> (Cluster, Log) {
     let log = cluster.client(Role::Admin);
     fill_up(&log, count).await;
     for (unit, lost) in cluster.layout().units.iter().zip(lost) {
-        let (batch, end) = (10, Position(count.into()));
-        let (name, unit) = (unit.name.as_str(), unit.identity);
+        let batch = 10;
+        let end = Position(count.into());
+        let name = unit.name.as_str();
+        let unit = unit.identity;
         let progress = milonga_wire::UnitProgress { unit, batch, end };
         log.report(milonga_wire::HealthReport::Progress(progress))
             .await;
@@ -551,7 +555,8 @@ async fn a_trimmed_chain_is_given_up_without_a_spare() {
     log.trim(Position(10)).await.unwrap();
     dead(&cluster, "u-10");
 
-    let (unit, force) = ("u-10".to_owned(), true);
+    let unit = "u-10".to_owned();
+    let force = true;
     let evict = ChangeRequest::Evict { unit, force };
     apply_request(&log, &evict, "a test").await.unwrap();
 
@@ -600,9 +605,12 @@ async fn records_after_healing(cluster: &Cluster, log: &Log) -> Vec<u64> {
     let options = VerifyOptions::default();
     let verified = verify(log, &options, &|_, _| {}).await.unwrap();
     assert_eq!(verified.violations_total, 0);
-    let entries = log.read_range(Span::new(Position::FIRST, Position(12)));
-    let entries = entries.await.unwrap().into_iter();
-    let records = entries.filter(|entry| entry.payload().is_some());
+    let records = log
+        .read_range(Span::new(Position::FIRST, Position(12)))
+        .await
+        .unwrap()
+        .into_iter()
+        .filter(|entry| entry.payload().is_some());
     records.map(|entry| entry.position.0).collect()
 }
 
@@ -787,7 +795,9 @@ async fn with_skipped_positions() -> (Cluster, Log) {
     cluster.lose_progress_reports();
     let log = cluster.client(Role::Admin);
     fill_up(&log, 3).await;
-    let (unit, batch, end) = (cluster.layout().units[0].identity, 10, Position(SKIPPED));
+    let unit = cluster.layout().units[0].identity;
+    let batch = 10;
+    let end = Position(SKIPPED);
     let progress = milonga_wire::UnitProgress { unit, batch, end };
     log.report(milonga_wire::HealthReport::Progress(progress))
         .await;

@@ -33,13 +33,15 @@ pub(crate) async fn find_missing(
     term: Term,
     sealed: &BTreeMap<Identity, SealReply>,
 ) -> Result<(BTreeMap<(Position, usize), Vec<Span>>, Position), PlanError> {
-    let (mut missing, mut highest) = (BTreeMap::new(), Position::FIRST);
+    let mut missing = BTreeMap::new();
+    let mut highest = Position::FIRST;
     for (chain, stripes) in old.chains() {
         let units: Option<Vec<&SealReply>> = chain.units.iter().map(|it| sealed.get(it)).collect();
         let Some(units) = units.filter(|units| may_have_lost(old, stripes, units)) else {
             continue;
         };
-        let (mut unheld, mut reporting) = (vec![stripes.span], vec![]);
+        let mut unheld = vec![stripes.span];
+        let mut reporting = vec![];
         for unit in units {
             let listed = old.unit(unit.identity).expect("chains have listed units");
             let silent = |_| PlanError::Missing(vec![listed.name.to_string()]);

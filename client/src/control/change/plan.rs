@@ -153,8 +153,11 @@ impl LayoutEdit {
 
     /// All new servers, with their kinds.
     pub(crate) fn new_servers(&self) -> impl Iterator<Item = (&ServerEntry, ServerKind)> {
-        let layout_servers = self.layout_servers.iter().flatten();
-        let layout_servers = layout_servers.map(|one| (one, ServerKind::Layout));
+        let layout_servers = self
+            .layout_servers
+            .iter()
+            .flatten()
+            .map(|one| (one, ServerKind::Layout));
         let standbys = self.standbys.iter().map(|one| (one, ServerKind::Sequencer));
         let units = self.arrivals().map(|unit| (unit, ServerKind::LogUnit));
         layout_servers.chain(standbys).chain(units)
@@ -280,15 +283,21 @@ pub fn next(
     let units = named.iter().filter_map(|unit| known.get(unit));
     // A silent spare may have a copy of what is given up. As a removed unit it is compared (P6).
     let drops_silent = !given_up.is_empty() || !change.lost.is_empty();
-    let spares = known.values().filter(|server| {
-        let spare_units = old.spares.iter().chain(&change.spares);
-        let mut spare_units = spare_units.map(|spare| spare.identity);
-        spare_units.any(|spare| spare == server.identity)
-            && !named.contains(&server.identity)
-            && !change.leave.contains(&server.identity)
-            && (!drops_silent || seals.units.contains_key(&server.identity))
-    });
-    let spares: Vec<ServerEntry> = spares.map(present).collect();
+    let spares: Vec<ServerEntry> = known
+        .values()
+        .filter(|server| {
+            let mut spare_units = old
+                .spares
+                .iter()
+                .chain(&change.spares)
+                .map(|spare| spare.identity);
+            spare_units.any(|spare| spare == server.identity)
+                && !named.contains(&server.identity)
+                && !change.leave.contains(&server.identity)
+                && (!drops_silent || seals.units.contains_key(&server.identity))
+        })
+        .map(present)
+        .collect();
     let lost = merge_lost(old, change, start, given_up)?;
     let mut layout = Layout {
         term: old.term.next(),
@@ -447,8 +456,7 @@ fn open_start(
 
 /// For each open chain of a mirror, the end of what all its sealed units hold.
 fn mirrored_ends(old: &Layout, seals: &SealAnswers) -> impl Iterator<Item = Position> {
-    let chains = old.open_segment().chains.iter();
-    chains.filter_map(|chain| {
+    old.open_segment().chains.iter().filter_map(|chain| {
         let sealed = chain.units.iter().filter_map(|unit| seals.units.get(unit));
         sealed.map(|sealed| sealed.end).min()
     })
@@ -596,11 +604,16 @@ fn plan_segments(
         let sealed = seals.units.get(spare);
         sealed.is_some_and(|sealed| sealed.end == Position::FIRST) && !change.leaves(spare)
     };
-    let spares = old.spares.iter().chain(&change.spares);
-    let spares: Vec<Identity> = spares.map(|spare| spare.identity).collect();
+    let spares: Vec<Identity> = old
+        .spares
+        .iter()
+        .chain(&change.spares)
+        .map(|spare| spare.identity)
+        .collect();
     let ready: Vec<Identity> = spares.iter().filter(is_ready).copied().collect();
     let mut loses_open_data = false;
-    let (mut segments, mut given_up): (Vec<Segment>, Vec<Span>) = (vec![], vec![]);
+    let mut segments: Vec<Segment> = vec![];
+    let mut given_up: Vec<Span> = vec![];
     segments.extend(trimmed_segment(old, change, seals, open));
     let kept_from = segments.first().and_then(|trimmed| trimmed.end);
     for before in old.segments.iter().filter(|it| Some(it.start) >= kept_from) {
@@ -718,12 +731,13 @@ fn cut_parts<'a>(
     let mut cuts: BTreeSet<Position> = ends.filter(|cut| span.contains(*cut)).collect();
     cuts.extend([span.start, span.end]);
     let cuts: Vec<Position> = cuts.into_iter().collect();
-    let parts = cuts.windows(2).map(|cut| ClosedPart {
-        before,
-        span: Span::new(cut[0], cut[1]),
-        is_declared: declared.iter().any(|lost| lost.contains(cut[0])),
-    });
-    parts.collect()
+    cuts.windows(2)
+        .map(|cut| ClosedPart {
+            before,
+            span: Span::new(cut[0], cut[1]),
+            is_declared: declared.iter().any(|lost| lost.contains(cut[0])),
+        })
+        .collect()
 }
 
 /// Lists the requested units for a closed chain if they hold all of it (P6).
@@ -794,8 +808,10 @@ fn is_abandoned(segment: &Segment, seals: &SealAnswers, open: &[Chain]) -> bool 
 
 /// True if a chain of `segment` has `unit`.
 pub(crate) fn lists(segment: &Segment, unit: &Identity) -> bool {
-    let mut chains = segment.chains.iter();
-    chains.any(|chain| chain.units.contains(unit))
+    segment
+        .chains
+        .iter()
+        .any(|chain| chain.units.contains(unit))
 }
 
 /// P7: gives chains without units to units of the open segment, or to a spare. They hold nothing of
@@ -827,8 +843,10 @@ fn assign_lost_chains(
             replacements = free.iter().take(1).map(|unit| **unit).collect();
         }
         // A unit serves one chain of a segment: some must remain for the next chain without units.
-        let later = segment.chains[number + 1..].iter();
-        let later = later.filter(|chain| chain.units.is_empty()).count();
+        let later = segment.chains[number + 1..]
+            .iter()
+            .filter(|chain| chain.units.is_empty())
+            .count();
         replacements.truncate(free.len().saturating_sub(later).max(1));
         if replacements.is_empty() {
             let span = segment.span();
@@ -852,10 +870,13 @@ fn positions_of(segment: &Segment, number: usize, within: Span) -> Vec<Span> {
     if kept.is_empty() {
         return vec![];
     }
-    let runs = segment.stripes(number).runs_from(kept.start);
-    let runs = runs.map(|run| run.intersect(kept));
-    let runs = runs.take_while(|run| !run.is_empty());
-    let runs: Vec<Span> = runs.take(RUNS_MAX + 1).collect();
+    let runs: Vec<Span> = segment
+        .stripes(number)
+        .runs_from(kept.start)
+        .map(|run| run.intersect(kept))
+        .take_while(|run| !run.is_empty())
+        .take(RUNS_MAX + 1)
+        .collect();
     if runs.len() > RUNS_MAX {
         vec![kept]
     } else {
@@ -904,11 +925,14 @@ fn remaining_units(
     part: &ClosedPart<'_>,
     number: usize,
 ) -> Result<RemainingUnits, PlanError> {
-    let (segment, chain) = (part.before, &part.before.chains[number]);
+    let segment = part.before;
+    let chain = &part.before.chains[number];
     let is_closed = segment.end.is_some();
     let answered = |unit: &Identity| seals.units.contains_key(unit);
-    let members = chain.units.iter().copied();
-    let staying: Vec<Identity> = members
+    let staying: Vec<Identity> = chain
+        .units
+        .iter()
+        .copied()
         .filter(|unit| answered(unit) && !change.leaves(unit))
         .collect();
     let vouches = |unit: &Identity| {
@@ -955,8 +979,12 @@ fn remaining_units(
     }
     // If any member answered, the chain is under-replicated, not unreachable.
     if is_closed && !chain.units.iter().any(|unit| is_removed(&unit)) {
-        let kept = chain.units.iter().copied();
-        let kept: Vec<Identity> = kept.filter(|unit| !change.force.contains(unit)).collect();
+        let kept: Vec<Identity> = chain
+            .units
+            .iter()
+            .copied()
+            .filter(|unit| !change.force.contains(unit))
+            .collect();
         return Ok(RemainingUnits {
             unreachable: !kept.iter().any(answered),
             units: kept,
@@ -1018,8 +1046,11 @@ fn incarnation(units: &BTreeMap<Identity, SealReply>, unit: &ServerEntry) -> Inc
 /// followed by new ones.
 fn standbys(old: &Layout, change: &LayoutEdit, sequencer: &ServerEntry) -> Vec<ServerEntry> {
     let issued = std::iter::once(&old.sequencer);
-    let all = old.standbys.iter().chain(issued).chain(&change.standbys);
-    let all = all
+    let all = old
+        .standbys
+        .iter()
+        .chain(issued)
+        .chain(&change.standbys)
         .filter(|standby| standby.name != sequencer.name && !change.retire.contains(&standby.name));
     all.cloned().collect()
 }

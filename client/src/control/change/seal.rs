@@ -66,8 +66,10 @@ pub(crate) async fn raise_trim_points(
     seals: &mut [(&ServerEntry, SealResult)],
 ) {
     let sealed = seals.iter().filter_map(|(_, seal)| seal.as_ref().ok());
-    let highest = sealed.map(|(sealed, _)| sealed.trimmed).max();
-    let highest = highest.unwrap_or_default();
+    let highest = sealed
+        .map(|(sealed, _)| sealed.trimmed)
+        .max()
+        .unwrap_or_default();
     let raised = seals.iter_mut().map(|(unit, seal)| async move {
         let Ok((sealed, _)) = seal else {
             return;

@@ -23,9 +23,10 @@ pub fn name_streams<'a>(log: &'a Log, names: &'a [String]) -> BoxFuture<'a, bool
             return false;
         };
         let servers = &decided.layout.layout_servers;
-        let sent = servers.iter();
-        let sent = sent.map(|server| send_names(log, server, decided.layout.term, names));
-        let sent: FuturesUnordered<_> = sent.collect();
+        let sent: FuturesUnordered<_> = servers
+            .iter()
+            .map(|server| send_names(log, server, decided.layout.term, names))
+            .collect();
         let confirmed = sent.filter(|is_confirmed| std::future::ready(*is_confirmed));
         confirmed.take(servers.len() / 2 + 1).count().await > 0
     })
@@ -82,9 +83,16 @@ pub fn stream_names(log: &Log) -> BoxFuture<'_, BTreeMap<StreamId, String>> {
         let Ok(decided) = log.layout().await else {
             return BTreeMap::new();
         };
-        let servers = decided.layout.layout_servers.iter();
-        let pages = servers.map(|server| read_names(log, server, decided.layout.term));
-        let names = join_all(pages).await.into_iter().flatten();
-        names.map(|name| (StreamId::of_name(&name), name)).collect()
+        let pages = decided
+            .layout
+            .layout_servers
+            .iter()
+            .map(|server| read_names(log, server, decided.layout.term));
+        join_all(pages)
+            .await
+            .into_iter()
+            .flatten()
+            .map(|name| (StreamId::of_name(&name), name))
+            .collect()
     })
 }

@@ -26,8 +26,10 @@ const PAGES_MAX: u32 = 16_384;
 pub fn streams(log: &Log) -> BoxFuture<'_, Result<BTreeMap<StreamId, Backpointers>, Unavailable>> {
     Box::pin(log.retry(move |newest| async move {
         let layout = &newest.layout;
-        let reported = layout.units.iter();
-        let reported = reported.map(|unit| read_stream_tails(log, unit, layout.term));
+        let reported = layout
+            .units
+            .iter()
+            .map(|unit| read_stream_tails(log, unit, layout.term));
         let mut tails = BTreeMap::new();
         for (unit, reported) in layout.units.iter().zip(join_all(reported).await) {
             match reported {
@@ -70,7 +72,8 @@ pub(crate) async fn read_stream_tails(
     unit: &ServerEntry,
     term: Term,
 ) -> Result<Vec<(StreamId, Backpointers)>, ServerFailure> {
-    let (mut all, mut after): (Vec<(StreamId, Backpointers)>, Option<StreamId>) = (vec![], None);
+    let mut all: Vec<(StreamId, Backpointers)> = vec![];
+    let mut after: Option<StreamId> = None;
     for _ in 0..PAGES_MAX {
         let request = UnitRequest::StreamTails {
             after,

@@ -37,14 +37,20 @@ fn phrase(names: &[String], verb: &str) -> Option<String> {
 
 fn units(old: &Layout, new: &Layout) -> Vec<String> {
     let open = |layout: &Layout| -> BTreeSet<Identity> {
-        let chains = layout.open_segment().chains.iter();
-        chains
+        layout
+            .open_segment()
+            .chains
+            .iter()
             .flat_map(|chain| chain.units.iter().copied())
             .collect()
     };
-    let (before, after) = (open(old), open(new));
-    let closed_only = before.difference(&after).filter_map(|unit| new.unit(*unit));
-    let closed_only: Vec<String> = closed_only.map(|unit| unit.name.to_string()).collect();
+    let before = open(old);
+    let after = open(new);
+    let closed_only: Vec<String> = before
+        .difference(&after)
+        .filter_map(|unit| new.unit(*unit))
+        .map(|unit| unit.name.to_string())
+        .collect();
     let all = |layout: &Layout| [layout.units.clone(), layout.spares.clone()].concat();
     let ready = names_missing(&new.spares, &all(old));
     // A unit that returns has a new identity.
@@ -52,8 +58,12 @@ fn units(old: &Layout, new: &Layout) -> Vec<String> {
         let mut known = new.all_servers().chain(&new.removed);
         known.any(|known| known.address == unit.address || known.identity == unit.identity)
     };
-    let dismissed = old.removed.iter().filter(|unit| !is_known(unit));
-    let dismissed: Vec<String> = dismissed.map(|unit| unit.name.to_string()).collect();
+    let dismissed: Vec<String> = old
+        .removed
+        .iter()
+        .filter(|unit| !is_known(unit))
+        .map(|unit| unit.name.to_string())
+        .collect();
     [
         phrase(&names_missing(&new.units, &old.units), "added"),
         phrase(&names_missing(&old.units, &all(new)), "removed"),
@@ -75,10 +85,12 @@ fn units(old: &Layout, new: &Layout) -> Vec<String> {
 }
 
 fn chains(old: &Layout, new: &Layout) -> Vec<String> {
-    let (before, after) = (old.open_segment(), new.open_segment());
+    let before = old.open_segment();
+    let after = new.open_segment();
     let mut words = vec![];
     if before.chains.len() != after.chains.len() {
-        let (from, to) = (before.chains.len(), after.chains.len());
+        let from = before.chains.len();
+        let to = after.chains.len();
         let chains = if to == 1 { "chain" } else { "chains" };
         words.push(format!("{to} {chains} instead of {from}"));
     }
@@ -113,8 +125,11 @@ fn copies(old: &Layout, new: &Layout) -> Option<String> {
 fn servers(old: &Layout, new: &Layout) -> Vec<String> {
     let mut words = vec![];
     let identities = |layout: &Layout| -> Vec<Identity> {
-        let servers = layout.layout_servers.iter();
-        servers.map(|server| server.identity).collect()
+        layout
+            .layout_servers
+            .iter()
+            .map(|server| server.identity)
+            .collect()
     };
     if identities(old) != identities(new) {
         let names = names(&new.layout_servers).join(", ");
@@ -122,7 +137,8 @@ fn servers(old: &Layout, new: &Layout) -> Vec<String> {
     }
     let sequencers =
         |layout: &Layout| [vec![layout.sequencer.clone()], layout.standbys.clone()].concat();
-    let (before, after) = (sequencers(old), sequencers(new));
+    let before = sequencers(old);
+    let after = sequencers(new);
     words.extend(phrase(&names_missing(&after, &before), "stands by"));
     words.extend(phrase(
         &names_missing(&before, &after),
@@ -132,14 +148,17 @@ fn servers(old: &Layout, new: &Layout) -> Vec<String> {
         let mut all = old.all_servers().chain(&old.removed);
         all.find(|old| old.identity == new.identity)
     };
-    let moved = new.all_servers().chain(&new.removed);
-    let moved = moved.filter(|new| was(new).is_some_and(|old| old.address != new.address));
+    let moved = new
+        .all_servers()
+        .chain(&new.removed)
+        .filter(|new| was(new).is_some_and(|old| old.address != new.address));
     words.extend(moved.map(|new| format!("{} is at {}", new.name, new.address)));
     words
 }
 
 fn settings(old: &Layout, new: &Layout) -> Vec<String> {
-    let (before, after) = (&old.settings, &new.settings);
+    let before = &old.settings;
+    let after = &new.settings;
     let mut words = vec![];
     if old.writes() != new.writes() {
         words.push(format!("writes {}", new.writes()));
@@ -169,8 +188,12 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
         });
     }
     if old.lost != new.lost {
-        let lost = new.lost.iter().filter(|span| !old.lost.contains(span));
-        let lost: Vec<String> = lost.map(ToString::to_string).collect();
+        let lost: Vec<String> = new
+            .lost
+            .iter()
+            .filter(|span| !old.lost.contains(span))
+            .map(ToString::to_string)
+            .collect();
         words.push(format!("declared lost: {}", lost.join(", ")));
     }
     words

@@ -22,8 +22,10 @@ use crate::log::Log;
 /// than the open segment. [`heal`](crate::control::heal) drops them.
 pub fn trimmed_segments_end(layout: &Layout, trimmed: Position) -> Option<Position> {
     let open = layout.open_segment();
-    let segments = layout.segments.iter();
-    let below = segments.take_while(|segment| segment.end.is_some_and(|end| end <= trimmed));
+    let below = layout
+        .segments
+        .iter()
+        .take_while(|segment| segment.end.is_some_and(|end| end <= trimmed));
     let mut chains = below.clone().map(|it| (it.stripe_width, &it.chains));
     let differs = chains.any(|chains| chains != (open.stripe_width, &open.chains));
     below.last()?.end.filter(|_| differs)
@@ -58,8 +60,10 @@ pub(crate) async fn drop_trimmed_segments(
 async fn find_end(log: &Log, layout: &Layout) -> Option<Position> {
     // No unit is asked if no trim point would matter.
     trimmed_segments_end(layout, Position(u64::MAX))?;
-    let units = layout.units.iter();
-    let described = units.map(|unit| log.calls.describe_listed(unit, ServerKind::LogUnit));
+    let described = layout
+        .units
+        .iter()
+        .map(|unit| log.calls.describe_listed(unit, ServerKind::LogUnit));
     let mut trimmed = Position::FIRST;
     for description in join_all(described).await {
         trimmed = trimmed.max(description?.trimmed);
@@ -69,8 +73,11 @@ async fn find_end(log: &Log, layout: &Layout) -> Option<Position> {
 
 async fn prepare_open_units(log: &Log, layout: &Layout, end: Position) -> Result<(), ChangeError> {
     let streams = streams_below(log, end).await?;
-    let open = layout.open_segment().chains.iter();
-    let units = open.flat_map(|chain| layout.units_of(chain));
+    let units = layout
+        .open_segment()
+        .chains
+        .iter()
+        .flat_map(|chain| layout.units_of(chain));
     for unit in units.clone() {
         trim_unit(log, layout, unit, end, end).await?;
     }

@@ -267,16 +267,17 @@ struct CopyTarget<'a> {
 fn copy_targets(layout: &Layout) -> Vec<CopyTarget<'_>> {
     let open = &layout.open_segment().chains;
     let restored = 0..layout.segments[0].chains.len();
-    let targets = restored.flat_map(|number| {
-        let chain = &open[number % open.len()];
-        let units = layout.units_of(chain);
-        units.map(move |unit| CopyTarget {
-            number,
-            chain,
-            unit,
+    restored
+        .flat_map(|number| {
+            let chain = &open[number % open.len()];
+            let units = layout.units_of(chain);
+            units.map(move |unit| CopyTarget {
+                number,
+                chain,
+                unit,
+            })
         })
-    });
-    targets.collect()
+        .collect()
 }
 
 /// A copy from a backup to the units.
@@ -324,7 +325,8 @@ impl BackupCopy<'_> {
 
     /// Copies what the targets of `layout` lack.
     async fn run_once(&mut self, layout: &Layout) -> Result<(), PassError> {
-        let (log, restored) = (self.log, &layout.segments[0]);
+        let log = self.log;
+        let restored = &layout.segments[0];
         let targets = copy_targets(layout);
         let trimmed = self.backup.trimmed().min(self.end);
         let gaps = join_all(targets.iter().map(|target| async move {
@@ -334,13 +336,17 @@ impl BackupCopy<'_> {
             let chain = log.chain(layout, target.chain);
             let stripes = restored.stripes(target.number);
             chain.watermark_of(target.unit, stripes).await
-        }));
-        let gaps = gaps.await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        }))
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
         let mut at = gaps.into_iter().min().unwrap_or(trimmed).max(trimmed);
         let fence = closed_end(layout);
         while at < self.end {
-            let entries = self.backup.read(Span::new(at, self.end));
-            let entries = entries.map_err(PassError::Backup)?;
+            let entries = self
+                .backup
+                .read(Span::new(at, self.end))
+                .map_err(PassError::Backup)?;
             let Some(last) = entries.last() else {
                 let why = format!("position {at} is missing from the backup");
                 return Err(PassError::Backup(why));
@@ -360,8 +366,11 @@ impl BackupCopy<'_> {
             (self.progress)(at.since(trimmed), self.end.since(trimmed));
         }
         if trimmed > Position::FIRST {
-            let known = self.backup.streams().into_iter();
-            let known = known.map(|(stream, last)| (stream, tail_below(last, self.end)));
+            let known = self
+                .backup
+                .streams()
+                .into_iter()
+                .map(|(stream, last)| (stream, tail_below(last, self.end)));
             let kept = known.filter(|(_, last)| reaches_below(last, trimmed));
             let units = targets.iter().map(|target| target.unit);
             send_streams(log, layout, units, &kept.collect::<Vec<_>>()).await?;

@@ -87,19 +87,28 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
                 continue;
             }
             let shares = |unit: &Identity| chain.units.contains(unit);
-            let beside = open.iter().find(|other| other.units.iter().any(shares));
-            let beside = beside.unwrap_or(&open[number % open.len()]);
+            let beside = open
+                .iter()
+                .find(|other| other.units.iter().any(shares))
+                .unwrap_or(&open[number % open.len()]);
             let stays = |unit: &Identity| !leaving.contains(unit);
             let holding = chain.units.iter().filter(|unit| stays(unit)).count();
             let missing = replicas.saturating_sub(holding);
-            let wanted = layout.units_of(beside).chain(spares);
-            let wanted = wanted.chain(closed_only_after(layout, segment));
-            let wanted: Vec<&ServerEntry> = wanted.filter(|unit| stays(&unit.identity)).collect();
-            let held = layout.units_of(chain).filter(|unit| stays(&unit.identity));
-            let mut held: Vec<&ServerEntry> = held.collect();
+            let wanted: Vec<&ServerEntry> = layout
+                .units_of(beside)
+                .chain(spares)
+                .chain(closed_only_after(layout, segment))
+                .filter(|unit| stays(&unit.identity))
+                .collect();
+            let mut held: Vec<&ServerEntry> = layout
+                .units_of(chain)
+                .filter(|unit| stays(&unit.identity))
+                .collect();
             for _ in 0..missing {
-                let free = wanted.iter().copied();
-                let free = free.filter(|unit| !named.contains(&unit.identity));
+                let free = wanted
+                    .iter()
+                    .copied()
+                    .filter(|unit| !named.contains(&unit.identity));
                 let Some(unit) = layout.settings.spread.choose(&held, free) else {
                     break;
                 };
@@ -123,9 +132,14 @@ fn closed_only_after<'a>(
     layout: &'a Layout,
     segment: &'a Segment,
 ) -> impl Iterator<Item = &'a ServerEntry> {
-    let later = layout.segments.iter().filter(|it| it.start > segment.start);
-    let later = later.flat_map(|later| &later.chains);
-    let later: BTreeSet<Identity> = later.flat_map(|chain| &chain.units).copied().collect();
+    let later: BTreeSet<Identity> = layout
+        .segments
+        .iter()
+        .filter(|it| it.start > segment.start)
+        .flat_map(|later| &later.chains)
+        .flat_map(|chain| &chain.units)
+        .copied()
+        .collect();
     layout.units.iter().filter(move |unit| {
         layout.spares.is_empty() && is_closed_only(layout, unit) && later.contains(&unit.identity)
     })
@@ -138,8 +152,11 @@ fn may_take_spares(layout: &Layout) -> bool {
 
 fn has_short_chain(layout: &Layout) -> bool {
     let replicas = usize::from(layout.settings.replicas);
-    let mut open = layout.open_segment().chains.iter();
-    open.any(|chain| chain.units.len() < replicas)
+    layout
+        .open_segment()
+        .chains
+        .iter()
+        .any(|chain| chain.units.len() < replicas)
 }
 
 /// A unit of closed segments only that can be freed for an open chain, if one lacks a unit and
@@ -277,7 +294,8 @@ pub(crate) async fn heal_scope(
     }
     let layout = &newest.layout;
     let failed = find_unnoticed_failures(log, layout).await;
-    let (mut list, mut first_error) = (find_survivors(log, layout, &failed).await, None);
+    let mut list = find_survivors(log, layout, &failed).await;
+    let mut first_error = None;
     let mut leave = BTreeSet::new();
     if has_short_chain(layout) && !any_removed_answers(log, layout).await {
         let used = find_used_spare(log, layout).await;
@@ -528,10 +546,11 @@ async fn read_step(
     // Positions below the watermark need not be resolved.
     let watermark = chain.watermark(stripes).await?;
     if watermark < last.end {
-        let open = step
+        let open: Vec<Span> = step
             .iter()
-            .map(|span| Span::new(span.start.max(watermark), span.end));
-        let open: Vec<Span> = open.filter(|span| !span.is_empty()).collect();
+            .map(|span| Span::new(span.start.max(watermark), span.end))
+            .filter(|span| !span.is_empty())
+            .collect();
         chain.resolve_or_recover(&open, end).await?;
     }
     Ok(chain.read(chain.tail(), step, STEP_BYTES).await?)
@@ -609,8 +628,7 @@ async fn copy_trimmed_streams(
     unit: &ServerEntry,
 ) -> Result<(), ChangeError> {
     let term = decided.layout.term;
-    let described = log.calls.describe(unit, ServerKind::LogUnit);
-    let trimmed = described.await?.trimmed;
+    let trimmed = log.calls.describe(unit, ServerKind::LogUnit).await?.trimmed;
     if trimmed == Position::FIRST {
         return Ok(());
     }

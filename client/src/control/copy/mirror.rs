@@ -373,8 +373,11 @@ impl MirrorCopier {
         }
         let entries = &entries[..stripe.len() as usize];
         let records: Vec<UnitContent> = entries.iter().filter_map(copied_record).collect();
-        let junk = entries.iter().filter(|entry| entry.payload().is_none());
-        let junk: Vec<Position> = junk.map(|entry| entry.position).collect();
+        let junk: Vec<Position> = entries
+            .iter()
+            .filter(|entry| entry.payload().is_none())
+            .map(|entry| entry.position)
+            .collect();
         let junk = spans::of_positions(&junk);
         let fence = ConfirmedEnd {
             end: stripe.end,
@@ -431,11 +434,13 @@ impl MirrorCopier {
     async fn skip_trimmed(&mut self) -> Result<(), MirrorError> {
         let log = &self.mirror;
         let to = self.source.trimmed().await.map_err(MirrorError::Source)?;
-        let streams = streams(&self.source).await.map_err(MirrorError::Source)?;
-        let streams = streams.into_iter();
-        let streams = streams.map(|(stream, last)| (stream, tail_below(last, to)));
-        let streams = streams.filter(|(_, last)| *last != Backpointers::Known(vec![]));
-        let streams: Vec<(StreamId, Backpointers)> = streams.collect();
+        let streams: Vec<(StreamId, Backpointers)> = streams(&self.source)
+            .await
+            .map_err(MirrorError::Source)?
+            .into_iter()
+            .map(|(stream, last)| (stream, tail_below(last, to)))
+            .filter(|(_, last)| *last != Backpointers::Known(vec![]))
+            .collect();
         let why = "the source was trimmed further than the mirror had copied";
         let mut change = LayoutEdit {
             open_at: Some(to),
@@ -509,8 +514,8 @@ impl MirrorTrimmer {
             // Keep this order: the records below the end replace what was trimmed before.
             let start = source.trimmed().await.map_err(MirrorError::Source)?;
             let end = source.end().await.map_err(MirrorError::Source)?.counter;
-            let (now, copied) = (Span { start, end }, mirror.end().await);
-            let copied = copied.map_err(MirrorError::Mirror)?.counter;
+            let now = Span { start, end };
+            let copied = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
             let earlier = *self.earlier.get_or_insert(now);
             let Some(reached) = [now, earlier].into_iter().find(|kept| kept.end <= copied) else {
                 return Ok(());
@@ -541,11 +546,12 @@ fn last_positions(entries: &[Entry]) -> Vec<StreamTail> {
             }
         }
     }
-    let tails = last.into_iter().map(|(stream, last)| StreamTail {
-        stream,
-        last: Backpointers::Known(last),
-    });
-    tails.collect()
+    last.into_iter()
+        .map(|(stream, last)| StreamTail {
+            stream,
+            last: Backpointers::Known(last),
+        })
+        .collect()
 }
 
 /// The mode of a cluster that hands over to the one with the layout `successor`.
@@ -656,8 +662,9 @@ pub(crate) async fn take_over(source: &Log, mirror: &Log) -> Result<(), MirrorEr
     if !decided.layout.settings.is_mirror() {
         return Err(MirrorError::Promoted);
     }
-    let began = first_as_mirror(mirror, &decided, Term::GENESIS).await;
-    let began = began.map_err(MirrorError::Mirror)?;
+    let began = first_as_mirror(mirror, &decided, Term::GENESIS)
+        .await
+        .map_err(MirrorError::Mirror)?;
     let handed_over = handed_over_to(&began);
     let check_successor = |theirs: &DecidedLayout| {
         let is_ours = theirs.layout.settings.mode == handed_over;
@@ -691,7 +698,8 @@ async fn first_as_mirror(
     decided: &DecidedLayout,
     lowest: Term,
 ) -> Result<Layout, Unavailable> {
-    let (clock, mut first) = (&log.host().clock, decided.layout.clone());
+    let clock = &log.host().clock;
+    let mut first = decided.layout.clone();
     let began = clock.now();
     for term in (lowest.0..first.term.0).rev() {
         let Some(DecidedLayout { layout, .. }) = log.layout_of(Term(term)).await else {
@@ -720,7 +728,8 @@ async fn find_shared(
         let start = first_difference(source, mirror, low, source_end).await?;
         return Err(MirrorError::Diverged(Span::new(start, end)));
     }
-    let (mut span, mut count) = (Span::new(end, end), 1);
+    let mut span = Span::new(end, end);
+    let mut count = 1;
     while span.start > trimmed {
         let start = trimmed.max(Position(span.start.0.saturating_sub(count)));
         (span, count) = (Span::new(start, span.start), COMPARED_MAX.min(2 * count));
@@ -827,8 +836,11 @@ impl MirrorComparison {
         let theirs = self.source.next().await.map_err(MirrorError::Source)?;
         debug_assert_eq!(theirs.position, ours.position, "both read every position");
         if let Comparison::Different = compare_entries(&theirs, &ours) {
-            let newest = self.log.newest_layout().await;
-            let newest = newest.map_err(MirrorError::Source)?;
+            let newest = self
+                .log
+                .newest_layout()
+                .await
+                .map_err(MirrorError::Source)?;
             // The mirror may still have what the source was declared to have lost.
             if newest.layout.lost_around(ours.position).is_none() {
                 return Err(MirrorError::Diverged(Span::one(ours.position)));

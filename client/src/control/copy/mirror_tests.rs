@@ -28,7 +28,8 @@ struct Pair {
 impl Pair {
     /// Records in two streams, with a hole at position 3.
     async fn new() -> Self {
-        let (from, to) = (Cluster::parallel(2), Cluster::another(3));
+        let from = Cluster::parallel(2);
+        let to = Cluster::another(3);
         let pair = Self {
             source: from.client(Role::Control),
             mirror: to.client(Role::Control),
@@ -77,7 +78,8 @@ fn stream(number: u8) -> StreamId {
 
 /// Polls `future` at most `count` times, then drops it.
 async fn poll_times<F: Future>(count: usize, future: F) -> Option<F::Output> {
-    let (mut future, mut left) = (pin!(future), count);
+    let mut future = pin!(future);
+    let mut left = count;
     poll_fn(|context| {
         if left == 0 {
             return Poll::Ready(None);
@@ -252,7 +254,8 @@ async fn a_promotion_is_repeated_after_the_source_has_handed_over() {
 async fn stall_promotion(meanwhile: impl AsyncFn(&Log, &Log)) {
     for polls in 1.. {
         let pair = Pair::new().await;
-        let (first, second) = (&pair.source, &pair.mirror);
+        let first = &pair.source;
+        let second = &pair.mirror;
         pair.copy_all().await.unwrap();
         let clients = [&pair.original, &pair.mirrored].map(|it| it.client(Role::Control));
         let mut stalled = promote(&clients[1], Some(&clients[0]));
@@ -325,7 +328,8 @@ async fn a_planned_promotion_misses_no_record() {
     let gate = Gate::new();
     pair.original
         .rule(once("l-0", "prepare a layout", Fault::Hold(gate.clone())));
-    let (source, mirror) = (pair.source.clone(), pair.mirror.clone());
+    let source = pair.source.clone();
+    let mirror = pair.mirror.clone();
     let promoting = tokio::spawn(async move { promote(&mirror, Some(&source)).await });
     gate.arrived().await;
     let last = pair.source.append("last").await.unwrap();
@@ -387,7 +391,8 @@ async fn a_cluster_that_got_a_record_in_the_meantime_takes_appends_again() {
     let gate = Gate::new();
     pair.mirrored
         .rule(once("l-0", "prepare a layout", Fault::Hold(gate.clone())));
-    let (source, mirror) = (pair.source.clone(), pair.mirror.clone());
+    let source = pair.source.clone();
+    let mirror = pair.mirror.clone();
     let beginning = tokio::spawn(async move {
         let copier = MirrorCopier::begin(&source, &mirror, false).await;
         copier.err()
@@ -409,8 +414,9 @@ async fn a_cluster_that_got_a_record_in_the_meantime_takes_appends_again() {
 async fn a_promoted_mirror_keeps_its_records_whatever_the_source_trims() {
     let pair = Pair::new().await;
     let client = pair.mirrored.client(Role::Control);
-    let copier = MirrorCopier::begin(&pair.source, &client, false).await;
-    let mut copier = copier.unwrap();
+    let mut copier = MirrorCopier::begin(&pair.source, &client, false)
+        .await
+        .unwrap();
     copier.catch_up().await.unwrap();
     promote(&pair.mirror, None).await.unwrap();
     let own = pair.mirror.append("its own").await.unwrap();
@@ -431,8 +437,9 @@ async fn a_promoted_mirror_keeps_its_records_whatever_the_source_trims() {
 #[tokio::test(start_paused = true)]
 async fn a_copier_begins_again_though_the_source_trimmed_all_that_it_may() {
     let pair = Pair::new().await;
-    let copier = MirrorCopier::begin(&pair.source, &pair.mirror, false).await;
-    let mut copier = copier.unwrap();
+    let mut copier = MirrorCopier::begin(&pair.source, &pair.mirror, false)
+        .await
+        .unwrap();
     copier.catch_up().await.unwrap();
     pair.source.trim(copier.needs_from()).await.unwrap();
     pair.source.append_to("more", &[stream(1)]).await.unwrap();
@@ -542,8 +549,12 @@ async fn a_copier_finishes_what_another_one_began_at_the_trim_point() {
         let pair = Pair::new().await;
         pair.source.trim(Position(6)).await.unwrap();
         let first = async {
-            let copier = MirrorCopier::begin(&pair.source, &pair.mirror, false);
-            copier.await.unwrap().copy().await.unwrap()
+            MirrorCopier::begin(&pair.source, &pair.mirror, false)
+                .await
+                .unwrap()
+                .copy()
+                .await
+                .unwrap()
         };
         if poll_times(count, first).await.is_some() {
             break;

@@ -117,7 +117,8 @@ async fn repair_once(
     }
     let layout = &decided.layout;
     (repaired.term, repaired.lost) = (layout.term, vec![]);
-    let (server, end) = (find_unit(layout, unit)?, closed_end(layout));
+    let server = find_unit(layout, unit)?;
+    let end = closed_end(layout);
     let listed = closed_chains(layout).filter(|(_, it, _)| it.units.contains(&server.identity));
     for (_, chain, stripes) in listed {
         let chain = log.chain(layout, chain);
@@ -156,15 +157,14 @@ async fn is_open_segment_damaged(
     layout: &Layout,
     unit: &ServerName,
 ) -> Result<bool, RepairError> {
-    let (server, open) = (find_unit(layout, unit)?, layout.open_segment());
+    let server = find_unit(layout, unit)?;
+    let open = layout.open_segment();
     let mut chains = open.chains.iter();
     let Some(number) = chains.position(|chain| chain.units.contains(&server.identity)) else {
         return Ok(false);
     };
-    let (chain, stripes) = (
-        log.chain(layout, &open.chains[number]),
-        open.stripes(number),
-    );
+    let chain = log.chain(layout, &open.chains[number]);
+    let stripes = open.stripes(number);
     let mut from = Some(open.start);
     while let Some(at) = from {
         let (damaged, next) = chain.lacking(server, stripes, at).await?;

@@ -215,8 +215,9 @@ async fn check_copies(
             "a listed unit has failed or restarted".to_owned(),
         ));
     }
-    let held = SoleCopies::find(log, &unit.address, depth).await;
-    let held = held.map_err(|trouble| not_compared(trouble.to_string()))?;
+    let held = SoleCopies::find(log, &unit.address, depth)
+        .await
+        .map_err(|trouble| not_compared(trouble.to_string()))?;
     if !held.missing.is_empty() {
         let at = held.describe_positions();
         return Err(ResetError::HasSoleCopies(unit.name.clone(), at));
@@ -241,8 +242,8 @@ async fn await_reset(log: &Log, address: &Address, of: Identity) -> Option<Serve
             .calls
             .describe_at(address, Some(ServerKind::LogUnit))
             .await
-            .ok();
-        let found = found.filter(|found| found.identity != of && found.blank);
+            .ok()
+            .filter(|found| found.identity != of && found.blank);
         if found.is_some() {
             return found;
         }
@@ -267,8 +268,7 @@ mod tests {
 
     fn listed(cluster: &Cluster, name: &str) -> ServerEntry {
         let layout = cluster.layout();
-        let mut units = layout.units.iter();
-        let found = units.find(|unit| unit.name.as_str() == name);
+        let found = layout.units.iter().find(|unit| unit.name.as_str() == name);
         found.unwrap().clone()
     }
 
@@ -340,8 +340,11 @@ mod tests {
         // The unit refuses as well, if a client does not check.
         let of = unit.identity;
         let term = cluster.layout().term;
-        let asked = log.calls.unit(&unit, term, UnitRequest::Reset { of });
-        let failure = asked.await.unwrap_err();
+        let failure = log
+            .calls
+            .unit(&unit, term, UnitRequest::Reset { of })
+            .await
+            .unwrap_err();
         assert_eq!(failure.refusal(), Some(&Refusal::InUse { term }));
 
         let spare = cluster.add_unit("s-0");
@@ -363,8 +366,10 @@ mod tests {
     async fn a_unit_is_not_reset_while_the_next_layout_may_list_it() {
         let (cluster, log, unit) = with_removed("u-01").await;
         let term = cluster.layout().term;
-        let seal = log.calls.unit(&unit, term.next(), UnitRequest::Seal);
-        seal.await.unwrap();
+        log.calls
+            .unit(&unit, term.next(), UnitRequest::Seal)
+            .await
+            .unwrap();
         let refused = reset_removed_unit(&log, &unit.address, false).await;
         let Err(ResetError::Server(failure)) = &refused else {
             panic!("{refused:?}");

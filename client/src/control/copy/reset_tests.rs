@@ -52,12 +52,16 @@ async fn records_that_only_a_late_unit_holds_are_kept_and_appended_again() {
     assert_eq!(cluster.layout().removed[0].name, late.name);
     let alone = find_sole_copies(&log, Duration::from_secs(1)).await;
     assert_eq!(alone, [(late.clone(), lacks("6..10"))]);
-    let error = reset_removed_unit(&log, &late.address, false).await;
-    let error = error.unwrap_err().to_string();
+    let error = reset_removed_unit(&log, &late.address, false)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("--append"), "{error}");
     let unit = "u-02".to_owned();
-    let error = apply_request(&log, &ChangeRequest::Drain { unit }, "a test").await;
-    let error = error.unwrap_err().to_string();
+    let error = apply_request(&log, &ChangeRequest::Drain { unit }, "a test")
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("log lacks, at 6..10"), "{error}");
 
     for again in [4, 0] {
@@ -495,15 +499,14 @@ async fn a_unit_with_too_much_to_compare_is_reported() {
         log.append(record.clone()).await.unwrap();
     }
     dead(&cluster, "u-00");
-    let (chains, instead) = (vec![0], vec![address(&cluster.add_unit("s-0"))]);
+    let chains = vec![0];
+    let instead = vec![address(&cluster.add_unit("s-0"))];
     done(&log, ChangeRequest::LoseChains { chains, instead }).await;
     cluster.heal();
     let second = Duration::from_secs(1);
 
-    let (large, reads) = (
-        find_sole_copies(&log, second).await,
-        cluster.seen("u-00", "read"),
-    );
+    let large = find_sole_copies(&log, second).await;
+    let reads = cluster.seen("u-00", "read");
     let mut is_first = true;
     cluster.rule(move |server, request| {
         let is_read = server == "u-00" && request.verb() == "read";

@@ -349,7 +349,8 @@ impl SoleCopies {
         log: &Log,
         span: Span,
     ) -> Result<BTreeMap<Position, (Stamp, Term)>, Interruption> {
-        let (mut records, mut rest) = (BTreeMap::new(), span);
+        let mut records = BTreeMap::new();
+        let mut rest = span;
         while !rest.is_empty() && !self.has_read_enough() {
             for found in self.read(log, &mut rest).await? {
                 if let UnitContent::Data(head, payload) = found {
@@ -479,8 +480,11 @@ async fn check_no_copy_waits(
 /// The description of a listed unit, if it answers and knows of no damage. One that has restarted
 /// may have an older directory, which only the next term finds out.
 pub(crate) async fn describe_sound(log: &Log, unit: &ServerEntry) -> Option<ServerDescription> {
-    let description = log.calls.describe_listed(unit, ServerKind::LogUnit).await;
-    let description = description.filter(|now| now.incarnation == unit.incarnation);
+    let description = log
+        .calls
+        .describe_listed(unit, ServerKind::LogUnit)
+        .await
+        .filter(|now| now.incarnation == unit.incarnation);
     description.filter(|now| now.damaged == 0 && now.state != ServerState::Failed)
 }
 
@@ -606,8 +610,11 @@ pub fn find_sole_copies(log: &Log, within: Duration) -> BoxFuture<'_, Vec<(Serve
                 (!at.is_empty()).then(|| format!("holds records that the log lacks, at {at}"))
             } else {
                 let stored = Span::new(description.trimmed, description.end);
-                let mut lost = newest.layout.lost.iter();
-                let has_lost = lost.any(|lost| !lost.intersect(stored).is_empty());
+                let has_lost = newest
+                    .layout
+                    .lost
+                    .iter()
+                    .any(|lost| !lost.intersect(stored).is_empty());
                 (has_lost || !held.missing.is_empty()).then(|| MAY_HOLD.to_owned())
             };
             Some((unit.clone(), phrase?))

@@ -40,8 +40,12 @@ pub fn check_appendable(log: &Log) -> BoxFuture<'_, Result<(), AppendObstacle>> 
         log.end().await?;
         let decided = log.layout().await?;
         let layout = &decided.layout;
-        let chains = layout.open_segment().chains.iter();
-        let units: Vec<_> = chains.flat_map(|chain| layout.units_of(chain)).collect();
+        let units: Vec<_> = layout
+            .open_segment()
+            .chains
+            .iter()
+            .flat_map(|chain| layout.units_of(chain))
+            .collect();
         let asked = units
             .iter()
             .map(|unit| log.calls.describe_listed(unit, ServerKind::LogUnit));
@@ -54,13 +58,15 @@ pub fn check_appendable(log: &Log) -> BoxFuture<'_, Result<(), AppendObstacle>> 
 fn check_chains(layout: &Layout, answers: &[ServerDescription]) -> Result<(), AppendObstacle> {
     let needed = layout.settings.needed().into();
     for chain in &layout.open_segment().chains {
-        let working = layout.units_of(chain).filter(|unit| {
-            let answer = answers.iter().find(|it| it.identity == unit.identity);
-            answer.is_some_and(|it| {
-                it.incarnation == unit.incarnation && it.state != ServerState::Failed
+        let working = layout
+            .units_of(chain)
+            .filter(|unit| {
+                let answer = answers.iter().find(|it| it.identity == unit.identity);
+                answer.is_some_and(|it| {
+                    it.incarnation == unit.incarnation && it.state != ServerState::Failed
+                })
             })
-        });
-        let working = working.count();
+            .count();
         if working < needed {
             return Err(AppendObstacle::TooFewUnits { working, needed });
         }

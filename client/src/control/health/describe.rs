@@ -66,7 +66,8 @@ pub(crate) async fn within_short_timeout<F: Future + Unpin>(
     kind: ServerKind,
     mut description: F,
 ) -> Option<F::Output> {
-    let (clock, net) = (&log.host().clock, &log.host().net);
+    let clock = &log.host().clock;
+    let net = &log.host().net;
     if let Ok(description) = clock.within(SHORT_TIMEOUT, &mut description).await {
         return Some(description);
     }

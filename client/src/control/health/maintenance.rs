@@ -195,7 +195,8 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
     let terms = newest.saturating_sub(TERMS)..=newest;
     let terms = join_all(terms.map(|term| log.shared.layouts.decided_at(Term(term)))).await;
     let stay = (log.options.return_after * STAYS).as_millis();
-    let (mut returned, mut count) = (None, 0);
+    let mut returned = None;
+    let mut count = 0;
     for decided in terms.into_iter().flatten().flatten() {
         let Layout {
             origin, removed, ..

@@ -171,8 +171,9 @@ impl ClusterProbe {
     /// Tells whether a layout server missed the newest layout. It does not vote until it is
     /// updated.
     pub fn has_lagging_server(&self) -> bool {
-        let mut servers = self.layout_servers.iter();
-        servers.any(|server| server.lags(self.term))
+        self.layout_servers
+            .iter()
+            .any(|server| server.lags(self.term))
     }
 
     /// The descriptions of all servers that answered.
@@ -188,8 +189,9 @@ impl ClusterProbe {
 
     /// The log unit that the layout lists as `unit`.
     pub fn unit(&self, unit: &ServerEntry) -> Option<&ProbedServer> {
-        let mut units = self.units.iter();
-        units.find(|it| it.listed.identity == unit.identity)
+        self.units
+            .iter()
+            .find(|it| it.listed.identity == unit.identity)
     }
 
     /// The highest trim point of the log units.

@@ -78,8 +78,11 @@ impl ChainSpeed {
         }
         let times = join_all(layout.units_of(chain).map(|unit| async move {
             Some((unit.identity, time_write(log, layout, unit).await?))
-        }));
-        let times = times.await.into_iter().flatten().collect();
+        }))
+        .await
+        .into_iter()
+        .flatten()
+        .collect();
         let unit = self.note(&times)?;
         Some((layout.unit(unit)?, times[&unit]))
     }

@@ -260,8 +260,10 @@ impl HealthSurvey {
             let is_leaving = |unit: &Identity| change.leaves(unit) || change.force.contains(unit);
             let is_down = |unit: &Identity| self.down.contains(unit) && !is_leaving(unit);
             if chain.units.iter().all(is_down) {
-                let units = layout.units_of(chain).map(|unit| unit.name.to_string());
-                let chain: Vec<String> = units.collect();
+                let chain: Vec<String> = layout
+                    .units_of(chain)
+                    .map(|unit| unit.name.to_string())
+                    .collect();
                 let missing = chain.clone();
                 return Err(PlanError::NoCompleteUnit { chain, missing }.into());
             }

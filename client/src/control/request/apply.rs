@@ -52,8 +52,10 @@ pub fn plan<'a>(
         let change = translate(log, layout, request).await?;
         let shown = preview_change(log, layout, request, &change).await?;
         // The change itself learns this from its seals.
-        let servers = shown.reach.iter();
-        let sequencers = servers.filter(|it| it.kind == ServerKind::Sequencer);
+        let sequencers = shown
+            .reach
+            .iter()
+            .filter(|it| it.kind == ServerKind::Sequencer);
         if !sequencers.clone().any(|it| it.answers) {
             let down = sequencers.map(|it| format!("{} is down", it.server.name));
             return Err(crate::control::ChangeError::NoSequencer(down.collect()).into());
@@ -85,8 +87,10 @@ pub fn apply_request<'a>(
             }
             _ => {}
         }
-        let (mut checks, mut last) = (0, None);
-        let (mut targets, mut tried) = (None, None::<(LayoutEdit, Arc<DecidedLayout>)>);
+        let mut checks = 0;
+        let mut last = None;
+        let mut targets = None;
+        let mut tried = None::<(LayoutEdit, Arc<DecidedLayout>)>;
         for _ in 0..TRIES {
             let newest = log.newest_layout().await?;
             let old = &newest.layout;
@@ -276,7 +280,8 @@ pub fn positions_to_copy<'a>(
 
 /// Checks the caller's role before any server is called.
 fn check_role(log: &Log, request: &ChangeRequest) -> Result<(), ChangeRequestError> {
-    let (has, needs) = (log.caller().role, request.needs());
+    let has = log.caller().role;
+    let needs = request.needs();
     if log.caller().may(needs) {
         Ok(())
     } else {
@@ -347,8 +352,10 @@ fn check_spread(
     }
     let chains = |layout: &Layout| layout.open_segment().chains.clone();
     // Both requests keep the numbers of chains.
-    let before = chains(old).into_iter().map(|chain| old.uncovered(&chain));
-    let before = before.chain(std::iter::repeat(0));
+    let before = chains(old)
+        .into_iter()
+        .map(|chain| old.uncovered(&chain))
+        .chain(std::iter::repeat(0));
     let mut both = chains(new).into_iter().zip(before);
     let Some((worse, _)) = both.find(|(chain, before)| new.uncovered(chain) > *before) else {
         return Ok(());
@@ -374,12 +381,17 @@ fn explain_refusal(layout: &Layout, change: &LayoutEdit, error: PlanError) -> Ch
         };
     };
     let leaves = |name: &&String| {
-        let mut units = layout.units.iter();
-        units.any(|unit| unit.name.as_str() == name.as_str() && change.leaves(&unit.identity))
+        layout
+            .units
+            .iter()
+            .any(|unit| unit.name.as_str() == name.as_str() && change.leaves(&unit.identity))
     };
     let leaving: Vec<&str> = missing.iter().filter(leaves).map(String::as_str).collect();
-    let silent = missing.iter().filter(|name| !leaves(name));
-    let silent: Vec<&str> = silent.map(String::as_str).collect();
+    let silent: Vec<&str> = missing
+        .iter()
+        .filter(|name| !leaves(name))
+        .map(String::as_str)
+        .collect();
     if leaving.is_empty() {
         return ChangeRequestError::Change(error.into());
     }
@@ -420,8 +432,11 @@ enum DrainStep {
 /// The units that the open chain of a drained unit must have besides it: as many as it has with it,
 /// up to the target.
 fn drain_target(layout: &Layout, leaving: &BTreeSet<Identity>) -> usize {
-    let open = layout.open_segment().chains.iter();
-    let mut open = open.filter(|chain| chain.units.iter().any(|unit| leaving.contains(unit)));
+    let mut open = layout
+        .open_segment()
+        .chains
+        .iter()
+        .filter(|chain| chain.units.iter().any(|unit| leaving.contains(unit)));
     let has = open.next().map_or(0, |chain| chain.units.len());
     has.min(usize::from(layout.settings.replicas))
 }
@@ -440,10 +455,15 @@ fn next_step(
             continue;
         }
         let answers = |spare: &&ServerEntry| descriptions.contains_key(&spare.identity);
-        let spares = layout.spares.iter().filter(answers);
-        let spares = spares.filter(|spare| !leaving.contains(&spare.identity));
-        let held = layout.units_of(chain);
-        let held: Vec<_> = held.filter(|it| !leaving.contains(&it.identity)).collect();
+        let spares = layout
+            .spares
+            .iter()
+            .filter(answers)
+            .filter(|spare| !leaving.contains(&spare.identity));
+        let held: Vec<_> = layout
+            .units_of(chain)
+            .filter(|it| !leaving.contains(&it.identity))
+            .collect();
         let spare = layout.settings.spread.choose(&held, spares);
         let spare = spare.ok_or_else(|| {
             ChangeRequestError::Precondition(format!(

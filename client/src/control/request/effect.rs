@@ -26,7 +26,8 @@ pub(crate) fn is_already_set(change: &LayoutEdit, layout: &Layout) -> bool {
 
 /// True if `layout` has the settings that `change` asks for.
 fn has_settings(change: &LayoutEdit, layout: &Layout) -> bool {
-    let (has, width) = (&layout.settings, layout.open_segment().stripe_width);
+    let has = &layout.settings;
+    let width = layout.open_segment().stripe_width;
     change.stripe_width.is_none_or(|it| width == it)
         && change.writes.is_none_or(|it| layout.writes() == it)
         && change.replicas.is_none_or(|it| has.replicas == it)
@@ -46,8 +47,11 @@ fn has_addresses(addresses: &BTreeMap<Identity, Address>, layout: &Layout) -> bo
 
 /// True if `unit` gets new positions.
 fn serves(layout: &Layout, unit: &Identity) -> bool {
-    let mut open = layout.open_segment().chains.iter();
-    open.any(|chain| chain.units.contains(unit))
+    layout
+        .open_segment()
+        .chains
+        .iter()
+        .any(|chain| chain.units.contains(unit))
 }
 
 /// True if `new` has what `change` asked of `old`: another proposer may have come first, with

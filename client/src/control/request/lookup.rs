@@ -76,7 +76,8 @@ impl<'a> ServerLookup<'a> {
 
     /// The log unit or spare with this name or address.
     pub(crate) fn unit(&self, named: &str) -> Result<&'a ServerEntry, ChangeRequestError> {
-        let (units, spares) = (&self.layout.units, &self.layout.spares);
+        let units = &self.layout.units;
+        let spares = &self.layout.spares;
         let found = find_server(units, named).or_else(|| find_server(spares, named));
         found.ok_or_else(|| {
             let mut there = [names(units), names(spares)].concat();
@@ -97,8 +98,13 @@ impl<'a> ServerLookup<'a> {
 
     /// The chain of the open segment that lists `unit`.
     pub(crate) fn chain_of(&self, unit: &ServerEntry) -> Option<(usize, &'a [Identity])> {
-        let chains = self.layout.open_segment().chains.iter().enumerate();
-        let mut chains = chains.map(|(number, chain)| (number, chain.units.as_slice()));
+        let mut chains = self
+            .layout
+            .open_segment()
+            .chains
+            .iter()
+            .enumerate()
+            .map(|(number, chain)| (number, chain.units.as_slice()));
         chains.find(|(_, units)| units.contains(&unit.identity))
     }
 
@@ -186,8 +192,12 @@ impl<'a> ServerLookup<'a> {
             kind: kind_name(kind),
             why,
         };
-        let description = self.log.calls.describe(server, kind).await;
-        let description = description.map_err(stranger)?;
+        let description = self
+            .log
+            .calls
+            .describe(server, kind)
+            .await
+            .map_err(stranger)?;
         if description.identity != server.identity {
             return Err(Precondition(format!(
                 "{} runs on another directory than the layout lists; expected the one of {}; restore it, or add the server by address under a new name",
@@ -208,18 +218,22 @@ impl<'a> ServerLookup<'a> {
         let parsed: Address = address.parse().map_err(|why: milonga_wire::InvalidName| {
             Invalid(format!("{why}; new servers are named by their address"))
         })?;
-        let description = self.log.calls.describe_at(&parsed, kind.into()).await;
-        let description = description.map_err(|why| match why.refusal() {
-            Some(Refusal::WrongCluster { here, .. }) => Precondition(format!(
-                "{address} belongs to another cluster, {here}; expected a {} of this one",
-                kind_name(kind)
-            )),
-            Some(_) | None => UnknownServer {
-                address: address.to_owned(),
-                kind: kind_name(kind),
-                why,
-            },
-        })?;
+        let description = self
+            .log
+            .calls
+            .describe_at(&parsed, kind.into())
+            .await
+            .map_err(|why| match why.refusal() {
+                Some(Refusal::WrongCluster { here, .. }) => Precondition(format!(
+                    "{address} belongs to another cluster, {here}; expected a {} of this one",
+                    kind_name(kind)
+                )),
+                Some(_) | None => UnknownServer {
+                    address: address.to_owned(),
+                    kind: kind_name(kind),
+                    why,
+                },
+            })?;
         check_kind(address, &description, kind)?;
         if let Some(known) = self
             .layout
@@ -278,8 +292,12 @@ impl<'a> ServerLookup<'a> {
     async fn has_our_history(&self, server: &ServerEntry) -> Result<bool, ChangeRequestError> {
         let calls = &self.log.calls;
         let asked = calls.layout(server, Term::GENESIS, LayoutRequest::At);
-        let ours = self.log.shared.layouts.decided_at(Term::GENESIS).await;
-        let ours = ours
+        let ours = self
+            .log
+            .shared
+            .layouts
+            .decided_at(Term::GENESIS)
+            .await
             .map_err(ChangeError::from)?
             .map(|decided| decided.layout);
         Ok(match asked.await {

@@ -168,12 +168,12 @@ fn count_copies(
         };
         let answers = |unit: &&Identity| descriptions.contains_key(unit);
         for (chain, Chain { units, .. }) in segment.chains.iter().enumerate() {
-            let had = before.chains.get(chain);
-            let had: Vec<Identity> = had.map_or(vec![], |had| had.units.clone());
-            let is_given = |unit: &Identity| {
-                let mut given = given.iter();
-                given.any(|(_, of, to)| (*of, to) == (chain, unit))
-            };
+            let had: Vec<Identity> = before
+                .chains
+                .get(chain)
+                .map_or(vec![], |had| had.units.clone());
+            let is_given =
+                |unit: &Identity| given.iter().any(|(_, of, to)| (*of, to) == (chain, unit));
             // A unit that took over a chain whose data was given up holds nothing of it.
             let holds = |unit: &&Identity| is_open || had.contains(unit) || is_given(unit);
             rows.push(CopyCount {
@@ -198,8 +198,8 @@ fn required_servers(
     let new = changes.iter().flat_map(LayoutEdit::new_servers);
     let all = listed_servers(old).chain(new);
     let mut seen = BTreeSet::new();
-    let all = all.filter(|(server, _)| seen.insert(server.identity));
     let mut all: Vec<RequiredServer> = all
+        .filter(|(server, _)| seen.insert(server.identity))
         .map(|(server, kind)| RequiredServer {
             server: server.clone(),
             kind,
@@ -226,7 +226,8 @@ fn estimate_copy(old: &Layout, gap: MissingCopy, descriptions: &ServerDescriptio
 
 /// Adds up what the answering units report to hold: bytes, and about how many positions.
 fn bytes_and_positions(layout: &Layout, descriptions: &ServerDescriptions) -> (u64, u64) {
-    let (mut bytes, mut positions) = (0_u64, 0_u64);
+    let mut bytes = 0_u64;
+    let mut positions = 0_u64;
     for unit in &layout.units {
         let Some(description) = descriptions.get(&unit.identity) else {
             continue;

@@ -29,23 +29,26 @@ pub fn relocate<'a>(
     addresses: &'a [Address],
 ) -> BoxFuture<'a, Result<(Log, ChangeRequest), ChangeRequestError>> {
     Box::pin(async move {
-        let found = join_all(addresses.iter().map(|address| async move {
+        let found: Vec<ServerDescription> = join_all(addresses.iter().map(|address| async move {
             let description = log.calls.describe_at(address, None).await;
             description.map_err(|why| ChangeRequestError::UnknownServer {
                 address: address.to_string(),
                 kind: "server",
                 why,
             })
-        }));
-        let found: Vec<ServerDescription> = found.await.into_iter().collect::<Result<_, _>>()?;
+        }))
+        .await
+        .into_iter()
+        .collect::<Result<_, _>>()?;
         let found: Vec<(ServerDescription, Address)> =
             found.into_iter().zip(addresses.iter().cloned()).collect();
         let layout = newest_known_layout(log, &found).await?;
-        let (mut moved, mut servers) = (BTreeMap::new(), vec![]);
-        let listed = found
+        let mut moved = BTreeMap::new();
+        let mut servers = vec![];
+        let listed: Vec<&ServerEntry> = found
             .iter()
-            .map(|(description, address)| find_listed(&layout, description, address));
-        let listed: Vec<&ServerEntry> = listed.collect::<Result<_, _>>()?;
+            .map(|(description, address)| find_listed(&layout, description, address))
+            .collect::<Result<_, _>>()?;
         refuse_copies(log, &found, &listed).await?;
         for ((_, address), listed) in found.iter().zip(listed) {
             moved.insert(
@@ -63,8 +66,11 @@ pub fn relocate<'a>(
             net: Arc::new(net),
             ..host.clone()
         };
-        let deciding = layout.layout_servers.into_iter();
-        let deciding = deciding.map(|server| server.address).collect();
+        let deciding = layout
+            .layout_servers
+            .into_iter()
+            .map(|server| server.address)
+            .collect();
         let options = log.options().clone();
         let log = Log::new(host, log.caller().clone(), deciding, options);
         Ok((log, ChangeRequest::Relocate { servers }))
@@ -83,11 +89,14 @@ async fn newest_known_layout(
         let newest = LayoutRequest::Newest;
         log.calls.layout_at(address, Term::GENESIS, newest)
     });
-    let replies = join_all(replies).await.into_iter().flatten();
-    let replies = replies.filter_map(|reply| match reply {
-        LayoutReply::Newest { decided, .. } => Some(decided?.layout),
-        _ => None,
-    });
+    let replies = join_all(replies)
+        .await
+        .into_iter()
+        .flatten()
+        .filter_map(|reply| match reply {
+            LayoutReply::Newest { decided, .. } => Some(decided?.layout),
+            _ => None,
+        });
     match replies.max_by_key(|layout| layout.term) {
         Some(newest) => Ok(newest),
         None => Ok(log.newest_layout().await?.layout.clone()),

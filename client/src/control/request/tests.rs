@@ -25,7 +25,8 @@ struct Writer {
 impl Writer {
     fn start(cluster: &Cluster) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let (log, stopped) = (cluster.client(Role::Writer), Arc::clone(&stop));
+        let log = cluster.client(Role::Writer);
+        let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut written = vec![];
             let mut number = 0_u32;
@@ -52,8 +53,10 @@ impl Writer {
 pub(crate) async fn records(log: &Log) -> Vec<Bytes> {
     let all = Span::new(Position::FIRST, Position(u64::MAX));
     let entries = log.read_range(all).await.unwrap();
-    let records = entries.iter().filter_map(|entry| entry.payload().cloned());
-    records.collect()
+    entries
+        .iter()
+        .filter_map(|entry| entry.payload().cloned())
+        .collect()
 }
 
 pub(crate) async fn fill_up(log: &Log, count: u8) {
@@ -63,12 +66,15 @@ pub(crate) async fn fill_up(log: &Log, count: u8) {
 }
 
 pub(crate) fn open(layout: &Layout) -> Vec<Vec<String>> {
-    let chains = layout.open_segment().chains.iter();
-    let names = chains.map(|chain| {
-        let units = layout.units_of(chain);
-        units.map(|unit| unit.name.to_string()).collect()
-    });
-    names.collect()
+    layout
+        .open_segment()
+        .chains
+        .iter()
+        .map(|chain| {
+            let units = layout.units_of(chain);
+            units.map(|unit| unit.name.to_string()).collect()
+        })
+        .collect()
 }
 
 pub(crate) fn address(server: &ServerEntry) -> String {
@@ -181,7 +187,8 @@ async fn servers_of_another_cluster_are_refused() {
     let cluster = Cluster::new(1, 2, 4);
     let log = cluster.client(Role::Control);
     let elsewhere = Term(1);
-    let (unit, decides) = (cluster.add_unit("n-0"), cluster.add_layout_server("l-9"));
+    let unit = cluster.add_unit("n-0");
+    let decides = cluster.add_layout_server("l-9");
     let calls = &log.calls;
     let start = Position::FIRST;
     for request in [
@@ -191,8 +198,7 @@ async fn servers_of_another_cluster_are_refused() {
             writes: WriteMode::Chain,
         },
     ] {
-        let done = calls.unit(&unit, elsewhere, request);
-        done.await.unwrap();
+        calls.unit(&unit, elsewhere, request).await.unwrap();
     }
     let mut genesis = (*log.newest_layout().await.unwrap()).clone();
     genesis.layout.origin.why = "another first layout".to_owned();
@@ -239,7 +245,8 @@ async fn units_chains_and_spares_come_and_go_while_appends_go_on() {
 
     let decided = done(&log, ChangeRequest::AddSpare { unit: new(1) }).await;
     assert_eq!(decided.layout.spares.len(), 1);
-    let (old, new_one) = (text("u-00"), text("n-1"));
+    let old = text("u-00");
+    let new_one = text("n-1");
     let replace = ChangeRequest::Replace {
         old,
         new: new_one,
@@ -380,8 +387,12 @@ async fn the_sequencer_moves_and_standbys_come_and_go() {
     assert_eq!(decided.layout.sequencer.name.as_str(), "q-9");
     let sequencer = text("q-0");
     let decided = done(&log, ChangeRequest::RemoveStandby { sequencer }).await;
-    let standbys = decided.layout.standbys.iter();
-    let standbys: Vec<&str> = standbys.map(|one| one.name.as_str()).collect();
+    let standbys: Vec<&str> = decided
+        .layout
+        .standbys
+        .iter()
+        .map(|one| one.name.as_str())
+        .collect();
     assert_eq!(standbys, ["q-1"]);
     dead(&cluster, "q-1");
     let to = text("q-1");

@@ -185,7 +185,8 @@ fn min_replicas(least: u16, replicas: u16) -> Result<u16, ChangeRequestError> {
 
 /// A rule that present chains violate is accepted: it guides the next changes.
 fn spread(spread: Spread, layout: &Layout) -> Result<Spread, ChangeRequestError> {
-    let (places, replicas) = (spread.places(), layout.settings.replicas);
+    let places = spread.places();
+    let replicas = layout.settings.replicas;
     if places > replicas {
         return Err(Invalid(format!(
             "`{spread}` takes {places} units in each chain, which have {replicas}; try `milonga cluster set replicas={places}` first"
@@ -200,14 +201,15 @@ fn relocated(
 ) -> Result<BTreeMap<Identity, Address>, ChangeRequestError> {
     let all_servers = || layout.all_servers().chain(&layout.removed);
     let identity = |(name, address): &(ServerName, Address)| {
-        let found = all_servers().find(|server| server.name == *name);
-        let found = found.ok_or_else(|| NotFound {
-            what: "server",
-            wanted: name.to_string(),
-            there: all_servers()
-                .map(|server| server.name.to_string())
-                .collect(),
-        });
+        let found = all_servers()
+            .find(|server| server.name == *name)
+            .ok_or_else(|| NotFound {
+                what: "server",
+                wanted: name.to_string(),
+                there: all_servers()
+                    .map(|server| server.name.to_string())
+                    .collect(),
+            });
         Ok((found?.identity, address.clone()))
     };
     moved.iter().map(identity).collect()
@@ -326,8 +328,10 @@ async fn lose_chains(
     } else {
         change.without = servers.check_chains(chains)?;
     }
-    let lost = change.without.iter();
-    let lost = lost.map(|chain| &layout.open_segment().chains[*chain]);
+    let lost = change
+        .without
+        .iter()
+        .map(|chain| &layout.open_segment().chains[*chain]);
     let units: Vec<&ServerEntry> = lost.flat_map(|chain| layout.units_of(chain)).collect();
     change.force = units.iter().map(|unit| unit.identity).collect();
     if !instead.is_empty() {
@@ -383,8 +387,10 @@ async fn layout_servers(
         )));
     }
     let present = servers.layout.layout_servers.iter();
-    let leaving = present.filter(|it| !named.iter().any(|named| is_named(it, named)));
-    let leaving: Vec<ServerName> = leaving.map(|it| it.name.clone()).collect();
+    let leaving: Vec<ServerName> = present
+        .filter(|it| !named.iter().any(|named| is_named(it, named)))
+        .map(|it| it.name.clone())
+        .collect();
     let mut set: Vec<ServerEntry> = vec![];
     for named in named {
         let server = match find_server(&servers.layout.layout_servers, named) {

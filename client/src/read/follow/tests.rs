@@ -11,7 +11,8 @@ use crate::testing::{Cluster, Fault, Gate, once};
 #[tokio::test(start_paused = true)]
 async fn a_follower_brings_every_position_once_in_order() {
     let cluster = Cluster::new(2, 2, 2);
-    let (log, other) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let log = cluster.client(Role::Writer);
+    let other = cluster.client(Role::Writer);
     let mut follower = log.follow(Position::FIRST);
     let appending = async {
         for round in 0..12 {
@@ -25,7 +26,8 @@ async fn a_follower_brings_every_position_once_in_order() {
         }
     };
     let following = async {
-        let (mut positions, mut records) = (vec![], 0);
+        let mut positions = vec![];
+        let mut records = 0;
         while records < 12 {
             let entry = follower.next().await.unwrap();
             records += u32::from(entry.payload().is_some());
@@ -44,7 +46,8 @@ async fn a_follower_brings_every_position_once_in_order() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_resolves_no_holes_waits_for_appends_in_flight() {
     let cluster = Cluster::new(1, 2, 1);
-    let (log, writer) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+    let log = cluster.client(Role::Writer);
+    let writer = cluster.client(Role::Writer);
     let gate = Gate::new();
     cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
     let writing = tokio::spawn(async move { writer.append("a").await });
@@ -71,7 +74,8 @@ async fn a_waiting_follower_asks_for_the_end_with_pauses() {
     const TIME: Duration = Duration::from_secs(10);
     for (resolve, waits_at) in [(false, Position(1)), (true, Position(2))] {
         let cluster = Cluster::new(1, 2, 1);
-        let (log, writer) = (cluster.client(Role::Writer), cluster.client(Role::Writer));
+        let log = cluster.client(Role::Writer);
+        let writer = cluster.client(Role::Writer);
         writer.append("a").await.unwrap();
         cluster.burn(1, &[]);
         let mut follower = log
@@ -130,7 +134,8 @@ async fn a_follower_whose_calls_are_dropped_passes_a_hole() {
     let log = cluster.client(Role::Writer);
     cluster.burn(1, &[]);
     log.append("a").await.unwrap();
-    let (mut follower, mut seen) = (log.follow(Position::FIRST), vec![]);
+    let mut follower = log.follow(Position::FIRST);
+    let mut seen = vec![];
 
     for _ in 0..1_000 {
         let next = log
@@ -177,10 +182,12 @@ async fn a_follower_that_pauses_during_a_failure_blocks_no_other_operation() {
 async fn a_follower_whose_calls_are_dropped_reports_an_outage_only_while_it_lasts() {
     let cluster = Cluster::new(1, 1, 1);
     let log = cluster.client(Role::Writer);
-    let (clock, deadline) = (&log.host().clock, log.options().deadline);
+    let clock = &log.host().clock;
+    let deadline = log.options().deadline;
     log.append("a").await.unwrap();
     cluster.rule(|_, _| Some(Fault::Down));
-    let (mut follower, mut errors) = (log.follow(Position::FIRST), 0);
+    let mut follower = log.follow(Position::FIRST);
+    let mut errors = 0;
 
     for _ in 0..1_500 {
         let next = clock.within(deadline / 1_000, follower.next()).await;

@@ -151,7 +151,8 @@ pub(super) async fn top_of(
         if let Some(first) = positions.first() {
             let entry = log.read(*first).await?;
             if let Some(link) = entry.link_to(stream) {
-                let (position, before) = (*first, link.backpointers.clone());
+                let position = *first;
+                let before = link.backpointers.clone();
                 return Ok(ProofStart { position, before });
             }
             break;
@@ -174,7 +175,8 @@ async fn read_indexes(
 ) -> Result<(Vec<Position>, Position), Unavailable> {
     let read = log.retry(move |newest| async move {
         let layout = &newest.layout;
-        let (round_trips, clock) = (&log.shared.round_trips, &log.shared.host.clock);
+        let round_trips = &log.shared.round_trips;
+        let clock = &log.shared.host.clock;
         let turn = log.shared.reads_begun.fetch_add(1, Ordering::Relaxed) as usize;
         let times = round_trips.uneven(turn, clock, &log.calls, layout);
         let mut asked: BTreeMap<_, (&ServerEntry, Span)> = BTreeMap::new();
@@ -187,8 +189,7 @@ async fn read_indexes(
             let (_, all) = asked.entry(unit.identity).or_insert((unit, part));
             *all = Span::new(all.start.min(part.start), all.end.max(part.end));
         }
-        let asked = asked.into_values();
-        let answers = asked.map(|(unit, part)| async move {
+        let answers = asked.into_values().map(|(unit, part)| async move {
             let answer = read_index(log, layout, unit, stream, part).await;
             if answer.is_err() {
                 round_trips.avoid(unit, clock.now());
@@ -197,8 +198,11 @@ async fn read_indexes(
         });
         let answers: Result<Vec<_>, ServerFailure> = join_all(answers).await.into_iter().collect();
         let answers = answers?;
-        let upto = answers.iter().filter_map(|(_, next)| *next).min();
-        let upto = upto.unwrap_or(span.end);
+        let upto = answers
+            .iter()
+            .filter_map(|(_, next)| *next)
+            .min()
+            .unwrap_or(span.end);
         let all: BTreeSet<Position> = answers.into_iter().flat_map(|(all, _)| all).collect();
         let below = all.into_iter().filter(|position| *position < upto);
         Ok((below.collect(), upto))
@@ -308,9 +312,11 @@ impl StreamProof {
         let Backpointers::Known(named) = before else {
             return doubt(above);
         };
-        let unseen = named.iter().copied();
-        let unseen = unseen.filter(|position| *position >= self.at && self.is_unseen(*position));
-        let mut unseen: Vec<Position> = unseen.collect();
+        let mut unseen: Vec<Position> = named
+            .iter()
+            .copied()
+            .filter(|position| *position >= self.at && self.is_unseen(*position))
+            .collect();
         if !unseen.is_empty() {
             unseen.sort_unstable();
             return Some(ProofStep::Read(unseen));
@@ -342,11 +348,13 @@ impl StreamProof {
     /// Continues at the record at `to`. Markers of lost records have no backpointers; their
     /// surroundings were scanned.
     fn down(&self, to: Option<Position>) -> Option<ProofStep> {
-        let mut below = self.found.range(..=to?).rev();
-        below.find_map(|(position, entry)| {
-            let link = entry.link_to(self.stream)?;
-            Some(ProofStep::Down(*position, link.backpointers.clone()))
-        })
+        self.found
+            .range(..=to?)
+            .rev()
+            .find_map(|(position, entry)| {
+                let link = entry.link_to(self.stream)?;
+                Some(ProofStep::Down(*position, link.backpointers.clone()))
+            })
     }
 
     /// The entries in order, with a marker in front if records of the stream may be trimmed. Chains

@@ -98,7 +98,8 @@ impl WantedStreams {
 
     fn open_lanes(&self, log: &Log) -> Vec<StreamLane> {
         let lane = |(stream, from)| {
-            let (span, last) = (Span::new(from, self.rest.end), self.last.get(&stream));
+            let span = Span::new(from, self.rest.end);
+            let last = self.last.get(&stream);
             StreamLane {
                 stream,
                 reader: StreamReader::new(log, stream, span, last.cloned()),

@@ -99,7 +99,9 @@ impl StreamReader {
         }
         let start = self.rest.start;
         let is_named = |last: &Backpointers| matches!(last, Backpointers::Known(named) if names_all_from(named, start));
-        let (log, stream, last) = (&self.log, self.stream, &self.last);
+        let log = &self.log;
+        let stream = self.stream;
+        let last = &self.last;
         if self.rest.len() <= self.scan_positions && !last.as_ref().is_some_and(is_named) {
             let scan = StreamScan::new(log, stream, self.rest, last.clone());
             return Ok(ReadPlan::Scan(scan));

@@ -260,7 +260,8 @@ fn streams_of(bits: u8) -> Vec<StreamId> {
 /// Carries out `events`. Returns the records of [`STREAM`], trimmed ones included, and the highest
 /// trim point of any chain.
 async fn make(cluster: &Cluster, log: &Log, events: &[Event]) -> (Vec<u64>, u64) {
-    let (mut own, mut trimmed) = (vec![], 0);
+    let mut own = vec![];
+    let mut trimmed = 0;
     for event in events {
         match event {
             Event::Append(streams) => {

@@ -68,11 +68,9 @@ pub async fn measure(running: &Running, one: &Loop) -> Result<Measured> {
     let to = from + one.lasts;
     let mut tasks = JoinSet::new();
     for _ in 0..one.concurrency {
-        let (system, next, operation) = (
-            Arc::clone(&running.system),
-            Arc::clone(&next),
-            one.operation,
-        );
+        let system = Arc::clone(&running.system);
+        let next = Arc::clone(&next);
+        let operation = one.operation;
         tasks.spawn(async move {
             let mut latencies = Histogram::<u64>::new(3)?;
             let mut records = 0;
@@ -96,7 +94,8 @@ pub async fn measure(running: &Running, one: &Loop) -> Result<Measured> {
     let before = running.servers.cpu()?;
     tokio::time::sleep_until(to.into()).await;
     let used = running.servers.cpu()? - before;
-    let (mut latencies, mut records) = (Histogram::<u64>::new(3)?, 0);
+    let mut latencies = Histogram::<u64>::new(3)?;
+    let mut records = 0;
     while let Some(done) = tasks.join_next().await {
         let (more, moved) = done??;
         latencies.add(more)?;

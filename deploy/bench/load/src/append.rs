@@ -56,8 +56,9 @@ impl AppendLoad {
             0 => &[],
             count => &self.streams[turn % count],
         };
-        let appended = client_of(&self.logs, task).append_batch(&self.records, streams);
-        let appended = appended.await;
+        let appended = client_of(&self.logs, task)
+            .append_batch(&self.records, streams)
+            .await;
         appended
             .inspect_err(|error| tracing::debug!(%error, "an append failed"))
             .is_ok()

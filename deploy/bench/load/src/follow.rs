@@ -47,7 +47,8 @@ async fn catch_up(log: &Log, args: &FollowArgs) -> Outcome<BenchReport> {
     } else {
         None
     };
-    let (mut ours, mut theirs) = (vec![], vec![]);
+    let mut ours = vec![];
+    let mut theirs = vec![];
     for _ in 0..args.load.rounds {
         if let Some(bare) = &bare {
             let plan = RoundPlan {
@@ -105,9 +106,11 @@ async fn live(logs: &[Log], args: &FollowArgs) -> RoundSample {
             }
         }
     };
-    let (writers, written): (Arc<[Log]>, _) = (logs.into(), stamps.clone());
+    let writers: Arc<[Log]> = logs.into();
+    let written = stamps.clone();
     let append = repeat(host, args.load.concurrency, plan, move |number| {
-        let (writers, stamps) = (writers.clone(), written.clone());
+        let writers = writers.clone();
+        let stamps = written.clone();
         async move {
             let log = client_of(&writers, number);
             let record = stamps.write(log.host().clock.now());

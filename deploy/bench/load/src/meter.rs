@@ -50,7 +50,8 @@ pub(crate) async fn measure_once<E>(
     operations: u64,
     work: impl Future<Output = Result<(), E>>,
 ) -> Result<RoundSample, E> {
-    let (began, cpu) = (clock.now(), processor_time());
+    let began = clock.now();
+    let cpu = processor_time();
     work.await?;
     let took = clock.now().since(began);
     let mut sample = RoundSample {
@@ -214,7 +215,9 @@ where
     let meter = Meter::start(&host.clock, plan);
     let (running, mut ended) = mpsc::channel::<()>(1);
     for number in 0..concurrency {
-        let (meter, running, operation) = (meter.clone(), running.clone(), operation.clone());
+        let meter = meter.clone();
+        let running = running.clone();
+        let operation = operation.clone();
         let clock = host.clock.clone();
         let mut schedule = plan.rate.map(|rate| {
             let every = Duration::from_secs(1) * concurrency / rate;
@@ -308,9 +311,11 @@ mod tests {
 
     async fn loop_of(host: &Host, plan: RoundPlan, milliseconds: u64) -> (RoundSample, u64) {
         let begun = Arc::new(AtomicU64::new(0));
-        let (clock, count) = (host.clock.clone(), begun.clone());
+        let clock = host.clock.clone();
+        let count = begun.clone();
         let sample = repeat(host, 4, plan, move |_| {
-            let (clock, count) = (clock.clone(), count.clone());
+            let clock = clock.clone();
+            let count = count.clone();
             async move {
                 count.fetch_add(1, Ordering::Relaxed);
                 clock.sleep(Duration::from_millis(milliseconds)).await;

@@ -54,7 +54,8 @@ pub async fn kv(logs: &[Log], args: &KvArgs) -> Outcome<BenchReport> {
 pub async fn txn(logs: &[Log], args: &TxnArgs) -> Outcome<BenchReport> {
     let log = &logs[0];
     let all = KeyLoad::prepare(logs, "bench-txn", args.keys, args.size).await?;
-    let (reads, writes) = (args.reads, u64::from(args.writes));
+    let reads = args.reads;
+    let writes = u64::from(args.writes);
     let report = measure(log, &args.load, None, move |number| {
         let keys = client_of(&all, number).clone();
         let writes_now = keys.host.random.below(100) < writes;

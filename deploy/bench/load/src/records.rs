@@ -20,7 +20,8 @@ pub(crate) fn record(size: u32) -> Bytes {
 pub(crate) async fn write_missing(log: &Log, among: u64, size: u32) -> Outcome<Span> {
     let newest = |end: Position| Span::new(Position(end.0.saturating_sub(among)), end);
     let end = log.end().await?.position;
-    let (mut rest, mut fit) = (newest(end), newest(end).start);
+    let mut rest = newest(end);
+    let mut fit = newest(end).start;
     loop {
         let some = log.read_some(rest).await?;
         let Some(last) = some.last() else { break };

@@ -45,7 +45,8 @@ pub(crate) async fn measure_rounds<'a>(
         None => None,
     };
     let mut spent = Some(Duration::ZERO);
-    let (mut ours, mut theirs) = (vec![], vec![]);
+    let mut ours = vec![];
+    let mut theirs = vec![];
     for _ in 0..load.rounds {
         if let Some((bare, probe)) = &bare {
             theirs.push(bare.measure(*probe, load.concurrency, load.plan()).await?);
@@ -77,8 +78,10 @@ pub(crate) async fn combine(
     worth: f64,
 ) -> Outcome<BenchReport> {
     let own: Vec<f64> = ours.iter().map(RoundSample::per_second).collect();
-    let other = theirs.iter().map(|sample| sample.per_second() * worth);
-    let other: Vec<f64> = other.collect();
+    let other: Vec<f64> = theirs
+        .iter()
+        .map(|sample| sample.per_second() * worth)
+        .collect();
     let all = merged(&ours);
     if all.operations == 0 {
         return Err(BenchError::NothingSucceeded {

@@ -24,8 +24,8 @@ const WITHIN: Duration = Duration::from_secs(5);
 /// [`BenchError`](crate::BenchError), if nothing could be measured.
 pub async fn token(logs: &[Log], args: &TokenArgs) -> Outcome<BenchReport> {
     let decided = logs[0].layout().await?;
-    let tokens = logs.iter();
-    let tokens: Arc<[TokenSource]> = tokens
+    let tokens: Arc<[TokenSource]> = logs
+        .iter()
         .map(|log| TokenSource::new(log.host().clone(), &decided.layout))
         .collect();
     let operation = move |number| {

@@ -149,7 +149,9 @@ fn take_string<'a>(bytes: &mut &'a mut [u8]) -> Option<(bool, &'a mut [u8])> {
 
 /// Overwrites the codes in `value` with as many codes of letters, of the same length in all.
 fn mask_huffman(value: &mut [u8]) -> Option<()> {
-    let (mut symbols, mut code, mut pending) = (0, 0, 0);
+    let mut symbols = 0;
+    let mut code = 0;
+    let mut pending = 0;
     for at in 0..value.len() * 8 {
         code = code << 1 | u16::from(value[at / 8] >> (7 - at % 8) & 1);
         pending += 1;
@@ -166,7 +168,8 @@ fn mask_huffman(value: &mut [u8]) -> Option<()> {
     for symbol in 0..symbols {
         let length = (bits + symbol) / symbols;
         for bit in (0..length).rev() {
-            let (byte, shift) = (&mut value[at / 8], 7 - at % 8);
+            let byte = &mut value[at / 8];
+            let shift = 7 - at % 8;
             *byte = *byte & !(1 << shift) | (LETTERS[length - 5] >> bit & 1) << shift;
             at += 1;
         }
@@ -187,7 +190,8 @@ mod tests {
 
     /// The output for bytes that arrive `step` at a time.
     fn masked(input: &[u8], step: usize) -> Vec<u8> {
-        let (mut mask, mut received) = (AuthorityMask::default(), BytesMut::new());
+        let mut mask = AuthorityMask::default();
+        let mut received = BytesMut::new();
         let mut output = vec![];
         for part in input.chunks(step) {
             received.extend_from_slice(part);

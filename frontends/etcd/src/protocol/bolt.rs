@@ -61,16 +61,19 @@ pub(crate) fn file<F: Fn() -> Pairs + Send>(
             (name, first, tree.root(), pairs)
         })
         .collect();
-    let names = roots.iter().map(|(name, _, root, _)| {
-        let bucket = [root.to_le_bytes(), [0; 8]].concat();
-        (name.as_bytes().to_vec(), bucket)
-    });
-    let names: Vec<Pair> = names.collect();
+    let names: Vec<Pair> = roots
+        .iter()
+        .map(|(name, _, root, _)| {
+            let bucket = [root.to_le_bytes(), [0; 8]].concat();
+            (name.as_bytes().to_vec(), bucket)
+        })
+        .collect();
     let root = leaf(next, &names, IS_BUCKET);
     let pages = next + (root.len() / PAGE_BYTES) as u64;
     let metas = [0, 1].map(|id| meta(id, next, pages));
-    let trees = roots.into_iter();
-    let trees = trees.flat_map(|(_, first, _, pairs)| Tree::new(first, pairs()));
+    let trees = roots
+        .into_iter()
+        .flat_map(|(_, first, _, pairs)| Tree::new(first, pairs()));
     let free = page(2, FREE_LIST, 0, vec![]);
     let all = metas.into_iter().chain(once(free)).chain(trees);
     (pages * PAGE_BYTES as u64, all.chain(once(root)))
@@ -228,7 +231,8 @@ impl<'a> BoltReader<'a> {
             let is_meta = (magic, version, u64_at(sum, 0)) == (MAGIC, VERSION, checksum(fields));
             let is_place = at == 0 || at == page_bytes;
             if is_meta && is_place && PAGE_SIZES.contains(&page_bytes) {
-                let (root, written) = (u64_at(fields, 16), u64_at(fields, 48));
+                let root = u64_at(fields, 16);
+                let written = u64_at(fields, 48);
                 newest = newest.max(Some((written, page_bytes, root)));
             }
         }

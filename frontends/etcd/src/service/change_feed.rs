@@ -128,19 +128,23 @@ impl KeyChanges {
                     events.extend(keyspace.events(from.max(keyspace.dropped), BYTES));
                     (events, keyspace.revision())
                 });
-                let last = events.last().and_then(|event| event.kv.as_ref());
-                let last = last.map_or(revision, |kv| kv.mod_revision);
+                let last = events
+                    .last()
+                    .and_then(|event| event.kv.as_ref())
+                    .map_or(revision, |kv| kv.mod_revision);
                 self.next = self.next.max(last + 1);
-                let wanted = events.into_iter().filter_map(|event| {
-                    let is_put = event.r#type() == EventType::Put;
-                    let kv = event.kv.filter(|kv| kv.key.starts_with(&self.prefix))?;
-                    Some(EtcdChange {
-                        revision: kv.mod_revision,
-                        key: kv.key,
-                        value: is_put.then_some(kv.value),
+                let wanted: Vec<EtcdChange> = events
+                    .into_iter()
+                    .filter_map(|event| {
+                        let is_put = event.r#type() == EventType::Put;
+                        let kv = event.kv.filter(|kv| kv.key.starts_with(&self.prefix))?;
+                        Some(EtcdChange {
+                            revision: kv.mod_revision,
+                            key: kv.key,
+                            value: is_put.then_some(kv.value),
+                        })
                     })
-                });
-                let wanted: Vec<EtcdChange> = wanted.collect();
+                    .collect();
                 if !wanted.is_empty() {
                     return Ok(wanted);
                 }
@@ -245,8 +249,12 @@ mod tests {
         }
         let keys_from = async |from| {
             let objects = front.replica.view().objects();
-            let changes = KeyChanges::open(objects, "etcd", "topic".to_owned(), "".into(), from);
-            let found = changes.await.unwrap().wait().await.unwrap();
+            let found = KeyChanges::open(objects, "etcd", "topic".to_owned(), "".into(), from)
+                .await
+                .unwrap()
+                .wait()
+                .await
+                .unwrap();
             found.into_iter().map(|it| it.key).collect::<Vec<_>>()
         };
 

@@ -117,7 +117,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_long_compaction_takes_place_in_steps() {
         let cluster = Cluster::new(1, 1, 8, 1);
-        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let front = frontend(&cluster).await;
+        let other = frontend(&cluster).await;
         let put = |key: u8| RequestOp {
             request: Some(Operation::Put(PutRequest {
                 key: vec![key].into(),

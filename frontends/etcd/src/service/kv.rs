@@ -235,7 +235,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_serializable_read_finds_the_revision_that_another_front_end_has_named() {
         let cluster = Cluster::new(1, 1, 8, 1);
-        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let front = frontend(&cluster).await;
+        let other = frontend(&cluster).await;
         let at = |revision| RangeRequest {
             key: "a".into(),
             revision,
@@ -262,7 +263,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn serializable_reads_follow_closely_and_do_without_the_log() {
         let cluster = Cluster::new(1, 1, 8, 1);
-        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let front = frontend(&cluster).await;
+        let other = frontend(&cluster).await;
         let clock = front.replica.host().clock.clone();
         let written = put_key(&other).await;
         let read_soon = async || {

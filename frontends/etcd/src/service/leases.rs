@@ -211,9 +211,10 @@ impl Leases {
         _: EmptyRequest,
     ) -> Answer<LeaseLeasesResponse> {
         let read = |keyspace: &Keyspace| {
-            let leases = keyspace.leases();
-            let leases = leases.filter(|(_, lease)| lease.member.is_none());
-            let leases = leases.map(|(id, _)| LeaseStatus { id });
+            let leases = keyspace
+                .leases()
+                .filter(|(_, lease)| lease.member.is_none())
+                .map(|(id, _)| LeaseStatus { id });
             (keyspace.revision(), leases.collect())
         };
         let (revision, leases) = self.replica.read(read).await?;
@@ -237,8 +238,11 @@ mod tests {
     use crate::service::testing::frontend;
 
     async fn lives(front: &Frontend) -> bool {
-        let found = front.replica.read(|keyspace| keyspace.lease(7).is_some());
-        found.await.unwrap()
+        front
+            .replica
+            .read(|keyspace| keyspace.lease(7).is_some())
+            .await
+            .unwrap()
     }
 
     /// Regression: a renewal counted only from the next check of the leases on.
@@ -321,7 +325,8 @@ mod tests {
 
         let slow = clock.clone();
         cluster.rule(move |_, _| {
-            let (gate, clock) = (Gate::new(), slow.clone());
+            let gate = Gate::new();
+            let clock = slow.clone();
             let held = gate.clone();
             tokio::spawn(async move {
                 clock.sleep(Duration::from_millis(400)).await;

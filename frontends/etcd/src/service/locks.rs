@@ -68,7 +68,8 @@ impl Drop for QueuedKey {
         let locks = Arc::clone(&self.locks);
         let access = self.access;
         let queue = self.queue.clone();
-        let (place, written) = (self.place.clone(), self.written);
+        let place = self.place.clone();
+        let written = self.written;
         self.locks.replica.host().tasks.spawn(async move {
             if let Err(error) = locks.leave(access, &queue, place, written).await {
                 tracing::debug!(%error, "a key stays queued until its lease ends");
@@ -138,7 +139,8 @@ impl Locks {
         let queued = self
             .enter(access, &request.name, request.lease, Some(request.value))
             .await?;
-        let (rev, lease) = (queued.place.0, queued.lease);
+        let rev = queued.place.0;
+        let lease = queued.lease;
         let (key, revision) = self.await_turn(queued).await?;
         let leader = LeaderKey {
             name: request.name,
@@ -216,7 +218,8 @@ impl Locks {
             let prefix = queue_of(&request?.name);
             // This copy may be old, and show a leader that has resigned.
             replica.read(|_| ()).await?;
-            let (subscription, mut shown) = (replica.subscribe(), None::<KeyValue>);
+            let subscription = replica.subscribe();
+            let mut shown = None::<KeyValue>;
             while !out.is_closed() {
                 let read = |keyspace: &Keyspace| {
                     let proclaimed = shown.as_ref().and_then(|kv| keyspace.next_value(kv));
@@ -361,7 +364,8 @@ impl Locks {
 
     /// Waits until `queued` is the oldest key of its queue.
     async fn await_turn(&self, mut queued: QueuedKey) -> Result<(Bytes, i64), EtcdError> {
-        let (queue, subscription) = (queued.queue.clone(), self.replica.subscribe());
+        let queue = queued.queue.clone();
+        let subscription = self.replica.subscribe();
         let own = queued.place.clone();
         let read = |keyspace: &Keyspace| {
             let before = place_before(keyspace, &queue, &own);
@@ -525,7 +529,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_waiter_is_sent_away_before_a_shutdown() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
-        let (name, lease) = (Bytes::from("mutex"), 0);
+        let name = Bytes::from("mutex");
+        let lease = 0;
         let request = LockRequest { name, lease };
         front
             .locks
@@ -550,7 +555,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_repeated_lock_keeps_the_value_of_its_key() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
-        let (name, lease) = (Bytes::from("mutex"), 7);
+        let name = Bytes::from("mutex");
+        let lease = 7;
         let grant = LeaseGrantRequest { ttl: 60, id: lease };
         front.leases.clone().grant_lease(Full, grant).await.unwrap();
         let lock = || {
@@ -597,7 +603,8 @@ mod tests {
         // The observer is slower than the leader.
         let values = ["b", "c", "d", "e", "f"];
         for value in values {
-            let (leader, value) = (won.leader.clone(), value.into());
+            let leader = won.leader.clone();
+            let value = value.into();
             let proclaimed = front
                 .locks
                 .clone()

@@ -55,7 +55,8 @@ impl Maintenance {
             Some(_) => self.replica.view().read_stale(read),
             None => self.replica.read(read).await?,
         };
-        let (header, member) = (self.replica.header(revision), self.replica.member_id());
+        let header = self.replica.header(revision);
+        let member = self.replica.member_id();
         let lacks_space = match lost {
             Some(_) => Ok(self.quota.has_alarm()),
             None => self.health.lacks_space().await,

@@ -88,7 +88,8 @@ mod tests {
     /// Regression: clients that follow the list left a promoted mirror for its source.
     #[tokio::test(start_paused = true)]
     async fn a_copy_of_the_log_lists_no_members_of_the_original() {
-        let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+        let original = Cluster::with_writes(1, 1, 1, 1, true);
+        let copy = Cluster::another(1);
         let connect = |cluster: &Cluster| {
             let (host, caller) = cluster.connect(Role::Control);
             Log::new(host, caller, vec![cluster.address()], Options::default())
@@ -105,11 +106,13 @@ mod tests {
             assert!(front.leases.renew_membership().await);
             front
         };
-        let (source, mirror) = (connect(&original), connect(&copy));
+        let source = connect(&original);
+        let mirror = connect(&copy);
         join(&source, "theirs").await;
         MirrorCopier::begin(&source, &mirror, false).await.unwrap();
         promote(&mirror, Some(&source)).await.unwrap();
-        let (_other, own) = (join(&mirror, "other").await, join(&mirror, "own").await);
+        let _other = join(&mirror, "other").await;
+        let own = join(&mirror, "own").await;
 
         let listed = own
             .members

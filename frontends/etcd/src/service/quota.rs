@@ -148,11 +148,11 @@ mod tests {
                 .maintenance
                 .clone()
                 .alarms(Full, AlarmRequest::default())
-                .await;
-            let (listed, status) = (
-                listed.unwrap().alarms.len(),
-                front.maintenance.clone().status(Full, EmptyRequest {}),
-            );
+                .await
+                .unwrap()
+                .alarms
+                .len();
+            let status = front.maintenance.clone().status(Full, EmptyRequest {});
             assert_eq!(status.await.unwrap().errors.len(), listed);
             assert_eq!(
                 front.health.clone().health("").await.status().is_success(),
@@ -245,7 +245,8 @@ mod tests {
         };
         in_use_from(1).await;
         while front.keys.clone().put(Full, put(0)).await.is_ok() {}
-        let (revision, physical) = (11, false);
+        let revision = 11;
+        let physical = false;
         let compacted = front
             .compactor
             .clone()

@@ -212,7 +212,8 @@ impl Replica {
         &self,
         read: impl FnOnce(&Keyspace) -> T,
     ) -> Result<T, EtcdError> {
-        let (view, is_near) = (&self.view, &self.is_near);
+        let view = &self.view;
+        let is_near = &self.is_near;
         if let Some(age) = self.stale_max {
             return (view.read_within(age, read).await).map_err(|error| unavailable(&error));
         }
@@ -336,7 +337,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_write_after_the_removal_of_the_keyspace_is_not_acknowledged() {
         let cluster = Cluster::new(1, 2, 8, 1);
-        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let front = frontend(&cluster).await;
+        let other = frontend(&cluster).await;
         let objects = other.replica.view().objects();
         objects.remove("etcd").await.unwrap().unwrap();
 

@@ -464,7 +464,8 @@ mod tests {
 
     /// The first line after that of the creation, within a minute.
     async fn second_line(front: &Frontend, lines: BodyDataStream) -> Value {
-        let (mut lines, minute) = (lines.skip(1), Duration::from_secs(60));
+        let mut lines = lines.skip(1);
+        let minute = Duration::from_secs(60);
         let line = front
             .replica
             .host()
@@ -478,7 +479,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_json_watch_has_every_change_after_its_status() {
         let cluster = Cluster::new(1, 1, 8, 1);
-        let (front, other) = (frontend(&cluster).await, frontend(&cluster).await);
+        let front = frontend(&cluster).await;
+        let other = frontend(&cluster).await;
         // The watch needs a second attempt to learn its revision.
         let mut lost = Some(Fault::LoseRequest);
         cluster.rule(move |_, _| lost.take());
@@ -513,10 +515,8 @@ mod tests {
     async fn a_large_range_is_sent_in_parts_that_make_up_the_whole_answer() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         for number in 0..8 {
-            let (key, value) = (
-                format!("a{number}").into(),
-                vec![number; PART_BYTES / 2].into(),
-            );
+            let key = format!("a{number}").into();
+            let value = vec![number; PART_BYTES / 2].into();
             let put = PutRequest {
                 key,
                 value,

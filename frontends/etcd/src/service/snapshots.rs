@@ -57,7 +57,8 @@ impl Snapshots {
                 tokio::task::yield_now().await;
             }
             let header = self.replica.header(copy.revision());
-            let (clock, (reply, prepared)) = (&self.replica.host().clock, oneshot::channel());
+            let clock = &self.replica.host().clock;
+            let (reply, prepared) = oneshot::channel();
             milonga_host::run_blocking(clock, move || drop(reply.send(blobs(copy.finish())))).await;
             for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
                 let header = Some(header);
@@ -128,7 +129,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_that_come_before_the_end_of_an_import_do_no_silent_harm() {
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
-        let (id, step) = (1, ImportStep::Begin);
+        let id = 1;
+        let step = ImportStep::Begin;
         front
             .replica
             .update(Full, &KeyspaceUpdate::Import { id, step })

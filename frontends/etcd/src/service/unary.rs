@@ -82,8 +82,9 @@ pub(crate) fn response<M: Message + 'static>(answer: Result<M, Status>) -> Respo
     message.encode(&mut framed).expect("the buffer grows");
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let parts = large.into_iter().flat_map(LargeRange::into_protobuf);
-    let frames = once(framed.freeze()).chain(parts).map(Frame::data);
-    let frames = frames
+    let frames = once(framed.freeze())
+        .chain(parts)
+        .map(Frame::data)
         .chain([Frame::trailers(trailers)])
         .map(Ok::<_, Infallible>);
     (
@@ -129,8 +130,9 @@ mod tests {
         let request = framed(0, BYTES_MAX as u32, &message);
         assert_eq!(read(request.clone()).await.expect("valid"), asked);
 
-        let answer = http_body_util::BodyExt::collect(response(Ok(asked)).into_body());
-        let answer = answer.await.expect("infallible");
+        let answer = http_body_util::BodyExt::collect(response(Ok(asked)).into_body())
+            .await
+            .expect("infallible");
         assert_eq!(answer.trailers().expect("a status")["grpc-status"], "0");
         assert_eq!(answer.to_bytes(), request);
     }
@@ -143,7 +145,8 @@ mod tests {
                 key: vec![b'k'; key_bytes].into(),
                 ..Default::default()
             };
-            let (message, mut packed) = (asked.encode_to_vec(), vec![]);
+            let message = asked.encode_to_vec();
+            let mut packed = vec![];
             let mut gzip = GzEncoder::new(&message[..], Compression::best());
             let length = gzip.read_to_end(&mut packed).expect("in memory");
             let read = read(framed(1, length as u32, &packed)).await;

@@ -135,8 +135,10 @@ mod tests {
 
     async fn is_woken(front: &Frontend, waiter: &KeyWaiter) -> bool {
         let clock = &front.replica.host().clock;
-        let woken = clock.within(Duration::from_secs(1), waiter.changed());
-        woken.await.is_ok()
+        clock
+            .within(Duration::from_secs(1), waiter.changed())
+            .await
+            .is_ok()
     }
 
     /// ETCD-12. Regression: 3,000 quiet streams made each put four times slower.

@@ -53,8 +53,10 @@ impl WatchSession {
     async fn run(mut self, requests: Messages<WatchRequest>) -> Result<(), Status> {
         // Watches go on after the last request.
         let mut requests = requests.chain(futures_util::stream::pending());
-        let (subscription, clock) = (self.replica.subscribe(), self.replica.host().clock.clone());
-        let (mut progress, mut round) = (clock.now().plus(PROGRESS), 0);
+        let subscription = self.replica.subscribe();
+        let clock = self.replica.host().clock.clone();
+        let mut progress = clock.now().plus(PROGRESS);
+        let mut round = 0;
         loop {
             let revision = self.deliver_some().await?;
             self.answer_progress_requests(revision).await?;
@@ -116,8 +118,9 @@ impl WatchSession {
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
                 let id = (!created.canceled).then_some(created.watch_id);
-                let next = id.and_then(|id| self.watchers.next_revision(id));
-                let next = next.filter(|_| !needs_newest);
+                let next = id
+                    .and_then(|id| self.watchers.next_revision(id))
+                    .filter(|_| !needs_newest);
                 let reached = next.map_or(revision, |next| next - 1);
                 self.send(created, reached.min(revision).max(1)).await?;
                 match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted, compacted))
@@ -373,8 +376,7 @@ mod tests {
 
         let progress = answers
             .map(Result::unwrap)
-            .filter(|it| ready(it.watch_id == NO_WATCHER));
-        let progress = progress
+            .filter(|it| ready(it.watch_id == NO_WATCHER))
             .map(|it| revision_of(it.header))
             .take(2)
             .collect::<Vec<_>>();

@@ -142,7 +142,8 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
             }
             Some(Operation::Txn(nested)) => {
                 // Only one of the branches runs.
-                let (mut some, other) = (writes(&nested.success)?, writes(&nested.failure)?);
+                let mut some = writes(&nested.success)?;
+                let other = writes(&nested.failure)?;
                 some.0.extend(other.0);
                 some.1.extend(other.1);
                 some
@@ -150,8 +151,8 @@ fn writes(operations: &[RequestOp]) -> Result<Writes, EtcdError> {
             Some(Operation::Range(_)) | None => continue,
         };
         let meet = |puts: &BTreeSet<Bytes>, deletes: &[KeyRange]| {
-            let mut puts = puts.iter();
-            puts.any(|key| deletes.iter().any(|range| range.contains(key)))
+            puts.iter()
+                .any(|key| deletes.iter().any(|range| range.contains(key)))
         };
         if !puts.is_disjoint(&all.0) || meet(&puts, &all.1) || meet(&all.0, &deletes) {
             return Err(EtcdError::DuplicateKey);

@@ -196,8 +196,9 @@ impl Keyspace {
 
     /// The revision below which the next compaction removes the history.
     fn unneeded(&self) -> i64 {
-        let needed = self.retained.values().copied();
-        needed
+        self.retained
+            .values()
+            .copied()
             .fold(self.readable_from(), i64::min)
             .max(self.dropped)
     }

@@ -37,7 +37,9 @@ impl LeaseClocks {
             return vec![];
         }
         // Both are sorted by id. All requests wait for this pass, so it looks up only new leases.
-        let (mut leases, mut new, mut due) = (keyspace.leases().peekable(), vec![], vec![]);
+        let mut leases = keyspace.leases().peekable();
+        let mut new = vec![];
+        let mut due = vec![];
         self.renewals.retain(|id, (renewed, since)| {
             new.extend(std::iter::from_fn(|| leases.next_if(|(it, _)| it < id)));
             let Some((_, lease)) = leases.next_if(|(it, _)| it == id) else {
@@ -74,8 +76,10 @@ impl LeaseClocks {
     }
 
     pub(crate) fn remaining(&self, id: i64, lease: &Lease, now: Moment) -> i64 {
-        let seen = self.renewals.get(&id);
-        let seen = seen.filter(|(renewed, _)| *renewed >= lease.renewed);
+        let seen = self
+            .renewals
+            .get(&id)
+            .filter(|(renewed, _)| *renewed >= lease.renewed);
         let since = seen.map_or(now, |(_, since)| *since);
         let left = seconds(lease.ttl).saturating_sub(now.since(since));
         i64::try_from(left.as_secs()).unwrap_or(i64::MAX)
@@ -114,7 +118,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn leases_are_timed_wherever_their_ids_lie_among_the_known_ones() {
         use milonga_objects::Object;
-        let (mut keyspace, mut clocks) = (Keyspace::default(), LeaseClocks::default());
+        let mut keyspace = Keyspace::default();
+        let mut clocks = LeaseClocks::default();
         let began = Clock::real().now();
         let mut due_after = |second, updates: Vec<KeyspaceUpdate>| {
             for update in updates {

@@ -226,7 +226,8 @@ impl StoredKeyspace {
         let mut steps = vec![ImportStep::Begin];
         let leases = self.leases.chunks(RECORD_BYTES / 16);
         steps.extend(leases.map(|part| ImportStep::Leases(part.to_vec())));
-        let (mut part, mut bytes) = (vec![], 0);
+        let mut part = vec![];
+        let mut bytes = 0;
         for (key, version) in self.versions {
             let size = key.len() + version.value_len();
             if size > PAIR_BYTES_MAX {
@@ -252,7 +253,8 @@ impl StoredKeyspace {
 /// Keeps the last change of each key in each revision. etcd accepts transactions that change a key
 /// twice; here a key has one version in a revision.
 fn keep_last_changes(versions: &mut Vec<(Bytes, KeyVersion)>) {
-    let (mut revision, mut changed) = (0, BTreeSet::new());
+    let mut revision = 0;
+    let mut changed = BTreeSet::new();
     versions.reverse();
     versions.retain(|(key, version)| {
         if version.revision != revision {
@@ -276,12 +278,14 @@ fn revision(key: &[u8]) -> Result<i64, BoltError> {
 
 /// The key of the change `index` of a revision.
 fn stored_key(revision: i64, index: i64) -> Vec<u8> {
-    let (revision, index) = (revision.to_be_bytes(), index.to_be_bytes());
+    let revision = revision.to_be_bytes();
+    let index = index.to_be_bytes();
     [&revision, b"_".as_slice(), &index].concat()
 }
 
 fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
-    let (mut next, mut last) = (0, (0, 0));
+    let mut next = 0;
+    let mut last = (0, 0);
     Box::new(from_fn(move || {
         let (key, version) = stored.versions.get(next)?;
         next += 1;
@@ -304,11 +308,14 @@ fn keys(stored: Arc<StoredKeyspace>) -> Pairs {
 }
 
 fn leases(stored: Arc<StoredKeyspace>) -> Pairs {
-    let records = stored.leases.iter().map(|&LeaseGrant { id, ttl }| {
-        let record = LeaseRecord { id, ttl };
-        (id.to_be_bytes().to_vec(), record.encode_to_vec())
-    });
-    let mut records: Vec<Pair> = records.collect();
+    let mut records: Vec<Pair> = stored
+        .leases
+        .iter()
+        .map(|&LeaseGrant { id, ttl }| {
+            let record = LeaseRecord { id, ttl };
+            (id.to_be_bytes().to_vec(), record.encode_to_vec())
+        })
+        .collect();
     // Negative ids come last in the order of bytes.
     records.sort_unstable();
     Box::new(records.into_iter())
@@ -453,7 +460,8 @@ pub(crate) mod tests {
     #[test]
     fn a_snapshot_has_no_compacted_versions() {
         let mut keyspace = filled();
-        let (revision, before) = (keyspace.revision(), copied(&keyspace));
+        let revision = keyspace.revision();
+        let before = copied(&keyspace);
         let compact = KeyspaceUpdate::Compact { revision };
         keyspace.apply(Position(0), compact).result.unwrap();
 
@@ -512,14 +520,15 @@ pub(crate) mod tests {
     /// etcd forgets leases with negative ids at a restart, and keeps their keys.
     #[test]
     fn a_key_is_imported_without_its_missing_lease() {
-        let versions = [("a", -5), ("a", 7), ("b", -5)].into_iter().zip(2..);
-        let versions = versions.map(|((key, lease), revision)| {
-            let version = KeyVersion {
-                revision,
-                content: Some(content(Bytes::new(), lease)),
-            };
-            (key.into(), version)
-        });
+        let versions = [("a", -5), ("a", 7), ("b", -5)].into_iter().zip(2..).map(
+            |((key, lease), revision)| {
+                let version = KeyVersion {
+                    revision,
+                    content: Some(content(Bytes::new(), lease)),
+                };
+                (key.into(), version)
+            },
+        );
         let stored = StoredKeyspace {
             revision: 4,
             compacted: None,
@@ -594,7 +603,8 @@ pub(crate) mod tests {
     #[test]
     fn an_import_warns_of_authentication_and_of_values_that_cannot_be_put() {
         let warnings = |enabled: u8, bytes| {
-            let (key, value) = ("k".into(), vec![0; bytes].into());
+            let key = "k".into();
+            let value = vec![0; bytes].into();
             let kv = KeyValue {
                 key,
                 value,

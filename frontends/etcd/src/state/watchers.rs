@@ -156,8 +156,10 @@ impl Watchers {
         if revision < self.synced_next {
             return self.unsynced.clone().into_iter().collect();
         }
-        let ids = self.concerned_by(keys).into_iter();
-        let all = ids.filter_map(|id| Some((id, self.next_revision(id)?)));
+        let all = self
+            .concerned_by(keys)
+            .into_iter()
+            .filter_map(|id| Some((id, self.next_revision(id)?)));
         all.filter(|(_, next)| *next <= revision).collect()
     }
 
@@ -168,8 +170,10 @@ impl Watchers {
         keyspace: &Keyspace,
         from: i64,
     ) -> Option<(Vec<Event>, i64)> {
-        let unfinished = self.unfinished.take();
-        let unfinished = unfinished.filter(|(_, from)| from.revision >= keyspace.dropped);
+        let unfinished = self
+            .unfinished
+            .take()
+            .filter(|(_, from)| from.revision >= keyspace.dropped);
         // An import leaves changes below `dropped`.
         let start = HistoryCursor::at(from.max(keyspace.dropped));
         let (mut events, from) = unfinished.unwrap_or((vec![], start));
@@ -194,9 +198,11 @@ impl Watchers {
         // Older clients for Go resume at the revision of such a response, and repeat an event
         // there.
         let is_news = |it: &Watcher| it.last_event < revision || round.is_multiple_of(IDLE_ROUNDS);
-        let all = self.all.iter();
-        let due = all.filter(|(_, it)| it.request.progress_notify && is_news(it));
-        let due = due.filter(|(id, _)| !self.starts_after(**id, revision));
+        let due = self
+            .all
+            .iter()
+            .filter(|(_, it)| it.request.progress_notify && is_news(it))
+            .filter(|(id, _)| !self.starts_after(**id, revision));
         due.map(|(id, _)| *id).collect()
     }
 
@@ -221,8 +227,7 @@ impl Watchers {
         } else {
             self.unsynced.keys().copied().collect()
         };
-        let ended = ids.into_iter();
-        ended
+        ids.into_iter()
             .filter_map(|id| self.end_if_before(id, dropped, compacted))
             .collect()
     }
@@ -243,10 +248,10 @@ impl Watchers {
             let watcher = self.all.get_mut(&id).expect("it was just found");
             let mut within: Vec<usize> = keys.within(&watcher.range).collect();
             within.sort_unstable();
-            let wanted = within
+            let wanted: Vec<Event> = within
                 .iter()
-                .filter_map(|at| watcher.take(&events[*at], next));
-            let wanted: Vec<Event> = wanted.collect();
+                .filter_map(|at| watcher.take(&events[*at], next))
+                .collect();
             watcher.last_event = wanted.last().map_or(watcher.last_event, revision_of_event);
             watcher.responses(id, wanted, revision)
         })
@@ -296,7 +301,8 @@ impl Watcher {
             .chunk_by(|a, b| revision_of_event(a) == revision_of_event(b))
             .count()
             <= SYNCED_REVISIONS;
-        let (mut all, mut bytes): (Vec<(WatchResponse, i64)>, _) = (vec![], 0);
+        let mut all: Vec<(WatchResponse, i64)> = vec![];
+        let mut bytes = 0;
         for event in events {
             let own = Some(revision_of_event(&event)).filter(|own| is_synced && *own < last);
             let header = own.unwrap_or(revision);
@@ -358,8 +364,8 @@ pub(crate) mod tests {
             let all = response.events.iter().flat_map(|event| &event.kv);
             all.map(|kv| kv.mod_revision).collect()
         };
-        let shown = responses.iter();
-        shown
+        responses
+            .iter()
             .map(|response| (response.watch_id, events(response)))
             .collect()
     }
@@ -540,8 +546,9 @@ pub(crate) mod tests {
             kv.value = Bytes::from(vec![0; FRAGMENT_BYTES / 2]);
         }
         let sent = distribute(&mut watchers, &[large.clone(), large.clone(), large], 2);
-        let sizes = sent.iter();
-        let sizes = sizes.map(|part| (part.watch_id, part.events.len(), part.fragment));
+        let sizes = sent
+            .iter()
+            .map(|part| (part.watch_id, part.events.len(), part.fragment));
         let expected = [(0, 3, false), (1, 1, true), (1, 1, true), (1, 1, false)];
         assert_eq!(sizes.collect::<Vec<_>>(), expected);
     }

@@ -71,8 +71,11 @@ async fn read_stream(
     let read = async || {
         let known = log.end_of(&[stream]).await?;
         let stop = known.counter.clamp(span.start, span.end);
-        let last = known.streams.first().map(|link| &link.backpointers);
-        let last = last.filter(|_| stop == known.counter);
+        let last = known
+            .streams
+            .first()
+            .map(|link| &link.backpointers)
+            .filter(|_| stop == known.counter);
         let mut reader = log.stream_reader(stream, Span::new(span.start, stop), last);
         Ok::<_, ApiError>((reader.next().await?, stop))
     };

@@ -33,13 +33,16 @@ impl SharedTail {
     pub(super) fn follow(&self, log: &Log, next: Position, end: Position) -> TailFollower {
         let mut known = self.0.lock();
         // The task ends after an error.
-        let running = known.upgrade().filter(|it| it.has_changed().is_ok());
-        let running = running.unwrap_or_else(|| {
-            let (start, entries) = (end, vec![]);
-            let (sender, receiver) = watch::channel(NewestEntries { start, entries });
-            log.host().tasks.spawn(publish(log.follow(end), sender));
-            Arc::new(receiver)
-        });
+        let running = known
+            .upgrade()
+            .filter(|it| it.has_changed().is_ok())
+            .unwrap_or_else(|| {
+                let start = end;
+                let entries = vec![];
+                let (sender, receiver) = watch::channel(NewestEntries { start, entries });
+                log.host().tasks.spawn(publish(log.follow(end), sender));
+                Arc::new(receiver)
+            });
         *known = Arc::downgrade(&running);
         TailFollower {
             log: log.clone(),
@@ -114,7 +117,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn followers_at_the_end_share_their_reads_and_others_catch_up() {
         let cluster = Cluster::new(1, 1, 1, 1);
-        let (log, tail) = (client(&cluster), SharedTail::default());
+        let log = client(&cluster);
+        let tail = SharedTail::default();
         let append = async |count| {
             for _ in 0..count {
                 log.append("x").await.unwrap();
@@ -123,7 +127,8 @@ mod tests {
         };
         append(3).await;
         let follow = |from| tail.follow(&log, Position(from), Position(3));
-        let (starts, late) = ([[3; 1_000].as_slice(), &[0, 5]].concat(), follow(3));
+        let starts = [[3; 1_000].as_slice(), &[0, 5]].concat();
+        let late = follow(3);
 
         let all = join_all(starts.iter().map(|from| positions(follow(*from), 9)));
         let (all, ()) = tokio::join!(all, append(6));
@@ -138,7 +143,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn shared_reads_end_with_their_followers_or_an_error_and_begin_again() {
         let cluster = Cluster::new(1, 1, 1, 1);
-        let (log, tail) = (client(&cluster), SharedTail::default());
+        let log = client(&cluster);
+        let tail = SharedTail::default();
         let follow = || tail.follow(&log, Position::FIRST, Position::FIRST);
         let mut cut_off = follow();
         cluster.rule(|_, _| Some(Fault::Down));

@@ -66,9 +66,9 @@ impl StreamNames {
             known.read = Some(now);
         }
         let known = self.known.lock();
-        let printed = entries
+        entries
             .iter()
-            .map(|entry| PrintedEntry::of(entry, &known.names));
-        printed.collect()
+            .map(|entry| PrintedEntry::of(entry, &known.names))
+            .collect()
     }
 }

@@ -60,7 +60,8 @@ impl BatchHeader {
         fields.advance(4);
         let attributes = fields.get_i16();
         let last = fields.get_i32();
-        let (first_ms, latest_ms) = (fields.get_i64(), fields.get_i64());
+        let first_ms = fields.get_i64();
+        let latest_ms = fields.get_i64();
         let mut header = Self {
             records: u32::try_from(last).ok()?.checked_add(1)?,
             count: 0,
@@ -168,7 +169,8 @@ impl BatchRules {
         if header.is_transactional() && !self.allows_transaction || header.is_control() {
             return Err(KafkaError::InvalidRequest);
         }
-        let (method, body) = (header.attributes & COMPRESSION, &batch[HEADER_BYTES..]);
+        let method = header.attributes & COMPRESSION;
+        let body = &batch[HEADER_BYTES..];
         // Consumers would never get past it, or offsets would count records that are not there.
         let is_plausible = compression::is_plausible(method, body)
             && header.count == header.records
@@ -182,9 +184,11 @@ impl BatchRules {
         }
         let unpacked = self.decompresses(batch).then(|| unpack(batch)).flatten();
         let plain = unpacked.as_deref().or((method == 0).then_some(body));
-        let records = plain.map(|plain| keyed_records(&header, plain));
-        let records = records.map(|it| it.ok_or(KafkaError::CorruptBatch));
-        let records = records.transpose()?.unwrap_or_default();
+        let records = plain
+            .map(|plain| keyed_records(&header, plain))
+            .map(|it| it.ok_or(KafkaError::CorruptBatch))
+            .transpose()?
+            .unwrap_or_default();
         let is_unchecked = limits.needs_records() && records.is_empty();
         if is_unchecked
             || !records
@@ -193,8 +197,11 @@ impl BatchRules {
         {
             return Err(KafkaError::InvalidRecord);
         }
-        let latest_ms = records.iter().map(|record| record.time_ms).max();
-        let latest_ms = latest_ms.unwrap_or(header.latest_ms.max(header.first_ms));
+        let latest_ms = records
+            .iter()
+            .map(|record| record.time_ms)
+            .max()
+            .unwrap_or(header.latest_ms.max(header.first_ms));
         let mut times = records.iter().map(|it| it.time_ms).chain([latest_ms]);
         if !times.all(|time_ms| limits.allows_time(time_ms, self.now_ms)) {
             return Err(KafkaError::InvalidTimestamp);
@@ -361,8 +368,9 @@ impl TopicRecord {
 
     /// Approximate size of its encoding.
     pub(crate) fn bytes(&self) -> usize {
-        let headers = self.headers.iter();
-        let headers: usize = headers
+        let headers: usize = self
+            .headers
+            .iter()
             .map(|(name, value)| 8 + name.len() + value.len())
             .sum();
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
@@ -438,7 +446,8 @@ fn marker_record(committed: bool, time_ms: i64) -> TopicRecord {
 /// A batch that consumers skip, in the place of so many records: a commit marker without a producer
 /// at the last of their offsets.
 pub(crate) fn placeholder(records: u32, time_ms: i64) -> Bytes {
-    let (marker, last) = (marker(-1, -1, true, time_ms), records - 1);
+    let marker = marker(-1, -1, true, time_ms);
+    let last = records - 1;
     let mut checked = [
         &marker[21..23],
         &last.to_be_bytes(),
@@ -489,16 +498,18 @@ pub(crate) mod tests {
     pub(crate) fn values(batch: &[u8]) -> Vec<String> {
         let header = BatchHeader::parse(batch).unwrap();
         let records = keyed_records(&header, &batch[HEADER_BYTES..]).unwrap();
-        let values = records.into_iter().map(|record| {
-            let mut rest = record.whole;
-            varint(&mut rest).unwrap();
-            rest = &rest[1..];
-            let [.., key] = [(); 3].map(|()| varint(&mut rest).unwrap());
-            rest = &rest[usize::try_from(key).unwrap_or(0)..];
-            let length = usize::try_from(varint(&mut rest).unwrap()).unwrap();
-            String::from_utf8(rest[..length].to_vec()).unwrap()
-        });
-        values.collect()
+        records
+            .into_iter()
+            .map(|record| {
+                let mut rest = record.whole;
+                varint(&mut rest).unwrap();
+                rest = &rest[1..];
+                let [.., key] = [(); 3].map(|()| varint(&mut rest).unwrap());
+                rest = &rest[usize::try_from(key).unwrap_or(0)..];
+                let length = usize::try_from(varint(&mut rest).unwrap()).unwrap();
+                String::from_utf8(rest[..length].to_vec()).unwrap()
+            })
+            .collect()
     }
 
     #[test]

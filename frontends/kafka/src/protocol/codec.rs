@@ -115,8 +115,10 @@ impl Reader {
         if count > ELEMENTS_MAX {
             return Err(Malformed("an array has more than 65536 elements"));
         }
-        let elements = (0..count).map(|_| element(self));
-        elements.collect::<Result<_, _>>().map(Some)
+        (0..count)
+            .map(|_| element(self))
+            .collect::<Result<_, _>>()
+            .map(Some)
     }
 
     pub(crate) fn array<T>(

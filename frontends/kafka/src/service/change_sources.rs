@@ -78,7 +78,8 @@ impl MapChanges {
                 self.polled = clock.now();
                 self.needed = self.find_need().await?;
             }
-            let (mut changes, mut has_all) = (vec![], false);
+            let mut changes = vec![];
+            let mut has_all = false;
             while changes.len() < RECORDS_MAX && !has_all {
                 let next = self.watch.next_ready().await.map_err(text)?;
                 has_all = next.is_none();
@@ -154,7 +155,8 @@ pub(crate) fn open_map(
     known: Option<u64>,
 ) -> BoxFuture<'static, Result<ChangeStream, String>> {
     Box::pin(async move {
-        let (log, cursors) = (objects.log(), Cursors::of(&objects));
+        let log = objects.log();
+        let cursors = Cursors::of(&objects);
         let found = cursors.get(&object).await.map_err(text)?;
         let cursor = if let Some(found) = found {
             found

@@ -90,14 +90,17 @@ impl Cleaner {
         self.partitions
             .close_deleted(&topics.values().map(|topic| topic.created).collect());
         let front_ends = &self.namespace.name;
-        let in_use = topics.iter().flat_map(|(name, topic)| {
-            let object = |number| object_of(front_ends, name, number, topic.created);
-            (0..topic.partitions).map(move |number| (object(number), (name, topic, number)))
-        });
-        let in_use: BTreeMap<String, (&String, &TopicEntry, i32)> = in_use.collect();
+        let in_use: BTreeMap<String, (&String, &TopicEntry, i32)> = topics
+            .iter()
+            .flat_map(|(name, topic)| {
+                let object = |number| object_of(front_ends, name, number, topic.created);
+                (0..topic.partitions).map(move |number| (object(number), (name, topic, number)))
+            })
+            .collect();
         let retention = RetentionPolicy::of(objects);
-        let kept = retention.read(|kept| kept.retained_from(Some(now_ms)));
-        let kept = kept.await?;
+        let kept = retention
+            .read(|kept| kept.retained_from(Some(now_ms)))
+            .await?;
         // Copies somewhat more than is due, or every snapshot would come too late.
         let end = self.namespace.catalog.played();
         let copied_below = if kept == Position::FIRST {
@@ -117,8 +120,9 @@ impl Cleaner {
         };
         for (object, entry) in listed {
             // Other front ends may have a longer name with the same beginning.
-            let own = object.strip_prefix(front_ends.as_str());
-            let own = own.and_then(|own| own.strip_prefix('/'));
+            let own = object
+                .strip_prefix(front_ends.as_str())
+                .and_then(|own| own.strip_prefix('/'));
             let is_own = own.is_some_and(|own| own.split('/').count() == 2);
             let found = in_use.get(&object);
             // The front end that clients use has it open, and reports the lag of groups.
@@ -219,8 +223,9 @@ impl Cleaner {
                 return Ok(());
             }
             let stored = partition.stored_batches(found).await?;
-            let copies = stored.into_iter();
-            let copies = copies.map(|(place, batch)| place.replaced_by(batch));
+            let copies = stored
+                .into_iter()
+                .map(|(place, batch)| place.replaced_by(batch));
             write_all(&partition, copies.collect()).await?;
         }
     }
@@ -259,7 +264,9 @@ impl Cleaner {
             if let Some(first) = lost.first() {
                 let updates = |it: &Partition| lost.iter().map(|lost| it.giving_up(lost)).collect();
                 write_all(partition, partition.view.read_stale(updates)).await?;
-                let (topic, from, batches) = (&partition.topic, first.offset, lost.len());
+                let topic = &partition.topic;
+                let from = first.offset;
+                let batches = lost.len();
                 tracing::warn!(
                     topic,
                     from,
@@ -322,7 +329,8 @@ async fn compact(
         return Ok(());
     };
     let mut compaction = Compaction::new(due.tombstones_below, due.last_batch);
-    let (mut below, mut removed) = (due.end, vec![]);
+    let mut below = due.end;
+    let mut removed = vec![];
     loop {
         let (found, aborted) = partition
             .view
@@ -367,8 +375,9 @@ pub(super) async fn delete_below(
     partition: &View<Partition>,
     position: Position,
 ) -> Result<Option<u64>, OpenError> {
-    let below = partition.read(|partition| partition.offset_above(position));
-    let below = below.await?;
+    let below = partition
+        .read(|partition| partition.offset_above(position))
+        .await?;
     if let Some(below) = below {
         let _ = partition.update(&PartitionUpdate::Trim { below }).await?;
     }
@@ -393,8 +402,10 @@ async fn write_all(
     partition: &PartitionHandle,
     updates: Vec<PartitionUpdate>,
 ) -> Result<(), KafkaError> {
-    let records = updates.iter().map(|update| partition.view.record(update));
-    let records: Result<Vec<_>, _> = records.collect();
+    let records: Result<Vec<_>, _> = updates
+        .iter()
+        .map(|update| partition.view.record(update))
+        .collect();
     let records = records.map_err(|_| KafkaError::BatchTooLarge)?;
     let mut bytes = 0;
     // Each chunk fits into one append.

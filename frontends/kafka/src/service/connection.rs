@@ -88,7 +88,8 @@ pub(super) async fn serve_requests(
     let period = services.follower.online_period();
     let mut outages = services.follower.watch_outages();
     // Answers to writes. Other requests are served one at a time, as clients expect.
-    let (mut writes, mut writing_bytes) = (FuturesOrdered::new(), 0);
+    let mut writes = FuturesOrdered::new();
+    let mut writing_bytes = 0;
     let mut quota = ClientQuota {
         charge: services.quota.as_ref(),
         client: access.caller().map_or(host, |caller| caller.name.as_str()),

@@ -76,11 +76,14 @@ impl Feeds {
     pub(crate) fn update(self: &Arc<Self>) {
         let fed: BTreeMap<(String, Position), (TopicEntry, String)> =
             self.namespace.read_stale(|catalog| {
-                let topics = catalog.topics.iter().filter_map(|(name, topic)| {
-                    let source = topic.settings.get(CHANGES)?.clone();
-                    Some(((name.clone(), topic.created), (topic.clone(), source)))
-                });
-                topics.collect()
+                catalog
+                    .topics
+                    .iter()
+                    .filter_map(|(name, topic)| {
+                        let source = topic.settings.get(CHANGES)?.clone();
+                        Some(((name.clone(), topic.created), (topic.clone(), source)))
+                    })
+                    .collect()
             });
         let mut running = self.running.lock();
         let is_own = |(name, _): &(String, Position)| self.membership.owns(&format!("feed/{name}"));
@@ -96,7 +99,8 @@ impl Feeds {
             let host = self.namespace.log().host().clone();
             self.namespace.log().host().tasks.spawn(async move {
                 let feeds = async {
-                    let (mut last, mut failures) = (String::new(), 0);
+                    let mut last = String::new();
+                    let mut failures = 0;
                     while let Err(why) = feed(&owner, &name, &topic, &source).await {
                         failures = if why == last { failures + 1 } else { 1 };
                         if failures % FAILURES_PER_WARNING == 2 {
@@ -116,8 +120,11 @@ impl Feeds {
     /// Has the source of a new topic keep its changes (KAFKA-7): the feed starts a moment later.
     pub(crate) async fn keep_changes(&self, name: &str, source: &str) {
         let open = async {
-            let first = self.partitions.open(name, 0).await;
-            let first = first.map_err(|error| format!("{error:?}"))?;
+            let first = self
+                .partitions
+                .open(name, 0)
+                .await
+                .map_err(|error| format!("{error:?}"))?;
             self.open_source(name, &first, source, None).await
         };
         // Sources do that first. Loading a large one is left to the feed.
@@ -154,16 +161,21 @@ impl Feeds {
         let all = cursors.all().await?;
         let front_ends = &self.namespace.name;
         // Read after the cursors: a topic is older than its cursor.
-        let in_use = self.namespace.read(|catalog| {
-            let topics = catalog.topics.iter();
-            let fed = topics.filter(|(_, topic)| topic.settings.contains_key(CHANGES));
-            let objects = fed.map(|(name, topic)| object_of(front_ends, name, 0, topic.created));
-            objects.collect::<BTreeSet<_>>()
-        });
-        let in_use = in_use.await?;
+        let in_use = self
+            .namespace
+            .read(|catalog| {
+                let fed = catalog
+                    .topics
+                    .iter()
+                    .filter(|(_, topic)| topic.settings.contains_key(CHANGES));
+                fed.map(|(name, topic)| object_of(front_ends, name, 0, topic.created))
+                    .collect::<BTreeSet<_>>()
+            })
+            .await?;
         for (name, cursor) in all {
-            let own = name.strip_prefix(front_ends.as_str());
-            let own = own.and_then(|own| own.strip_prefix('/')?.split_once('/'));
+            let own = name
+                .strip_prefix(front_ends.as_str())
+                .and_then(|own| own.strip_prefix('/')?.split_once('/'));
             if own.is_some_and(|(_, partition)| partition.starts_with("0@"))
                 && !in_use.contains(&name)
             {
@@ -244,8 +256,11 @@ async fn feed(
     }
     let first = partitions.first().ok_or("the topic has no partition")?;
     let objects = first.view.objects();
-    let fed = first.view.read(Partition::fed).await;
-    let fed = fed.map_err(|error| error.to_string())?;
+    let fed = first
+        .view
+        .read(Partition::fed)
+        .await
+        .map_err(|error| error.to_string())?;
     let known = fed.map(|last| last.at);
     let mut changes = opening.open_source(name, first, source, known).await?;
     drop(opening);

@@ -144,10 +144,12 @@ impl Groups {
         members: &[(String, Option<String>)],
     ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
         let group = self.group(name).await?;
-        let left = members.iter().map(|(id, instance)| {
-            group.change(|group, now| group.leave(now, id, instance.as_deref()))
-        });
-        let left = left.collect();
+        let left = members
+            .iter()
+            .map(|(id, instance)| {
+                group.change(|group, now| group.leave(now, id, instance.as_deref()))
+            })
+            .collect();
         self.maintain_group(name, &group).await;
         Ok(left)
     }

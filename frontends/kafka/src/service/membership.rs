@@ -146,8 +146,9 @@ impl Membership {
         read: impl Fn(&Catalog) -> T,
     ) -> (BTreeMap<i32, BrokerAddress>, T) {
         let list = |catalog: &Catalog| {
-            let brokers = catalog.brokers();
-            let brokers = brokers.map(|(id, address, _)| (id, address.clone()));
+            let brokers = catalog
+                .brokers()
+                .map(|(id, address, _)| (id, address.clone()));
             (brokers.collect::<BTreeMap<_, _>>(), read(catalog))
         };
         // This front end's copy serves while the log cannot be read.
@@ -220,7 +221,8 @@ impl Membership {
             let running = catalog.brokers();
             running.map(|(id, _, at)| (id, at)).collect::<Vec<_>>()
         });
-        let (heartbeats, own) = (&self.heartbeats, self.broker_id());
+        let heartbeats = &self.heartbeats;
+        let own = self.broker_id();
         let (is_due, expired) = find_due(&mut heartbeats.lock(), &listed, own, now);
         if is_due {
             self.renew().await;
@@ -286,9 +288,10 @@ async fn adopt(catalog: &View<Catalog>) -> Result<Position, OpenError> {
 async fn check_reach(catalog: &View<Catalog>, own: &BrokerAddress) -> Result<(), StartError> {
     let others = |catalog: &Catalog| {
         let running = catalog.brokers();
-        let others = running.filter(|(_, other, _)| is_local(&other.host) != is_local(&own.host));
-        let others = others.map(|(_, address, renewed)| (address.clone(), renewed));
-        others.collect::<Vec<_>>()
+        running
+            .filter(|(_, other, _)| is_local(&other.host) != is_local(&own.host))
+            .map(|(_, address, renewed)| (address.clone(), renewed))
+            .collect::<Vec<_>>()
     };
     let before = catalog.read(others).await.map_err(OpenError::from)?;
     if before.is_empty() {
@@ -319,7 +322,8 @@ fn find_due(
     own: i32,
     now: Moment,
 ) -> (bool, Vec<(i32, Position)>) {
-    let (mut is_due, mut ended) = (true, vec![]);
+    let mut is_due = true;
+    let mut ended = vec![];
     let mut known = std::mem::take(seen);
     for (broker, renewed) in listed {
         let before = known.remove(broker).filter(|(before, _)| before == renewed);
@@ -349,10 +353,10 @@ mod tests {
         let after = |seconds| began.plus(Duration::from_secs(seconds));
         let mut seen = BTreeMap::new();
         let mut find = |heartbeats: &[(i32, u64)], seconds| {
-            let listed = heartbeats
+            let listed: Vec<_> = heartbeats
                 .iter()
-                .map(|(id, renewed)| (*id, Position(*renewed)));
-            let listed: Vec<_> = listed.collect();
+                .map(|(id, renewed)| (*id, Position(*renewed)))
+                .collect();
             find_due(&mut seen, &listed, 0, after(seconds))
         };
         assert_eq!(find(&[(1, 5)], 0), (true, vec![]));

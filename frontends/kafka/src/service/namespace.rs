@@ -65,8 +65,9 @@ impl Namespace {
 
     /// A topic, with every change that was acknowledged before this call.
     pub(crate) async fn current_topic(&self, name: &str) -> Result<TopicEntry, KafkaError> {
-        let found = self.read(|catalog| catalog.topics.get(name).cloned());
-        found.await?.ok_or(KafkaError::UnknownTopic)
+        self.read(|catalog| catalog.topics.get(name).cloned())
+            .await?
+            .ok_or(KafkaError::UnknownTopic)
     }
 
     /// Updates the catalogue, and returns the outcome.

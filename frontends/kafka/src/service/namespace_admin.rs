@@ -52,7 +52,8 @@ pub async fn parts(objects: &Objects) -> Result<BTreeMap<String, String>, PlayEr
 /// [`PlayError`]: the log could not be read.
 pub async fn feeds_of(objects: &Objects, source: &str) -> Result<Vec<String>, PlayError> {
     register(objects);
-    let (all, mut feeds) = (objects.all().await?.into_iter(), vec![]);
+    let all = objects.all().await?.into_iter();
+    let mut feeds = vec![];
     for (_, listed) in all.filter(|(_, it)| it.kind == Catalog::KIND) {
         let catalog: View<Catalog> = objects.host(listed.stream);
         let is_fed = |topic: &TopicEntry| {

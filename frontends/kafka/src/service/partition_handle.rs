@@ -72,8 +72,10 @@ impl PartitionHandle {
         if batch.len() > BATCH_BYTES_MAX {
             return Err(KafkaError::BatchTooLarge);
         }
-        let record = self.view.record(&PartitionUpdate::Append { batch, order });
-        let record = record.map_err(|_| KafkaError::BatchTooLarge)?;
+        let record = self
+            .view
+            .record(&PartitionUpdate::Append { batch, order })
+            .map_err(|_| KafkaError::BatchTooLarge)?;
         let until = now.plus(timeout.clamp(TIMEOUTS.0, TIMEOUTS.1));
         let (answer, answered) = oneshot::channel();
         let mut waiting = self.waiting.lock();
@@ -96,7 +98,9 @@ impl PartitionHandle {
         &self,
         now: Moment,
     ) -> Option<(Vec<Bytes>, Vec<oneshot::Sender<AppendResult>>)> {
-        let (mut records, mut answers, mut bytes) = (vec![], vec![], 0);
+        let mut records = vec![];
+        let mut answers = vec![];
+        let mut bytes = 0;
         let mut waiting = self.waiting.lock();
         while let Some(next) = waiting.all.pop_front() {
             if next.until <= now {
@@ -132,20 +136,24 @@ impl PartitionHandle {
                 let Some(payload) = entry.payload() else {
                     break;
                 };
-                let updates = self.view.updates_in(payload);
-                let updates = updates.map_err(|_| KafkaError::NotReadable)?;
+                let updates = self
+                    .view
+                    .updates_in(payload)
+                    .map_err(|_| KafkaError::NotReadable)?;
                 records.insert(entry.position, updates);
             }
         }
-        let stored = found.into_iter().map_while(|(place, recent)| {
-            let update = || {
-                let updates = records.get(&place.position)?;
-                updates.get(usize::from(place.part))
-            };
-            let bytes = recent.or_else(|| update()?.batch(place.latest_ms))?;
-            Some((place, bytes))
-        });
-        let stored: Vec<_> = stored.collect();
+        let stored: Vec<_> = found
+            .into_iter()
+            .map_while(|(place, recent)| {
+                let update = || {
+                    let updates = records.get(&place.position)?;
+                    updates.get(usize::from(place.part))
+                };
+                let bytes = recent.or_else(|| update()?.batch(place.latest_ms))?;
+                Some((place, bytes))
+            })
+            .collect();
         if stored.is_empty() {
             return Err(KafkaError::NotReadable);
         }

@@ -111,16 +111,18 @@ impl Partitions {
         &self,
         names: impl Iterator<Item = (&'a str, i32)>,
     ) -> BoxFuture<'_, ()> {
-        let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
-        let closed: Vec<_> = closed
+        let closed: Vec<_> = names
+            .filter(|(topic, number)| self.opened(topic, *number).is_none())
             .map(|(name, number)| (name.to_owned(), number))
             .collect();
         Box::pin(async move {
             let opening = closed.into_iter().map(|(topic, number)| async move {
                 let _ = self.open(&topic, number).await;
             });
-            let opening = stream::iter(opening).buffered(CONCURRENT_PARTITIONS_MAX);
-            opening.collect::<()>().await;
+            stream::iter(opening)
+                .buffered(CONCURRENT_PARTITIONS_MAX)
+                .collect::<()>()
+                .await;
         })
     }
 
@@ -131,8 +133,9 @@ impl Partitions {
         &self,
         names: impl Iterator<Item = (&'a str, i32)>,
     ) -> BTreeSet<(&'a str, i32)> {
-        let closed = names.filter(|(topic, number)| self.opened(topic, *number).is_none());
-        let mut all: BTreeSet<_> = closed.collect();
+        let mut all: BTreeSet<_> = names
+            .filter(|(topic, number)| self.opened(topic, *number).is_none())
+            .collect();
         // A replay of few streams reads only their records.
         if all.is_empty() || self.handles.lock().len() < STREAMS_PER_ENTRY_MAX {
             return all;

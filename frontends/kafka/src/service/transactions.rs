@@ -104,7 +104,8 @@ impl Transactions {
             return Err(KafkaError::InvalidTransactionTimeout);
         }
         let fresh = self.fresh_producer_id();
-        let (arrival, adopted) = (self.arrival(), self.adopted()?);
+        let arrival = self.arrival();
+        let adopted = self.adopted()?;
         loop {
             let find = |all: &TransactionTable| all.get(id).cloned();
             let before = self.namespace.transactions.read(find).await?;
@@ -228,8 +229,8 @@ impl Transactions {
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
         let checked = self.groups.check_offsets(&name, &offsets).await?;
-        let added = self.add_offsets(arrival, id, producer, name.group.clone(), offsets);
-        added.await?;
+        self.add_offsets(arrival, id, producer, name.group.clone(), offsets)
+            .await?;
         // Members of a generation that was saved meanwhile may have read the old offsets.
         let saved = |catalog: &Catalog| catalog.generation_of(&name.group);
         if checked.is_some() && self.namespace.read(saved).await? > checked {
@@ -246,7 +247,8 @@ impl Transactions {
         producer: ProducerName,
         committed: bool,
     ) -> Result<(), KafkaError> {
-        let (arrival, mut began) = (self.arrival(), None);
+        let arrival = self.arrival();
+        let mut began = None;
         self.check_cluster(id).await?;
         loop {
             let find = |all: &TransactionTable| all.of(id, producer).cloned();
@@ -357,7 +359,8 @@ impl Transactions {
                 Err(error) => return Err(error),
             }
         }
-        let (transactions, catalog) = (&self.namespace.transactions, &self.namespace.catalog);
+        let transactions = &self.namespace.transactions;
+        let catalog = &self.namespace.catalog;
         // Their groups would skip the first records of a topic that was deleted and created again.
         // Entries keep only the position of their last change, so an earlier deletion goes
         // unnoticed.

@@ -101,19 +101,20 @@ impl SavedMember {
 
     /// Its protocols, each with the topics that a consumer's metadata begins with.
     pub(crate) fn subscriptions(&self) -> Vec<(&str, Option<BTreeSet<String>>)> {
-        let all = self.protocols.iter().map(|(name, metadata)| {
-            let subscription = ConsumerSubscription::parse(metadata.clone()).ok();
-            (
-                name.as_str(),
-                subscription.map(|it| BTreeSet::from_iter(it.topics)),
-            )
-        });
-        all.collect()
+        self.protocols
+            .iter()
+            .map(|(name, metadata)| {
+                let subscription = ConsumerSubscription::parse(metadata.clone()).ok();
+                (
+                    name.as_str(),
+                    subscription.map(|it| BTreeSet::from_iter(it.topics)),
+                )
+            })
+            .collect()
     }
 
     pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
-        let mut protocols = self.protocols.iter();
-        let found = protocols.find(|(known, _)| known == protocol);
+        let found = self.protocols.iter().find(|(known, _)| known == protocol);
         found.map(|(_, bytes)| bytes.clone()).unwrap_or_default()
     }
 }
@@ -284,13 +285,15 @@ impl Catalog {
     /// Front ends that stopped since a position, the latest first.
     pub(crate) fn stopped_brokers(&self, since: Position) -> Vec<(i32, &BrokerAddress)> {
         let all = (0..).zip(&self.brokers);
-        let ended =
-            all.filter(|(_, broker)| broker.renewed.is_none() && broker.ended >= Some(since));
-        let mut ended: Vec<_> = ended.collect();
+        let mut ended: Vec<_> = all
+            .filter(|(_, broker)| broker.renewed.is_none() && broker.ended >= Some(since))
+            .collect();
         ended.sort_unstable_by_key(|(_, broker)| std::cmp::Reverse(broker.ended));
         ended.truncate(STOPPED_LISTED_MAX);
-        let ended = ended.into_iter();
-        ended.map(|(id, broker)| (id, &broker.address)).collect()
+        ended
+            .into_iter()
+            .map(|(id, broker)| (id, &broker.address))
+            .collect()
     }
 
     /// Number of the last saved generation of a group.
@@ -307,15 +310,18 @@ impl Catalog {
 
     /// Groups with members.
     pub(crate) fn used_groups(&self) -> Vec<String> {
-        let groups = self.groups.iter();
-        let used = groups.filter(|(_, group)| !group.generation.members.is_empty());
+        let used = self
+            .groups
+            .iter()
+            .filter(|(_, group)| !group.generation.members.is_empty());
         used.map(|(name, _)| name.clone()).collect()
     }
 
     /// Groups without members that were not changed since a position.
     pub(crate) fn unused_groups(&self, since: Position) -> Vec<String> {
-        let groups = self.groups.iter();
-        let unused = groups
+        let unused = self
+            .groups
+            .iter()
             .filter(|(_, group)| group.generation.members.is_empty() && group.changed < since);
         unused.map(|(name, _)| name.clone()).collect()
     }
@@ -422,8 +428,9 @@ impl Catalog {
     }
 
     fn leave(&mut self, at: Position, broker: i32, renewed: Position) {
-        let broker = usize::try_from(broker).ok();
-        let broker = broker.and_then(|number| self.brokers.get_mut(number));
+        let broker = usize::try_from(broker)
+            .ok()
+            .and_then(|number| self.brokers.get_mut(number));
         if let Some(broker) = broker.filter(|broker| broker.renewed == Some(renewed)) {
             broker.renewed = None;
             broker.ended = Some(at);

@@ -108,7 +108,8 @@ impl ClassicGroup {
     pub(crate) fn restored(saved: SavedGeneration, now: Moment) -> Self {
         let is_abridged = saved.is_abridged;
         let members = saved.members.into_iter().map(|saved| {
-            let (id, is_waiting) = (saved.id.clone(), false);
+            let id = saved.id.clone();
+            let is_waiting = false;
             let heartbeat_at = now;
             (
                 id,
@@ -245,8 +246,11 @@ impl ClassicGroup {
 
     /// The id of the member with this `group.instance.id`.
     fn static_member(&self, instance: Option<&str>) -> Option<String> {
-        let (instance, mut members) = (instance?, self.members.iter());
-        let found = members.find(|(_, member)| member.saved.instance.as_deref() == Some(instance));
+        let instance = instance?;
+        let found = self
+            .members
+            .iter()
+            .find(|(_, member)| member.saved.instance.as_deref() == Some(instance));
         found.map(|(id, _)| id.clone())
     }
 
@@ -261,8 +265,10 @@ impl ClassicGroup {
             let members = self.members.iter().filter(|(id, _)| *id != place);
             members.map(|(_, member)| &member.saved)
         };
-        let mut protocols = joins.protocols.iter();
-        let has_common = protocols.any(|(name, _)| others().all(|other| other.knows(name)));
+        let has_common = joins
+            .protocols
+            .iter()
+            .any(|(name, _)| others().all(|other| other.knows(name)));
         let is_same_type = others().next().is_none() || self.protocol_type == protocol_type;
         (has_common && is_same_type)
             .then_some(())
@@ -290,8 +296,11 @@ impl ClassicGroup {
 
     /// The time for each phase of a rebalance: the longest that a member has asked for.
     fn rebalance_timeout(&self) -> Duration {
-        let members = self.members.values();
-        let longest_ms = members.map(|member| member.saved.rebalance_ms).max();
+        let longest_ms = self
+            .members
+            .values()
+            .map(|member| member.saved.rebalance_ms)
+            .max();
         Duration::from_millis(longest_ms.unwrap_or_default().into())
     }
 
@@ -374,11 +383,14 @@ impl ClassicGroup {
             return None;
         }
         member.is_waiting = false;
-        let members = self.members.values().filter(|_| self.is_leader(id));
-        let members = members.map(|Member { saved, .. }| {
-            let metadata = saved.metadata(&self.protocol);
-            (saved.id.clone(), saved.instance.clone(), metadata)
-        });
+        let members =
+            self.members
+                .values()
+                .filter(|_| self.is_leader(id))
+                .map(|Member { saved, .. }| {
+                    let metadata = saved.metadata(&self.protocol);
+                    (saved.id.clone(), saved.instance.clone(), metadata)
+                });
         Some(Ok(JoinAnswer {
             generation: self.generation,
             protocol: self.protocol.clone(),
@@ -531,8 +543,10 @@ impl ClassicGroup {
 
     /// The present members, for tools.
     pub(crate) fn describe(&self) -> SavedGeneration {
-        let assigned = self.members.iter();
-        let assigned = assigned.map(|(id, member)| (id.clone(), member.saved.assignment.clone()));
+        let assigned = self
+            .members
+            .iter()
+            .map(|(id, member)| (id.clone(), member.saved.assignment.clone()));
         self.saved(assigned.collect())
     }
 }

@@ -95,8 +95,9 @@ impl Compaction {
             return CompactedBatch::Empty;
         }
         let records = batch::unpack(batch);
-        let records = records.as_deref();
-        let records = records.and_then(|records| batch::keyed_records(&header, records));
+        let records = records
+            .as_deref()
+            .and_then(|records| batch::keyed_records(&header, records));
         let Some(mut records) = records else {
             // It may hold older records of the keys seen.
             self.is_complete = false;
@@ -179,7 +180,8 @@ mod tests {
     #[test]
     fn an_aborted_record_takes_nothing_from_a_committed_one() {
         let mut compaction = Compaction::new(0, 9);
-        let (one, two) = (batch(&[("a", "1")]), batch(&[("a", "2"), ("b", "1")]));
+        let one = batch(&[("a", "1")]);
+        let two = batch(&[("a", "2"), ("b", "1")]);
         assert_eq!(compaction.compact(5, &two, true), CompactedBatch::Empty);
         assert_eq!(compaction.compact(4, &one, false), CompactedBatch::Same);
         let CompactedBatch::Smaller(rest) = compaction.compact(2, &two, false) else {

@@ -299,8 +299,10 @@ impl Partition {
     /// Producers and first offsets of the aborted transactions with records in a range.
     pub(crate) fn aborted(&self, from: u64, to: u64) -> Vec<(i64, u64)> {
         let above = self.aborted.partition_point(|txn| txn.marker < from);
-        let ended = self.aborted.range(above..);
-        let ended = ended.filter(|aborted| aborted.first < to);
+        let ended = self
+            .aborted
+            .range(above..)
+            .filter(|aborted| aborted.first < to);
         ended
             .map(|aborted| (aborted.producer, aborted.first))
             .collect()
@@ -321,7 +323,8 @@ impl Partition {
             return Ok(vec![]);
         }
         let first = self.batches.partition_point(|batch| batch.end() <= offset);
-        let (mut found, mut bytes) = (vec![], 0);
+        let mut found = vec![];
+        let mut bytes = 0;
         for (index, batch) in self.batches.iter().enumerate().skip(first) {
             bytes += batch.bytes as usize;
             if batch.offset >= end || bytes > bytes_max && !found.is_empty() {
@@ -371,8 +374,10 @@ impl Partition {
     /// The lowest offset from which all batches lie at or above a position of the log; `None` if no
     /// batch lies below it.
     pub(crate) fn offset_above(&self, position: Position) -> Option<u64> {
-        let mut batches = self.batches.iter();
-        let last = batches.rposition(|batch| batch.position < position)?;
+        let last = self
+            .batches
+            .iter()
+            .rposition(|batch| batch.position < position)?;
         let next = self.batches.get(last + 1);
         Some(next.map_or(self.next, |next| next.offset))
     }
@@ -381,8 +386,9 @@ impl Partition {
     pub(crate) fn stored_below(&self, position: Position) -> Vec<(BatchEntry, Option<Bytes>)> {
         let mut fits = is_copied_together();
         let all = (0..).zip(&self.batches);
-        let below = all.filter(|(_, batch)| batch.position < position);
-        let below = below.take_while(|(_, batch)| fits(batch));
+        let below = all
+            .filter(|(_, batch)| batch.position < position)
+            .take_while(|(_, batch)| fits(batch));
         below
             .map(|(index, batch)| (*batch, self.recent(index)))
             .collect()
@@ -457,12 +463,20 @@ impl Partition {
     /// The last batches below an offset, and the aborted transactions among them.
     pub(crate) fn batches_below(&self, offset: u64) -> BatchesBelow {
         let end = self.batches.partition_point(|batch| batch.offset < offset);
-        let last = self.batches.range(..end).rev();
-        let count = last.take_while(is_copied_together()).count();
+        let count = self
+            .batches
+            .range(..end)
+            .rev()
+            .take_while(is_copied_together())
+            .count();
         let some = end - count..end;
         let first = self.batches.get(some.start).map_or(0, |first| first.offset);
-        let aborted = self.aborted.iter().filter(|it| it.marker >= first);
-        let aborted = aborted.copied().collect();
+        let aborted = self
+            .aborted
+            .iter()
+            .filter(|it| it.marker >= first)
+            .copied()
+            .collect();
         let some = some.map(|index| (self.batches[index], self.recent(index)));
         (some.collect(), aborted)
     }
@@ -506,9 +520,10 @@ impl Partition {
             return Err(KafkaError::NotWritten);
         }
         let first = self.batches.len() - self.recent.len();
-        let recent = std::mem::take(&mut self.recent).into_iter();
-        let recent = recent.zip(self.batches.range(first..));
-        let recent = recent.filter(|(_, batch)| !removed.contains_key(&batch.offset));
+        let recent = std::mem::take(&mut self.recent)
+            .into_iter()
+            .zip(self.batches.range(first..))
+            .filter(|(_, batch)| !removed.contains_key(&batch.offset));
         self.recent = recent.map(|(bytes, _)| bytes).collect();
         self.recent_bytes = self.recent.iter().map(Bytes::len).sum();
         self.batches
@@ -614,7 +629,8 @@ impl Partition {
 
 /// True for batches, one after the other, as long as they may be copied together.
 fn is_copied_together() -> impl FnMut(&&BatchEntry) -> bool {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     move |batch| {
         count += 1;
         bytes += batch.bytes as usize;
@@ -895,7 +911,8 @@ mod tests {
     #[test]
     fn the_last_stable_offset_is_not_below_the_first_record() {
         let mut partition = Partition::default();
-        let (producer, epoch) = (7, 0);
+        let producer = 7;
+        let epoch = 0;
         let mut apply = |update| partition.apply(Position(1), update).unwrap();
         apply(PartitionUpdate::Begin { producer, epoch });
         apply(appending(transactional((7, 0, 0), &["a"])));
@@ -976,7 +993,8 @@ mod tests {
     #[test]
     fn a_compacted_partition_has_the_newest_record_of_each_key() {
         let mut partition = Partition::default();
-        let (one, two) = (Some("1"), Some("2"));
+        let one = Some("1");
+        let two = Some("2");
         put(&mut partition, 1, &[("a", one), ("a", two), ("b", one)]);
         put(&mut partition, 2, &[("a", one), ("c", None)]);
         put(&mut partition, 3, &[("b", two)]);
@@ -1054,7 +1072,8 @@ mod tests {
         for (at, time_ms) in (0..).zip([1_000, 1 << 50, 2_000, 1 << 50, 9_000]) {
             append(&mut partition, at, batch(PLAIN, time_ms, &["a"])).unwrap();
         }
-        let (age_ms, bytes) = (Some(1_000), None);
+        let age_ms = Some(1_000);
+        let bytes = None;
         let below = partition.old_below(RetentionLimits { age_ms, bytes }, 5_000);
         assert_eq!(below, Some(3));
     }

@@ -25,8 +25,9 @@ pub(crate) fn murmur2(bytes: &[u8]) -> u32 {
         hash = hash.wrapping_mul(FACTOR) ^ mix(u32::from_le_bytes(*word));
     }
     if !rest.is_empty() {
-        let last = (0..).zip(rest);
-        let last = last.fold(0, |all, (at, byte)| all | u32::from(*byte) << (8 * at));
+        let last = (0..)
+            .zip(rest)
+            .fold(0, |all, (at, byte)| all | u32::from(*byte) << (8 * at));
         hash = (hash ^ last).wrapping_mul(FACTOR);
     }
     hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);

@@ -73,11 +73,16 @@ impl ProducerTable {
 
     /// The offset of a batch, if it is one of the latest that its producer has stored.
     pub(crate) fn offset_of(&self, header: &BatchHeader) -> Option<u64> {
-        let known = self.states.get(&header.producer);
-        let known = known.filter(|known| known.epoch == header.epoch)?;
-        let (first, last) = (header.sequence, header.last_sequence());
-        let mut sent = known.batches.iter();
-        let (.., offset) = sent.find(|sent| (sent.0, sent.1) == (first, last))?;
+        let known = self
+            .states
+            .get(&header.producer)
+            .filter(|known| known.epoch == header.epoch)?;
+        let first = header.sequence;
+        let last = header.last_sequence();
+        let (.., offset) = known
+            .batches
+            .iter()
+            .find(|sent| (sent.0, sent.1) == (first, last))?;
         Some(*offset)
     }
 
@@ -106,7 +111,8 @@ impl ProducerTable {
         if let Some(original) = self.offset_of(header) {
             return Ok(Some(original));
         }
-        let (first, last) = (header.sequence, header.last_sequence());
+        let first = header.sequence;
+        let last = header.last_sequence();
         let expected = self.expected_sequence(header);
         if first != expected.unwrap_or(0) {
             match (order, expected) {

@@ -55,7 +55,8 @@ impl<T: 'static> PendingHandshakes<T> {
     }
 
     fn begin(&mut self, handshake: BoxFuture<'static, io::Result<T>>) {
-        let ((handshake, handle), number) = (abortable(handshake), self.begun);
+        let (handshake, handle) = abortable(handshake);
+        let number = self.begun;
         let aborted = |_| Err(io::Error::other("too many handshakes are in progress"));
         let handshake = handshake.map(move |result| (number, result.unwrap_or_else(aborted)));
         self.running.push(Box::pin(handshake));
@@ -100,13 +101,15 @@ impl TlsListener {
         tcp: TcpStream,
         address: SocketAddr,
     ) -> BoxFuture<'static, io::Result<Accepted>> {
-        let (clock, credentials) = (self.clock.clone(), self.credentials.clone());
+        let clock = self.clock.clone();
+        let credentials = self.credentials.clone();
         let accepted = self.acceptor.accept(tcp);
         Box::pin(async move {
-            let stream = clock.within(HANDSHAKE_TIMEOUT, accepted).await;
-            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let stream =
-                stream.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
+            let stream = clock
+                .within(HANDSHAKE_TIMEOUT, accepted)
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+                .map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let caller = verified_member(chain).ok_or(io::ErrorKind::PermissionDenied)?;
             let chain: Vec<_> = chain.iter().map(|part| part.clone().into_owned()).collect();

@@ -107,7 +107,8 @@ async fn read_until_closed(
     let calls = &connection.calls;
     let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
     let mut arrived = Payload::new();
-    let (mut outcomes, mut wakers) = (vec![], vec![]);
+    let mut outcomes = vec![];
+    let mut wakers = vec![];
     loop {
         match receive.read_chunks(&mut chunks).await {
             Ok(Some(count)) => {
@@ -158,13 +159,15 @@ async fn watch_deadlines(
         // Checks for pending calls only once: a call that ends between two checks would leave its
         // deadline behind, and nothing would watch the connection until then.
         let (_, soonest) = calls.expire(now);
-        let (is_waiting, started) = (soonest.is_some(), calls.usage().1);
+        let is_waiting = soonest.is_some();
+        let started = calls.usage().1;
         let stats = connection.quic.stats();
         calls.set_round_trip(stats.path.rtt);
         let quiet = timer.observe(now, is_waiting, stats.udp_rx.datagrams);
         if quiet >= silence.max(stats.path.rtt * 8) {
             connection.retired.store(true, Ordering::Relaxed);
-            let (peer, rtt) = (connection.quic.remote_address(), stats.path.rtt);
+            let peer = connection.quic.remote_address();
+            let rtt = stats.path.rtt;
             tracing::debug!(%peer, ?quiet, ?rtt, "closing a silent connection");
             calls.fail(&"it sent nothing, not even acknowledgements".into());
             CloseReason::Silent.close(&connection.quic, "no packets received");
@@ -224,7 +227,8 @@ mod tests {
     /// QUIC-4: idle servers need not answer, and a suspended process has not listened.
     #[test]
     fn only_checks_with_pending_calls_count_as_silence() {
-        let (start, mut timer) = (Clock::real().now(), SilenceTimer::default());
+        let start = Clock::real().now();
+        let mut timer = SilenceTimer::default();
         let at = |ms| start.plus(Duration::from_millis(ms));
         let ms = Duration::from_millis;
         for (now, waiting, datagrams, quiet) in [

@@ -626,7 +626,8 @@ mod tests {
     async fn the_soonest_deadline_is_known_and_each_call_ends_at_its_own() {
         let calls = Arc::new(PendingCalls::new(1 << 20));
         let now = Clock::real().now();
-        let (slow, fast) = (start(&calls, 1, 500), start(&calls, 1, 100));
+        let slow = start(&calls, 1, 500);
+        let fast = start(&calls, 1, 100);
         tokio::task::yield_now().await;
         let at = |ms| now.plus(Duration::from_millis(ms));
         assert_eq!(calls.expire(now), (0, Some(at(100))));

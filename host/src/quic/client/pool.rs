@@ -102,8 +102,10 @@ impl ConnectionPool {
         let began = self.clock.now();
         let deadline = began.plus(within);
         let reservation = loop {
-            let connection = self.connection(peer, began, within).await;
-            let connection = connection.map_err(|why| why.to_call_error(peer))?;
+            let connection = self
+                .connection(peer, began, within)
+                .await
+                .map_err(|why| why.to_call_error(peer))?;
             let reserved = connection.calls.reserve(bytes);
             match self.clock.within(self.remaining(deadline), reserved).await {
                 Ok(Some(reservation)) => break reservation,
@@ -204,7 +206,8 @@ impl ConnectionPool {
         };
         peers.insert(peer.clone(), dialing);
         drop(peers);
-        let (pool, peer) = (self.clone(), peer.clone());
+        let pool = self.clone();
+        let peer = peer.clone();
         self.tasks.spawn(async move {
             let outcome = pool.dial(&peer, &round_trip).await;
             let state = match outcome {

@@ -101,7 +101,8 @@ struct ServerConnection {
 impl ServerConnection {
     /// Serves the client's stream until the connection ends.
     async fn run(&mut self) {
-        let (state, connection) = (self.state.clone(), self.connection.clone());
+        let state = self.state.clone();
+        let connection = self.connection.clone();
         let within = state.options.handshake_within;
         let is_silent = match state.clock.within(within, connection.accept_bi()).await {
             Ok(Ok(stream)) => {
@@ -262,7 +263,8 @@ impl RequestReader {
             Ok(mut head) => {
                 let mut respond = self.replies.responder(head.id, bytes);
                 if let Request::Traced(traced) = head.request {
-                    let (trace, from) = (traced.trace, &self.caller.name);
+                    let trace = traced.trace;
+                    let from = &self.caller.name;
                     head.request = traced.into_request();
                     let what = head.request.verb();
                     respond = respond.within(tracing::info_span!(

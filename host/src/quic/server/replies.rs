@@ -215,7 +215,8 @@ mod tests {
     #[test]
     fn only_unwritten_replies_congest_a_stream() {
         let replies = Arc::new(ReplyStream::new(100));
-        let (large, next) = (replies.responder(1, 200), replies.responder(2, 1));
+        let large = replies.responder(1, 200);
+        let next = replies.responder(2, 1);
         let traced = next.within(tracing::Span::none());
         assert!(!traced.is_congested());
 
@@ -228,7 +229,8 @@ mod tests {
     #[tokio::test]
     async fn room_comes_back_however_a_request_ends() {
         let replies = Arc::new(ReplyStream::new(100));
-        let (answered, dropped) = (replies.responder(1, 60), replies.responder(2, 60));
+        let answered = replies.responder(1, 60);
+        let dropped = replies.responder(2, 60);
         assert!(
             tokio::task::unconstrained(poll_once(replies.wait_for_room()))
                 .await
@@ -286,7 +288,8 @@ mod tests {
                     replies.close();
                 }
             });
-            let (mut parts, mut written) = (vec![], Payload::new());
+            let mut parts = vec![];
+            let mut written = Payload::new();
             while let Some(bytes) = replies.take(&mut parts).await {
                 replies.written(bytes);
                 parts.drain(..).for_each(|part| written.push(part));

@@ -113,7 +113,8 @@ impl ClientSlot {
             state: state.clone(),
             name: caller.name.clone(),
         };
-        let (name, own_max) = (&caller.name, state.options.connections_per_client_max);
+        let name = &caller.name;
+        let own_max = state.options.connections_per_client_max;
         let is_one_too_many = *count > own_max;
         drop(clients);
         if caller.role > Role::Writer {

@@ -23,8 +23,11 @@ async fn a_reset_unit_refuses_requests_for_its_old_identity() {
         "{another:?}"
     );
     for role in [Role::Writer, Role::LogUnit] {
-        let refused = node.send_as(role, node.head(1, reset(old)), Payload::new());
-        let refused = refused.await.unwrap().0;
+        let refused = node
+            .send_as(role, node.head(1, reset(old)), Payload::new())
+            .await
+            .unwrap()
+            .0;
         assert!(
             matches!(refused, Err(Refusal::WrongRole { .. })),
             "{refused:?}"
@@ -39,10 +42,8 @@ async fn a_reset_unit_refuses_requests_for_its_old_identity() {
     let waits = ask(stale.clone());
     drop(busy);
     let done = unit(done.await.unwrap().0);
-    let (identity, incarnation) = (
-        node.server.describe().identity,
-        node.server.describe().incarnation,
-    );
+    let identity = node.server.describe().identity;
+    let incarnation = node.server.describe().incarnation;
     assert_eq!(
         done,
         Ok(UnitReply::Reset {
@@ -145,7 +146,8 @@ async fn scrubbing_finds_damage_in_unread_records() {
         Ok(UnitReply::Watermark(Position(30))),
         "no watermark is above it"
     );
-    let (from, count_max) = (Position(0), 9);
+    let from = Position(0);
+    let count_max = 9;
     let lacking = UnitRequest::Lacking {
         stripes,
         from,

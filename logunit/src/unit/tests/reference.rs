@@ -183,7 +183,8 @@ impl Reference {
         let positions: Vec<Position> = spans.iter().flat_map(|span| span.positions()).collect();
         let beyond = |position: &&Position| **position >= end.end || end.term != term;
         if let Some(position) = positions.iter().find(beyond) {
-            let (position, end) = (*position, end.end);
+            let position = *position;
+            let end = end.end;
             return Err(Refusal::BeyondEnd { position, end });
         }
         let limit = self.limit(WriteKind::Follow, start);
@@ -203,7 +204,8 @@ impl Reference {
         }
         self.fences
             .extend(missing.iter().flat_map(|span| span.positions()));
-        let (spans, watermark) = (missing, self.client_watermark);
+        let spans = missing;
+        let watermark = self.client_watermark;
         Ok(UnitReply::Missing { spans, watermark })
     }
 
@@ -433,7 +435,8 @@ impl Reference {
                     (ReadAnswer::Data(head), *term, bytes.clone())
                 }
                 Some(Thing::Junk(term)) => {
-                    let (span, term) = (one, *term);
+                    let span = one;
+                    let term = *term;
                     (ReadAnswer::Junk { span, term }, term, vec![])
                 }
                 None if self.is_member(position) => (ReadAnswer::Unwritten(one), current, vec![]),

@@ -133,7 +133,8 @@ impl FailoverReport {
 /// Kills processes under load and measures how long appends stall. Fails if an acknowledged record
 /// is missing or duplicated.
 pub(crate) async fn failover(args: &FailoverArgs) -> Outcome<FailoverReport> {
-    let (clock, random) = (Clock::real(), Random::real());
+    let clock = Clock::real();
+    let random = Random::real();
     let began = clock.now();
     let mut kills = vec![];
     for victim in &args.victims {
@@ -193,11 +194,16 @@ async fn round(
     let name = name_of(&logs[0], victim, random).await?;
     let killed = Arc::new(std::sync::OnceLock::new());
     let stop = Arc::new(AtomicBool::new(false));
-    let clients = logs.iter().enumerate().map(|(number, log)| {
-        let (log, killed, stop) = (log.clone(), Arc::clone(&killed), Arc::clone(&stop));
-        tokio::spawn(append(log, number as u32, args.size, killed, stop))
-    });
-    let clients: Vec<_> = clients.collect();
+    let clients: Vec<_> = logs
+        .iter()
+        .enumerate()
+        .map(|(number, log)| {
+            let log = log.clone();
+            let killed = Arc::clone(&killed);
+            let stop = Arc::clone(&stop);
+            tokio::spawn(append(log, number as u32, args.size, killed, stop))
+        })
+        .collect();
     let pause = Duration::from_millis(500 + random.below(1_000));
     clock.sleep(pause).await;
     let moment = clock.now();
@@ -278,7 +284,8 @@ async fn append(
     stop: Arc<AtomicBool>,
 ) -> ClientResult {
     let clock = log.host().clock.clone();
-    let (mut done, mut last) = (ClientResult::default(), clock.now());
+    let mut done = ClientResult::default();
+    let mut last = clock.now();
     let mut number = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         let mut record = vec![0; size as usize];

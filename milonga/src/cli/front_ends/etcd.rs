@@ -36,20 +36,25 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
     // First, so that an unusable file leaves no keyspace behind.
     let snapshot = options.import.as_deref().map(read_snapshot).transpose()?;
     let metrics = MetricsRegistry::install()?;
-    let (log, config) = (context.cluster.connect()?, context.cluster.config()?);
-    let (started, mut admin) = (Arc::new(OnceLock::<Frontend>::new()), None);
+    let log = context.cluster.connect()?;
+    let config = context.cluster.config()?;
+    let started = Arc::new(OnceLock::<Frontend>::new());
+    let mut admin = None;
     if let Some(address) = options.admin {
-        let (started, host) = (started.clone(), log.host());
+        let started = started.clone();
+        let host = log.host();
         let ready = move || match started.get().map(Frontend::is_cut_off) {
             None => Err("starting".to_owned()),
             Some(true) => Err("the keyspace cannot be read from the log".to_owned()),
             Some(false) => Ok(()),
         };
-        let (metrics, clock) = (metrics.clone(), host.clock.clone());
+        let metrics = metrics.clone();
+        let clock = host.clock.clone();
         let ready = readiness::of_front_end(log.clone(), ready);
         admin = Some(admin::serve(address, metrics, ready, clock, &host.tasks).await?);
     }
-    let (keyspace, min_revision) = (options.keyspace.clone(), options.min_revision);
+    let keyspace = options.keyspace.clone();
+    let min_revision = options.min_revision;
     let is_new = Objects::new(&log).look_up(&keyspace).await?.is_none();
     let assembly = EtcdAssembly::bind(metrics, &log, &config, options).await?;
     let frontend = assembly.server.frontend();
@@ -78,7 +83,8 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
     context.output.one(&printed, || {
         let served = format!("etcd's clients are served at {url}");
         imported.map_or(served.clone(), |imported| {
-            let (versions, revision) = (imported.versions, imported.revision);
+            let versions = imported.versions;
+            let revision = imported.revision;
             format!("imported {versions} versions of keys, up to revision {revision}\n{served}")
         })
     })?;

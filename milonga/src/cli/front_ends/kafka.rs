@@ -22,7 +22,8 @@ pub(super) async fn run(context: &CommandContext, options: KafkaOptions) -> Outc
     }
     let metrics = MetricsRegistry::install()?;
     let shutdown = crate::serve::catch_signals()?;
-    let (log, config) = (context.cluster.connect()?, context.cluster.config()?);
+    let log = context.cluster.connect()?;
+    let config = context.cluster.config()?;
     let host = log.host();
     // Before the front end joins the others: clients would wait for one that does not start.
     let started = Arc::new(OnceLock::<Frontend>::new());

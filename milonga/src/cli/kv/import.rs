@@ -64,7 +64,8 @@ pub(super) async fn import(context: &CommandContext, map: &Map, path: &Path) -> 
             continue;
         }
         if key.len() > KEY_BYTES_MAX || key.len() + value.len() > ENTRY_BYTES_MAX {
-            let (key, value) = (key.len(), value.len());
+            let key = key.len();
+            let value = value.len();
             return Err(wrong(&format!(
                 "a key of {key} and a value of {value} bytes; expected a key up to {KEY_BYTES_MAX}, and {ENTRY_BYTES_MAX} together"
             )));

@@ -285,7 +285,9 @@ impl KvArguments {
             KvCommand::Lease(lease) => lease.run(context, &objects, name).await,
             KvCommand::Snapshot => {
                 let written = find_map(&objects, name).await?.snapshot().await?;
-                let (position, as_of, bytes) = (written.manifest, written.as_of, written.bytes);
+                let position = written.manifest;
+                let as_of = written.as_of;
+                let bytes = written.bytes;
                 let text = || format!("{bytes} bytes as of {as_of}, at {position}");
                 context
                     .output
@@ -442,7 +444,8 @@ impl CasArgs {
             (None, Some(version)) => ExpectedValue::Version(Position(version)),
             (None, None) => ExpectedValue::Absent,
         };
-        let (key, value) = (Bytes::from(self.key), Bytes::from(self.new));
+        let key = Bytes::from(self.key);
+        let value = Bytes::from(self.new);
         let update = match self.bound.lease.map(Position) {
             None => MapUpdate::Cas {
                 key,

@@ -91,20 +91,25 @@ pub(super) async fn for_each_pair(
         map.sync().await?;
     }
     let mut left = limit;
-    let (mut retried, mut missing) = (None, vec![]);
+    let mut retried = None;
+    let mut missing = vec![];
     while left > 0 {
         let look = |state: &MapState| {
             let mut page = state.scan(&keys, left.min(PAGE_KEYS));
             limit_page(&mut page);
-            let leases = page.entries.iter().map(|(key, _)| state.lease_of(key));
-            let leases: Vec<_> = leases.collect();
+            let leases: Vec<_> = page
+                .entries
+                .iter()
+                .map(|(key, _)| state.lease_of(key))
+                .collect();
             (page, leases)
         };
         let (page, leases) = match &state {
             Some(state) => look(state),
             None => map.read_local(look)?,
         };
-        let (last, more) = (page.entries.last().map(|(key, _)| key.clone()), page.more);
+        let last = page.entries.last().map(|(key, _)| key.clone());
+        let more = page.more;
         let entries = match map.fetch(page.clone()).await {
             Ok(page) => page.entries.into_iter().map(as_found).collect(),
             // The value was copied to a newer position in the meantime.
@@ -170,12 +175,15 @@ async fn fetch_one_by_one(
 /// Shortens a page whose values are too large to fetch at once.
 fn limit_page(page: &mut Page<StoredEntry>) {
     let mut bytes = 0;
-    let fits = page.entries.iter().take_while(|(_, stored)| {
-        let is_first = bytes == 0;
-        bytes += stored.value.stored().map_or(0, |it| u64::from(it.bytes));
-        is_first || bytes <= FETCHED_BYTES
-    });
-    let fits = fits.count();
+    let fits = page
+        .entries
+        .iter()
+        .take_while(|(_, stored)| {
+            let is_first = bytes == 0;
+            bytes += stored.value.stored().map_or(0, |it| u64::from(it.bytes));
+            is_first || bytes <= FETCHED_BYTES
+        })
+        .count();
     page.more |= fits < page.entries.len();
     page.entries.truncate(fits);
 }

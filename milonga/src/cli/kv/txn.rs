@@ -220,7 +220,8 @@ pub(super) async fn run(
     for condition in &asked.conditions {
         checks.push(maps.check(condition).await?);
     }
-    let (mut then, mut otherwise) = (vec![], vec![]);
+    let mut then = vec![];
+    let mut otherwise = vec![];
     for (steps, done) in [(&asked.then, &mut then), (&asked.otherwise, &mut otherwise)] {
         for step in steps {
             done.push(maps.step(step).await?);

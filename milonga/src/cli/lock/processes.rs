@@ -169,8 +169,10 @@ fn process_stat(pid: i32, field: usize) -> Option<String> {
 
 /// The processes or threads in a directory of `/proc`.
 fn numbered_entries(directory: &str) -> impl Iterator<Item = i32> + use<> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten();
-    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
 /// Processes and their living descendants, each once.
@@ -182,8 +184,8 @@ fn process_trees(mut unvisited: Vec<i32>) -> Vec<Pid> {
         }
         // Each thread has its own children.
         for thread in numbered_entries(&format!("/proc/{pid}/task")) {
-            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/children"));
-            let children = children.unwrap_or_default();
+            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{thread}/children"))
+                .unwrap_or_default();
             unvisited.extend(children.split_whitespace().flat_map(str::parse::<i32>));
         }
     }
@@ -208,10 +210,8 @@ mod tests {
     /// Regression: in a terminal, a worker that outlived its shell ran on under the next holder.
     #[test]
     fn orphans_of_the_command_are_found_and_no_other_members_of_its_group() {
-        let (mark, group) = (
-            format!("MARK_{}", std::process::id()),
-            getpgrp().as_raw_pid(),
-        );
+        let mark = format!("MARK_{}", std::process::id());
+        let group = getpgrp().as_raw_pid();
         let mut other = shell("read", &format!("{mark}_0"));
         let mut command = shell("read <&0 >/dev/null & echo $!", &mark);
         let _stdin = command.stdin.take();
@@ -232,7 +232,8 @@ mod tests {
             "OTHER",
         );
         let _stdin = command.stdin.take();
-        let (pid, group) = (command.id().cast_signed(), getpgrp().as_raw_pid());
+        let pid = command.id().cast_signed();
+        let group = getpgrp().as_raw_pid();
         let printed = String::from_utf8(command.wait_with_output().unwrap().stdout).unwrap();
 
         let mark = "ABSENT".to_owned();

@@ -93,8 +93,10 @@ impl AppendArguments {
             None => (0, LineWriter::New(log.producer(&streams))),
             Some(stamp) if !has_input => return print_outcome(context, &log, stamp).await,
             Some(stamp) => {
-                let input = log.resume_input(stamp, &streams).await;
-                let input = input.map_err(|error| resume_failure(error, stamp))?;
+                let input = log
+                    .resume_input(stamp, &streams)
+                    .await
+                    .map_err(|error| resume_failure(error, stamp))?;
                 (input.first_missing(), LineWriter::Resumed(input))
             }
         };
@@ -271,8 +273,9 @@ impl InputAppend<'_> {
 
 /// Prints the outcome of each record of `stamp`, and appends nothing.
 async fn print_outcome(context: &CommandContext, log: &Log, stamp: &SavedAppend) -> Outcome {
-    let records = find_outcomes(log, stamp).await;
-    let records = records.map_err(|error| resume_failure(error, stamp))?;
+    let records = find_outcomes(log, stamp)
+        .await
+        .map_err(|error| resume_failure(error, stamp))?;
     let saved = records.len() as u64;
     let mut summary = AppendSummary::default();
     summary.note(records.iter().filter_map(|record| record.position));

@@ -171,16 +171,18 @@ async fn print_streams(context: &CommandContext, asked: Vec<String>) -> Outcome 
     }
     let known = asked.into_iter().chain(INTERNAL_STREAMS.map(str::to_owned));
     names.extend(known.map(|name| (StreamId::of_name(&name), name)));
-    let streams = control::streams(&log).await?.into_iter();
-    let streams = streams.map(|(stream, last)| PrintedStream {
-        stream: stream.to_string(),
-        name: names.get(&stream).cloned(),
-        last: match last {
-            Backpointers::Known(last) => last.first().map(|last| last.0),
-            Backpointers::Unknown => None,
-        },
-    });
-    let mut streams: Vec<PrintedStream> = streams.collect();
+    let mut streams: Vec<PrintedStream> = control::streams(&log)
+        .await?
+        .into_iter()
+        .map(|(stream, last)| PrintedStream {
+            stream: stream.to_string(),
+            name: names.get(&stream).cloned(),
+            last: match last {
+                Backpointers::Known(last) => last.first().map(|last| last.0),
+                Backpointers::Unknown => None,
+            },
+        })
+        .collect();
     streams.sort_by_key(|stream| std::cmp::Reverse(stream.last));
     let head = ["last", "stream", "name"];
     context.output.list(&streams, &head, |one| {

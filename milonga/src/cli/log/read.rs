@@ -175,10 +175,12 @@ impl ReadArguments {
 
 /// Reads the next batch while one is printed; the log need not fit into memory.
 async fn read_all(log: &Log, span: Span, printer: &mut EntryPrinter) -> Outcome {
-    let (clock, mut entries) = (&log.host().clock, log.read_some(span).await?);
+    let clock = &log.host().clock;
+    let mut entries = log.read_some(span).await?;
     while let Some(last) = entries.last() {
         let rest = Span::new(last.position.next(), span.end.max(last.position.next()));
-        let (mut next, began) = (std::pin::pin!(maybe_done(log.read_some(rest))), clock.now());
+        let mut next = std::pin::pin!(maybe_done(log.read_some(rest)));
+        let began = clock.now();
         next.as_mut().now_or_never();
         printer.all(&entries)?;
         // A pager blocks this thread, while the deadline of the read runs.
@@ -218,8 +220,9 @@ async fn read_stream(
 
 /// Tells whether the stream in `end` has no records.
 fn is_empty_stream(end: &End) -> bool {
-    let mut streams = end.streams.iter();
-    streams.any(|link| link.backpointers == Backpointers::Known(vec![]))
+    end.streams
+        .iter()
+        .any(|link| link.backpointers == Backpointers::Known(vec![]))
 }
 
 impl FollowArguments {

@@ -87,7 +87,8 @@ impl RetentionArguments {
             policy.update(&RetentionUpdate::Snapshots(new)).await?;
         }
         let log = policy.log();
-        let (now_ms, trimmed) = (agreed_time(log).await, log.trimmed().await?);
+        let now_ms = agreed_time(log).await;
+        let trimmed = log.trimmed().await?;
         let kept = |state: &RetentionState| {
             let from = state.retained_from(now_ms).max(trimmed);
             (state.retention(), state.every(), from)
@@ -100,10 +101,13 @@ impl RetentionArguments {
             let others = needs.len().saturating_sub(NEEDS_SHOWN);
             let others = (others > 0)
                 .then(|| format!("\n            and {others} more; `-o json` lists all"));
-            let needs = needs.iter().take(NEEDS_SHOWN);
-            let needs = needs.map(|RequiredRange { what, from, .. }| {
-                format!("\nneeded      from {from} on by {what}")
-            });
+            let needs =
+                needs
+                    .iter()
+                    .take(NEEDS_SHOWN)
+                    .map(|RequiredRange { what, from, .. }| {
+                        format!("\nneeded      from {from} on by {what}")
+                    });
             format!(
                 "deletes     {}\nsnapshots   every {} updates, or {}\nkept from   {from}{}",
                 deleted_records(age_ms, bytes),
@@ -116,8 +120,9 @@ impl RetentionArguments {
 }
 
 fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
-    let age = age_ms.map(|age| humantime::format_duration(Duration::from_millis(age)));
-    let age = age.map(|age| format!("records older than {age}"));
+    let age = age_ms
+        .map(|age| humantime::format_duration(Duration::from_millis(age)))
+        .map(|age| format!("records older than {age}"));
     let size = bytes.map(|size| format!("the oldest records above {}", BinaryBytes(size)));
     let limits: Vec<String> = age.into_iter().chain(size).collect();
     if limits.is_empty() {
@@ -179,7 +184,8 @@ pub(super) async fn trim_by_force(
     }
     let forced = Box::pin(policy.trim_by_force(to)).await?;
     for need in forced.lose {
-        let (what, from) = (need.what, need.from);
+        let what = need.what;
+        let from = need.from;
         notice(format_args!("{what} needed positions from {from} on"));
         if matches!(&what, RangeOwner::Cursor(name) if is_feed_cursor(name)) {
             notice(format_args!(
@@ -188,7 +194,8 @@ pub(super) async fn trim_by_force(
         }
     }
     report_lost(&forced.lost);
-    let (trimmed, held_by) = (forced.trimmed, None);
+    let trimmed = forced.trimmed;
+    let held_by = None;
     print_trim(context, &TrimResult { trimmed, held_by }, "")
 }
 
@@ -223,7 +230,8 @@ pub(crate) fn print_trim(context: &CommandContext, kept: &TrimResult, hint: &str
 }
 
 fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> String {
-    let (what, from) = (&need.what, need.from);
+    let what = &need.what;
+    let from = need.from;
     let hint = match what {
         RangeOwner::Cursor(name) if is_mirror_cursor(name) => {
             "let its `milonga cluster mirror` catch up, or give the mirror up with `milonga cursor delete`"

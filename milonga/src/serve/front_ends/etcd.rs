@@ -69,8 +69,9 @@ pub(crate) struct EtcdOptions {
 }
 
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
-    let age = humantime::parse_duration(text).ok();
-    let age = age.filter(|age| age.as_secs() >= 10);
+    let age = humantime::parse_duration(text)
+        .ok()
+        .filter(|age| age.as_secs() >= 10);
     age.ok_or("expected a time of at least 10s, such as 5m or 1h")
 }
 

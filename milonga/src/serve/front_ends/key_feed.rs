@@ -17,8 +17,9 @@ pub(super) fn open_keys(
 ) -> BoxFuture<'static, Result<ChangeStream, String>> {
     Box::pin(async move {
         let from = known.unwrap_or_default().cast_signed();
-        let changes = KeyChanges::open(&objects, KEYSPACE, object, prefix.into(), from).await;
-        let changes = changes.map_err(|error| error.to_string())?;
+        let changes = KeyChanges::open(&objects, KEYSPACE, object, prefix.into(), from)
+            .await
+            .map_err(|error| error.to_string())?;
         let records = try_unfold(changes, async |mut changes| {
             let found = changes.wait().await.map_err(|error| error.to_string())?;
             let records = found.into_iter().map(record).collect();

@@ -34,7 +34,8 @@ pub(crate) async fn value(map: &Map, key: &str) -> i64 {
 /// Moves one unit from a key of one map to the same key of another.
 pub(crate) async fn move_one(objects: &Objects, [from, to]: [&Map; 2], key: &'static str) {
     let moved = objects.transact(|txn| {
-        let (here, there) = (txn.get(from, key.as_bytes())?, txn.get(to, key.as_bytes())?);
+        let here = txn.get(from, key.as_bytes())?;
+        let there = txn.get(to, key.as_bytes())?;
         txn.put(from, key, text(number(here.as_ref()) - 1));
         txn.put(to, key, text(number(there.as_ref()) + 1));
         Ok::<_, PlayError>(())
@@ -74,7 +75,8 @@ async fn transfers_between_maps_keep_the_total_and_all_replicas_agree() {
         .enumerate()
         .map(|(number, (objects, maps))| async move {
             for round in 0..12 {
-                let (from, to) = ((number + round) % 3, (number + round * 2 + 1) % 3);
+                let from = (number + round) % 3;
+                let to = (number + round * 2 + 1) % 3;
                 if from != to {
                     let key = ["x", "y"][round % 2];
                     move_one(objects, [&maps[from], &maps[to]], key).await;
@@ -188,8 +190,10 @@ async fn write_skew_is_prevented_where_it_is_promised() {
         let leaves = both.iter().enumerate().map(|(own, (objects, [map]))| {
             let transaction = objects.transaction().isolation(isolation);
             let body = move |txn: &mut Transaction<'_>| {
-                let duty = [0, 1].map(|who| txn.get(map, format!("on duty {who}").as_bytes()));
-                let duty: Result<Vec<_>, _> = duty.into_iter().collect();
+                let duty: Result<Vec<_>, _> = [0, 1]
+                    .map(|who| txn.get(map, format!("on duty {who}").as_bytes()))
+                    .into_iter()
+                    .collect();
                 let on_duty: i64 = duty?.iter().map(|one| number(one.as_ref())).sum();
                 if on_duty > 1 {
                     txn.put(map, format!("on duty {own}"), "0");
@@ -226,8 +230,10 @@ async fn the_outcome_of_a_transaction_can_be_queried_later() {
         async move { once.run(body).await }
     }))
     .await;
-    let committed = ended.iter().find_map(|ended| ended.as_ref().ok()?.position);
-    let committed = committed.unwrap();
+    let committed = ended
+        .iter()
+        .find_map(|ended| ended.as_ref().ok()?.position)
+        .unwrap();
     let aborted = ended.iter().find_map(|ended| match ended {
         Err(TransactError::Conflict(abort)) => Some(abort.at),
         _ => None,
@@ -306,7 +312,8 @@ async fn a_key_added_to_a_scanned_range_is_a_conflict() {
     for key in ["k1", "k2", "k3"] {
         map.put(key, "v").await.unwrap();
     }
-    let (mut seen, intruder) = (vec![], &other);
+    let mut seen = vec![];
+    let intruder = &other;
     let mut intrusions = ["k15", "k4", "z"].into_iter();
     for _ in 0..3 {
         let intrusion = intrusions.next().unwrap();

@@ -71,7 +71,9 @@ async fn an_unrenewed_lock_passes_to_the_next_in_line() {
         .into_iter()
         .enumerate()
         .map(|(number, name)| {
-            let (lock, clock, order) = (&locks[number + 1], &clock, &order);
+            let lock = &locks[number + 1];
+            let clock = &clock;
+            let order = &order;
             async move {
                 clock
                     .sleep(Duration::from_millis(100 * number as u64))
@@ -101,7 +103,8 @@ async fn a_holder_that_was_followed_by_another_writes_nothing_any_more() {
     let (_, [elsewhere]) = process(&cluster, ["m"]);
     let map: Map = one.objects().host(elsewhere.stream());
     let write = |fence: Position, value: &'static str| {
-        let (one, map) = (one.clone(), map.clone());
+        let one = one.clone();
+        let map = map.clone();
         async move {
             let objects = one.objects().clone();
             let body = |txn: &mut Transaction<'_>| {
@@ -143,7 +146,8 @@ async fn a_turn_that_was_over_before_it_was_noticed_is_not_taken() {
     drop(one.try_acquire("dead", LEASE).await.unwrap().unwrap());
     // Its requests: acquire, expire the dead holder, renew its own turn.
     let gate = Gate::new();
-    let (mut tokens, held) = (0, gate.clone());
+    let mut tokens = 0;
+    let held = gate.clone();
     cluster.rule(move |to, request| {
         tokens += usize::from(to.starts_with('q') && request.verb() == "take tokens");
         (tokens == 3 && request.verb() == "take tokens").then(|| Fault::Hold(held.clone()))
@@ -152,7 +156,8 @@ async fn a_turn_that_was_over_before_it_was_noticed_is_not_taken() {
         gate.arrived().await;
         let holder = other.holder().await.unwrap().unwrap();
         assert_eq!(holder.owner, "x");
-        let (fence, renewed) = (holder.fence, holder.renewed);
+        let fence = holder.fence;
+        let renewed = holder.renewed;
         let expire = LockUpdate::Expire { fence, renewed };
         cluster.rule(|_, _| None);
         other.append(&expire).await.unwrap();
@@ -230,7 +235,8 @@ proptest! {
 #[tokio::test(start_paused = true)]
 async fn a_removed_lock_is_lost_and_cannot_be_acquired() {
     let cluster = Cluster::new(1, 2, 3);
-    let (first, second) = (lock(&cluster).await, lock(&cluster).await);
+    let first = lock(&cluster).await;
+    let second = lock(&cluster).await;
     let held = first.acquire("a", LEASE).await.unwrap();
     let clock = &first.log().host().clock;
     let remove = async {
@@ -251,12 +257,11 @@ async fn a_removed_lock_is_lost_and_cannot_be_acquired() {
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_asks_again_with_a_longer_lease_renews_in_time() {
     let cluster = Cluster::new(1, 1, 1);
-    let (a, b, c) = (
-        lock(&cluster).await,
-        lock(&cluster).await,
-        lock(&cluster).await,
-    );
-    let (clock, moment) = (a.log().host().clock.clone(), Duration::from_millis(100));
+    let a = lock(&cluster).await;
+    let b = lock(&cluster).await;
+    let c = lock(&cluster).await;
+    let clock = a.log().host().clock.clone();
+    let moment = Duration::from_millis(100);
     let first = a.try_acquire("a", LEASE).await.unwrap().unwrap();
     assert!(clock.within(moment, b.acquire("b", LEASE)).await.is_err());
 

@@ -76,8 +76,9 @@ impl Page<StoredEntry> {
 }
 
 fn refs_of(held: &Page<StoredEntry>) -> Vec<ValueRef> {
-    let all = held.entries.iter();
-    all.filter_map(|(key, held)| Some((key.clone(), *held.value.stored()?)))
+    held.entries
+        .iter()
+        .filter_map(|(key, held)| Some((key.clone(), *held.value.stored()?)))
         .collect()
 }
 
@@ -129,8 +130,9 @@ impl StoredValue {
 async fn read_values(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Bytes>, PlayError> {
     let positions: BTreeSet<Position> = wanted.iter().map(|(_, stored)| stored.at).collect();
     let positions: Vec<Position> = positions.into_iter().collect();
-    let entries = log.read_each(&positions).await?;
-    let entries: BTreeMap<Position, _> = entries
+    let entries: BTreeMap<Position, _> = log
+        .read_each(&positions)
+        .await?
         .into_iter()
         .map(|entry| (entry.position, entry.kind))
         .collect();
@@ -178,7 +180,8 @@ impl Map {
                 Err(PlayError::ValueTrimmed(_)) => {
                     let wanted = refs_of(&held);
                     let first = wanted.iter().map(|(_, stored)| stored.at).min();
-                    let (objects, stream) = (self.objects(), self.stream());
+                    let objects = self.objects();
+                    let stream = self.stream();
                     let copies = ValueCopies::since(objects, stream, first.unwrap_or_default());
                     let copies = Box::pin(copies).await?;
                     Box::pin(fetch(objects, &copies.follow(&wanted))).await?
@@ -274,7 +277,8 @@ pub(crate) fn value_bytes(state: &MapState) -> u64 {
 
 fn values_below(state: &MapState, to: Position, after: Option<&Bytes>) -> Vec<ValueRef> {
     let all = state.stored_below(to, after).take(BATCH_VALUES);
-    let (mut values, mut keys) = (0, 0);
+    let mut values = 0;
+    let mut keys = 0;
     all.take_while(|(key, stored)| {
         let is_first = keys == 0;
         values += u64::from(stored.bytes);
@@ -287,8 +291,9 @@ fn values_below(state: &MapState, to: Position, after: Option<&Bytes>) -> Vec<Va
 /// Appends copies of values, as records without a stream. Returns their positions.
 async fn copy(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Position>, SnapshotError> {
     let values = read_values(log, wanted).await?;
-    let records = values.iter().map(|value| codec::value(value));
-    let records: Vec<Bytes> = records
+    let records: Vec<Bytes> = values
+        .iter()
+        .map(|value| codec::value(value))
         .collect::<Result<_, _>>()
         .map_err(UpdateError::from)?;
     let appended = log.append_batch(&records, &[]).await;

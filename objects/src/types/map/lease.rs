@@ -155,7 +155,8 @@ impl Map {
         value: impl Into<Bytes>,
         lease: Position,
     ) -> Result<Position, LeaseError> {
-        let (key, value) = (checked(key)?, value.into());
+        let key = checked(key)?;
+        let value = value.into();
         let decided = self.decide_leased(key, value, lease, None).await?;
         let (CasResult::Done(position) | CasResult::Conflict { position, .. }) = decided;
         Ok(position)
@@ -172,7 +173,8 @@ impl Map {
         value: impl Into<Bytes>,
         lease: Position,
     ) -> Result<CasResult, LeaseError> {
-        let (key, value) = (checked(key)?, value.into());
+        let key = checked(key)?;
+        let value = value.into();
         self.decide_leased(key, value, lease, Some(expect)).await
     }
 

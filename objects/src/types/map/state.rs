@@ -197,14 +197,14 @@ impl MapState {
         let removed = self
             .entries
             .keys()
-            .filter(|key| !new.entries.contains_key(*key));
-        let removed = removed.map(|key| (key.clone(), None));
+            .filter(|key| !new.entries.contains_key(*key))
+            .map(|key| (key.clone(), None));
         let old = |key| self.entries.get(key).map(|held| held.version);
         let others = new
             .entries
             .iter()
-            .filter(|(key, held)| old(*key) != Some(held.version));
-        let others = others.map(|(key, held)| (key.clone(), Some(held.value.clone())));
+            .filter(|(key, held)| old(*key) != Some(held.version))
+            .map(|(key, held)| (key.clone(), Some(held.value.clone())));
         let mut changed: Vec<_> = removed.chain(others).collect();
         changed.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         changed
@@ -449,7 +449,8 @@ impl Object for MapState {
     /// Leases stay as they are (Y2). Restored keys are removed if their lease has ended since, and
     /// bound again if it is alive. The threshold for storing values in the log stays, too.
     fn reset(&mut self, position: Position, to: Self) {
-        let (mut entries, bound) = (to.entries, to.leases);
+        let mut entries = to.entries;
+        let bound = to.leases;
         entries.retain(|key, _| {
             let lease = bound.of(key);
             lease.is_none_or(|lease| self.leases.get(lease).is_some())

@@ -33,7 +33,8 @@ fn found(value: &str, version: u64) -> Option<VersionedValue> {
 #[tokio::test(start_paused = true)]
 async fn an_acknowledged_write_is_read_by_every_client() {
     let cluster = Cluster::new(2, 2, 1);
-    let ((_, one), (_, other)) = (writer(&cluster), writer(&cluster));
+    let (_, one) = writer(&cluster);
+    let (_, other) = writer(&cluster);
 
     let version = one.put("k", "a").await.unwrap();
     assert_eq!(other.get(b"k").await.unwrap(), found("a", version.0));
@@ -48,8 +49,10 @@ async fn an_acknowledged_write_is_read_by_every_client() {
 #[tokio::test(start_paused = true)]
 async fn a_copy_is_read_without_requests_until_it_is_too_old() {
     let cluster = Cluster::new(1, 2, 1);
-    let ((log, map), (_, other)) = (writer(&cluster), writer(&cluster));
-    let (view, second) = (map, Duration::from_secs(1));
+    let (log, map) = writer(&cluster);
+    let (_, other) = writer(&cluster);
+    let view = map;
+    let second = Duration::from_secs(1);
     assert_eq!(view.read_within(second, MapState::len).await.unwrap(), 0);
     other.put("k", "a").await.unwrap();
 
@@ -69,9 +72,12 @@ async fn of_many_conditional_writes_one_wins_and_every_replica_says_which() {
     let maps: Vec<Map> = (0..5).map(|_| writer(&cluster).1).collect();
 
     let writes = maps.iter().zip(["a", "b", "c", "d", "e"]);
-    let outcomes =
-        join_all(writes.map(|(map, value)| map.cas("lock", ExpectedValue::Absent, value)));
-    let outcomes: Vec<CasResult> = outcomes.await.into_iter().map(Result::unwrap).collect();
+    let outcomes: Vec<CasResult> =
+        join_all(writes.map(|(map, value)| map.cas("lock", ExpectedValue::Absent, value)))
+            .await
+            .into_iter()
+            .map(Result::unwrap)
+            .collect();
 
     let won: Vec<usize> = (0..5)
         .filter(|index| matches!(outcomes[*index], CasResult::Done(_)))
@@ -153,7 +159,8 @@ async fn a_conditional_delete_removes_only_what_was_expected() {
 #[tokio::test(start_paused = true)]
 async fn a_conditional_update_after_records_of_others_confirms_no_end() {
     let cluster = Cluster::new(1, 2, 1);
-    let ((_, map), (other_log, other)) = (writer(&cluster), writer(&cluster));
+    let (_, map) = writer(&cluster);
+    let (other_log, other) = writer(&cluster);
     map.put("k", "a").await.unwrap();
     map.get(b"k").await.unwrap();
     other_log.append("elsewhere").await.unwrap();
@@ -177,7 +184,8 @@ async fn a_conditional_update_after_records_of_others_confirms_no_end() {
 #[tokio::test(start_paused = true)]
 async fn readers_share_rounds_that_begin_after_them() {
     let cluster = Cluster::new(1, 2, 1);
-    let ((_, reader), (_, other)) = (writer(&cluster), writer(&cluster));
+    let (_, reader) = writer(&cluster);
+    let (_, other) = writer(&cluster);
     other.put("k", "old").await.unwrap();
     reader.get(b"k").await.unwrap();
     cluster.forget();
@@ -238,7 +246,8 @@ async fn readers_wait_for_updates_of_their_own_process_instead_of_reading_them()
 #[tokio::test(start_paused = true)]
 async fn a_read_that_is_given_up_leaves_the_view_as_it_should_be() {
     let cluster = Cluster::new(2, 2, 1);
-    let ((_, reader), (_, other)) = (writer(&cluster), writer(&cluster));
+    let (_, reader) = writer(&cluster);
+    let (_, other) = writer(&cluster);
     for number in 0..20 {
         other.put("k", number.to_string()).await.unwrap();
     }
@@ -312,7 +321,8 @@ async fn an_operation_of_a_newer_program_stops_the_map_there() {
 #[tokio::test(start_paused = true)]
 async fn holes_in_the_stream_of_a_map_do_not_stop_it() {
     let cluster = Cluster::new(2, 2, 2);
-    let ((_, map), (_, other)) = (writer(&cluster), writer(&cluster));
+    let (_, map) = writer(&cluster);
+    let (_, other) = writer(&cluster);
     map.put("k", "a").await.unwrap();
     cluster.burn(3, &[map.stream()]);
     map.put("k", "b").await.unwrap();
@@ -326,7 +336,8 @@ async fn holes_in_the_stream_of_a_map_do_not_stop_it() {
 #[tokio::test(start_paused = true)]
 async fn positions_that_are_issued_again_are_played_though_the_view_had_passed_them() {
     let cluster = Cluster::new(2, 2, 2);
-    let ((_, map), (_, reader)) = (writer(&cluster), writer(&cluster));
+    let (_, map) = writer(&cluster);
+    let (_, reader) = writer(&cluster);
     map.put("k", "a").await.unwrap();
     cluster.burn(9, &[]);
     reader.get(b"k").await.unwrap();
@@ -360,7 +371,9 @@ async fn positions_that_are_issued_again_are_played_though_the_view_had_passed_t
 #[tokio::test(start_paused = true)]
 async fn a_trim_stops_only_a_view_that_missed_something() {
     let cluster = Cluster::new(2, 2, 2);
-    let ((log, map), (_, idle), (_, late)) = (writer(&cluster), writer(&cluster), writer(&cluster));
+    let (log, map) = writer(&cluster);
+    let (_, idle) = writer(&cluster);
+    let (_, late) = writer(&cluster);
     let (_, elsewhere) = writer(&cluster);
     let elsewhere = map_of(elsewhere.log(), "elsewhere");
     map.put("k", "a").await.unwrap();
@@ -399,7 +412,8 @@ async fn a_trim_stops_only_a_view_that_missed_something() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_update_stops_the_map_and_is_named() {
     let cluster = Cluster::new(1, 2, 1);
-    let ((_, map), (_, reader)) = (writer(&cluster), writer(&cluster));
+    let (_, map) = writer(&cluster);
+    let (_, reader) = writer(&cluster);
     map.put("k", "a").await.unwrap();
     assert_eq!(reader.get(b"k").await.unwrap(), found("a", 0));
     for value in ["b", "c"] {
@@ -465,7 +479,8 @@ async fn all_ready(watch: &mut Watch) -> Vec<(u64, String, Option<String>)> {
 #[tokio::test(start_paused = true)]
 async fn a_watch_returns_each_change_once_from_its_start_position() {
     let cluster = Cluster::new(2, 2, 2);
-    let ((_, map), (_, other)) = (writer(&cluster), writer(&cluster));
+    let (_, map) = writer(&cluster);
+    let (_, other) = writer(&cluster);
     let mut whole = other.watch(Keys::prefix("k"), Position::FIRST);
     map.put("k1", "a").await.unwrap();
     map.delete("k2").await.unwrap();
@@ -554,7 +569,8 @@ async fn a_watch_that_begins_in_the_middle_returns_no_repeated_update() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_waits_for_changes_and_survives_trouble() {
     let cluster = Cluster::new(1, 2, 1);
-    let ((_, map), (_, other)) = (writer(&cluster), writer(&cluster));
+    let (_, map) = writer(&cluster);
+    let (_, other) = writer(&cluster);
     let mut watch = other.watch(Keys::all(), Position::FIRST);
     let writing = async {
         for number in 0..10_u32 {

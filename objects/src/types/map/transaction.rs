@@ -97,7 +97,8 @@ impl Transaction<'_> {
 
     /// Sets `key` to `value` if the transaction commits.
     pub fn put(&mut self, map: &Map, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         if let Some(key) = self.own_key(map, key, Some(value.clone())) {
             self.update(map, &MapUpdate::Put { key, value });
         }
@@ -113,7 +114,8 @@ impl Transaction<'_> {
         value: impl Into<Bytes>,
         lease: Position,
     ) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         if let Some(key) = self.own_key(map, key, Some(value.clone())) {
             self.expect(map, ObjectPart::Lease(lease), PartVersion::one(Some(lease)));
             let update = MapUpdate::PutLeased {
@@ -165,8 +167,12 @@ impl Map {
     pub fn remark_at(&self, position: Position) -> BoxFuture<'_, Result<Option<Bytes>, PlayError>> {
         Box::pin(async move {
             let entry = self.log().read(position).await?;
-            let updates = entry.payload().map(|record| self.updates_in(record));
-            let mut updates = updates.into_iter().flatten().flatten();
+            let mut updates = entry
+                .payload()
+                .map(|record| self.updates_in(record))
+                .into_iter()
+                .flatten()
+                .flatten();
             Ok(updates.find_map(|update| match update {
                 MapUpdate::Remark(what) => Some(what),
                 _ => None,

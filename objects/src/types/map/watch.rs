@@ -58,8 +58,9 @@ impl Object for RecordedMap {
     type Outcome = ();
 
     fn apply(&mut self, position: Position, update: MapUpdate) {
-        let written = update.written();
-        let written = written.map(|(key, value)| (key.clone(), value.cloned()));
+        let written = update
+            .written()
+            .map(|(key, value)| (key.clone(), value.cloned()));
         let mut removed = vec![];
         let outcome = self.state.change(position, update, &mut removed);
         let has_changed = matches!(
@@ -178,8 +179,10 @@ impl Watch {
             if let Some(position) = unreadable {
                 return Err(PlayError::Lost(position));
             }
-            let readable = snapshots.values().filter(|it| !it.is_past);
-            let readable = readable.filter(|it| it.needs() >= trimmed);
+            let readable = snapshots
+                .values()
+                .filter(|it| !it.is_past)
+                .filter(|it| it.needs() >= trimmed);
             Ok(readable.map(|it| it.as_of).min())
         })
     }
@@ -210,7 +213,9 @@ impl Watch {
         Box::pin(async move {
             let mut has_synced = false;
             loop {
-                let (map, keys, from) = (&self.map, &self.keys, self.from);
+                let map = &self.map;
+                let keys = &self.keys;
+                let from = self.from;
                 let player = match &mut self.player {
                     Some(player) => player,
                     None => self
@@ -288,7 +293,8 @@ async fn start_player(
     values_from: Position,
 ) -> Result<Player, PlayError> {
     let objects = map.objects();
-    let (stream, wanted) = (map.stream(), Some((keys.clone(), values_from)));
+    let stream = map.stream();
+    let wanted = Some((keys.clone(), values_from));
     let recorded = |state: MapState| RecordedMap {
         state,
         ..RecordedMap::default()

@@ -76,7 +76,8 @@ async fn a_transaction_ends_a_claim_or_does_not_take_place() {
     let done = Set::open(&objects, "done").await.unwrap();
     queue.push("job").await.unwrap();
     let finish = |claim: Position, by: &'static str| {
-        let (queue, done) = (queue.clone(), done.clone());
+        let queue = queue.clone();
+        let done = done.clone();
         let objects = objects.clone();
         async move {
             let body = |txn: &mut Transaction<'_>| {
@@ -147,7 +148,8 @@ async fn a_pop_that_outlasts_its_timeout_returns_its_element() {
 #[tokio::test(start_paused = true)]
 async fn a_queue_that_cannot_be_read_loses_no_element() {
     let cluster = Cluster::new(1, 2, 3);
-    let (producer, worker) = (queue(&cluster).await, queue(&cluster).await);
+    let producer = queue(&cluster).await;
+    let worker = queue(&cluster).await;
     producer.push("a").await.unwrap();
     cluster.rule(|_, request| (request.verb() == "read").then_some(Fault::Down));
     worker.pop().await.unwrap_err();

@@ -89,7 +89,8 @@ impl<'a> Truth<'a> {
     /// ETCD-5: changes that no client asked for, or that happened twice.
     fn foreign_changes(&self, history: &History) -> Vec<String> {
         // Values that may appear once, and how many deletions of a key may.
-        let (mut values, mut deletions) = (BTreeMap::new(), BTreeMap::new());
+        let mut values = BTreeMap::new();
+        let mut deletions = BTreeMap::new();
         for operation in &history.operations {
             let key = operation.key.as_str();
             match (&operation.request, &operation.answer) {
@@ -150,24 +151,28 @@ impl<'a> Truth<'a> {
     /// ETCD-8.
     fn wrong_leases(&self, history: &History) -> Vec<String> {
         // Revisions, and when it was known that they had come.
-        let operations = history.operations.iter();
-        let mut known: Vec<(i64, Moment)> = operations
+        let mut known: Vec<(i64, Moment)> = history
+            .operations
+            .iter()
             .filter_map(|operation| Some((revision_of(operation)?.0, operation.answered)))
             .collect();
         known.sort();
         for index in (1..known.len()).rev() {
             known[index - 1].1 = known[index - 1].1.min(known[index].1);
         }
-        let wrong = history.renewals.iter().filter_map(|renewal| {
-            let entries = self.entries.get(renewal.key.as_str())?;
-            let Some((end, None)) = entries.last() else {
-                return Some(format!("ETCD-8: the lease did not end: {renewal:?}"));
-            };
-            let later = known.partition_point(|(revision, _)| revision < end);
-            let lasted = known.get(later)?.1.since(renewal.sent);
-            (lasted < TTL).then(|| format!("ETCD-8: ended {lasted:?} after {renewal:?}"))
-        });
-        wrong.collect()
+        history
+            .renewals
+            .iter()
+            .filter_map(|renewal| {
+                let entries = self.entries.get(renewal.key.as_str())?;
+                let Some((end, None)) = entries.last() else {
+                    return Some(format!("ETCD-8: the lease did not end: {renewal:?}"));
+                };
+                let later = known.partition_point(|(revision, _)| revision < end);
+                let lasted = known.get(later)?.1.since(renewal.sent);
+                (lasted < TTL).then(|| format!("ETCD-8: ended {lasted:?} after {renewal:?}"))
+            })
+            .collect()
     }
 }
 
@@ -177,7 +182,8 @@ fn fallen_revisions(history: &History) -> Vec<String> {
     by_answer.sort_by_key(|operation| operation.answered);
     let mut by_request = by_answer.clone();
     by_request.sort_by_key(|operation| operation.sent);
-    let (mut earlier, mut highest) = (by_answer.into_iter().peekable(), 0);
+    let mut earlier = by_answer.into_iter().peekable();
+    let mut highest = 0;
     let mut violations = vec![];
     for operation in by_request {
         while let Some(before) = earlier.next_if(|before| before.answered < operation.sent) {

@@ -81,7 +81,8 @@ pub async fn run(
         faults.stop();
     }
     let draw = || Random::seeded(random.next());
-    let (progress, clock) = (Progress::default(), Clock::real());
+    let progress = Progress::default();
+    let clock = Clock::real();
     let watch = async {
         enough(wanted, || Ok(progress.answered()), &faults, &say).await?;
         faults.stop();
@@ -89,7 +90,8 @@ pub async fn run(
         Ok(())
     };
     let clients = async {
-        let (random, pause) = (draw(), Duration::from_millis(wanted.pause));
+        let random = draw();
+        let pause = Duration::from_millis(wanted.pause);
         let clients = (wanted.clients, pause);
         Ok(record(front_ends.clone(), &clock, &random, clients, &progress).await)
     };

@@ -136,8 +136,10 @@ async fn broken_promises_are_found() {
         assert!(is_found, "{code}: {found:?}");
     };
     let position = |is_it: fn(&Request, &Answer) -> bool| {
-        let mut operations = sound.operations.iter();
-        let found = operations.position(|done| is_it(&done.request, &done.answer));
+        let found = sound
+            .operations
+            .iter()
+            .position(|done| is_it(&done.request, &done.answer));
         found.unwrap()
     };
     let put = position(|request, answer| {

@@ -58,7 +58,8 @@ async fn what_a_closed_range_lost_on_one_unit_comes_back_without_a_term() {
 async fn damage_in_the_open_segment_is_repaired_in_a_later_term() {
     let cluster = Cluster::new(2, 2, 2);
     let log = filled(&cluster, 8).await;
-    let (term, before) = (cluster.layout().term, cluster.slot("u-01", 1));
+    let term = cluster.layout().term;
+    let before = cluster.slot("u-01", 1);
     cluster.damage("u-01", 1);
     let early = cluster.count(|seen| is_copy(&seen.request));
     let repaired = repair(&log, &unit("u-01")).await.unwrap();

@@ -112,8 +112,9 @@ pub(super) async fn start(arguments: &Arguments, dir: &Path, value: Bytes) -> Re
     let members = [(port()?, port()?), (port()?, port()?), (port()?, port()?)];
     let address = |port: u16| format!("127.0.0.1:{port}");
     let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let all = members.iter().enumerate();
-    let all: Vec<String> = all
+    let all: Vec<String> = members
+        .iter()
+        .enumerate()
         .map(|(n, (peer, _))| format!("m{n}={}", url(*peer)))
         .collect();
     for (number, (peer, client)) in members.iter().enumerate() {
@@ -222,7 +223,8 @@ impl Etcd {
                 ProstCodec::<WatchRequest, WatchResponse>::default(),
             );
             let mut responses = answer.await?.into_inner();
-            let (waiting, created) = (waiting.clone(), created.clone());
+            let waiting = waiting.clone();
+            let created = created.clone();
             tokio::spawn(async move {
                 while let Ok(Some(response)) = responses.message().await {
                     if response.created {

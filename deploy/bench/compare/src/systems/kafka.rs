@@ -113,7 +113,8 @@ impl Kafka {
     /// Starts the consumer that tells which records it has.
     async fn watch(&self) -> Result<Awaited> {
         let awaited = Awaited::default();
-        let (consumer, told) = (self.consume(Offset::End)?, awaited.clone());
+        let consumer = self.consume(Offset::End)?;
+        let told = awaited.clone();
         // It has to know the end before anything is written.
         consumer.fetch_watermarks(TOPIC, 0, TIMEOUT)?;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -164,8 +165,10 @@ impl System for Kafka {
             match operation {
                 Operation::Append => {
                     let record = FutureRecord::<(), _>::to(TOPIC).payload(&self.value[..]);
-                    let sent = self.producer.send(record, Timeout::After(TIMEOUT));
-                    sent.await.map_err(|(error, _)| error)?;
+                    self.producer
+                        .send(record, Timeout::After(TIMEOUT))
+                        .await
+                        .map_err(|(error, _)| error)?;
                 }
                 Operation::Scan => return self.scan().await,
                 Operation::Watch => self.write_watched(number).await?,

@@ -130,7 +130,7 @@ pub fn key(number: u64) -> String {
 /// # Errors
 /// The first failure of an operation.
 pub async fn repeat(system: &dyn System, operation: Operation, times: u64) -> Result<()> {
-    let all = stream::iter((0..times).map(|number| system.operate(operation, number)));
-    let all = all.buffer_unordered(256);
+    let all = stream::iter((0..times).map(|number| system.operate(operation, number)))
+        .buffer_unordered(256);
     all.try_for_each(|_| async { Ok(()) }).await
 }

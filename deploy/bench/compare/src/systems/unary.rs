@@ -55,7 +55,8 @@ impl UnaryConnection {
         body.send_data(framed.freeze(), true)?;
         let response = response.await?;
         let early_status = response.headers().get("grpc-status").cloned();
-        let (mut body, mut answer) = (response.into_body(), BytesMut::new());
+        let mut body = response.into_body();
+        let mut answer = BytesMut::new();
         while let Some(data) = body.data().await {
             let data = data?;
             body.flow_control().release_capacity(data.len())?;

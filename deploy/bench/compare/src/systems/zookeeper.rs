@@ -44,8 +44,9 @@ pub(super) async fn start(dir: &Path, value: Bytes) -> Result<Running> {
         [port()?, port()?, port()?],
         [port()?, port()?, port()?],
     ];
-    let members = ports.iter().enumerate();
-    let members: String = members
+    let members: String = ports
+        .iter()
+        .enumerate()
         .map(|(number, [_, quorum, election])| {
             format!("server.{number}=127.0.0.1:{quorum}:{election}\n")
         })

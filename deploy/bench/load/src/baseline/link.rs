@@ -133,7 +133,8 @@ impl BareLink {
     async fn read(&self, mut receive: ByteReceiver) -> Result<(), String> {
         let answered = self.answered as usize;
         let mut cutter = FrameSplitter::default();
-        let (mut answers, mut wakers) = (vec![], vec![]);
+        let mut answers = vec![];
+        let mut wakers = vec![];
         loop {
             let mut broken = None;
             let goes_on = receive

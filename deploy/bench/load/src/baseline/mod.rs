@@ -161,8 +161,10 @@ impl BareServers {
         concurrency: u32,
         plan: RoundPlan,
     ) -> Outcome<RoundSample> {
-        let routes = self.clients.iter();
-        let routes = routes.map(|client| self.connect(client, probe, concurrency));
+        let routes = self
+            .clients
+            .iter()
+            .map(|client| self.connect(client, probe, concurrency));
         let routes: Arc<[_]> = try_join_all(routes).await.map_err(failed)?.into();
         let takes_number = matches!(probe, MachineProbe::Path { .. });
         let all = routes.clone();

@@ -58,7 +58,8 @@ impl KeyspaceCopy {
             // Versions were removed. Longer steps let the copy finish between two compactions.
             *self = Self::begin(keyspace, self.step_items.saturating_mul(2));
         }
-        let (revision, copied) = (self.stored.revision, &mut self.stored.versions);
+        let revision = self.stored.revision;
+        let copied = &mut self.stored.versions;
         if let Some(from) = self.next_key.take() {
             let mut keys = keyspace.keys.range(from..);
             for (key, versions) in keys.by_ref().take(self.step_items) {

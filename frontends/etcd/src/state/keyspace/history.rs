@@ -44,8 +44,9 @@ impl<'a> SortedKeys<'a> {
     /// The indexes, in the original list, of the keys in `range`.
     pub(crate) fn within(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
         let first = self.0.partition_point(|(key, _)| *key < range.start());
-        let keys = self.0[first..].iter();
-        let keys = keys.take_while(|(key, _)| range.contains(key));
+        let keys = self.0[first..]
+            .iter()
+            .take_while(|(key, _)| range.contains(key));
         keys.map(|(_, index)| *index)
     }
 
@@ -91,7 +92,9 @@ impl Keyspace {
         bytes_enough: usize,
         mut wanted: impl Iterator<Item = bool>,
     ) -> (Vec<Event>, HistoryCursor) {
-        let (mut events, mut bytes, mut next) = (vec![], 0, from);
+        let mut events = vec![];
+        let mut bytes = 0;
+        let mut next = from;
         for (revision, key) in self.changes_from(from) {
             if *revision != next.revision {
                 next = HistoryCursor::at(*revision);

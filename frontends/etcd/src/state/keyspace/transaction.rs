@@ -153,8 +153,10 @@ impl Keyspace {
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let range = KeyRange::new(&request.key, &request.range_end);
-        let found = self.at(&range, self.revision + 1);
-        let found: Vec<_> = found.map(|(key, version, _)| version.to_kv(key)).collect();
+        let found: Vec<_> = self
+            .at(&range, self.revision + 1)
+            .map(|(key, version, _)| version.to_kv(key))
+            .collect();
         found.iter().for_each(|kv| self.delete_key(&kv.key));
         DeleteRangeResponse {
             header: Some(self.header()),

@@ -228,7 +228,8 @@ async fn join_with(front: &Frontend, subscription: Bytes) -> (String, i32) {
 #[tokio::test(start_paused = true)]
 async fn front_ends_agree_on_offsets_and_topics() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let one = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     create(&one, "t").await;
     let sent = |front| write(front, "t", batch(PLAIN, 0, &["a", "b"]));
     assert_eq!((sent(&one).await, sent(&other).await), (Ok(0), Ok(2)));
@@ -263,7 +264,8 @@ async fn a_full_disk_is_a_storage_error_for_producers_that_know_it() {
 #[tokio::test(start_paused = true)]
 async fn a_removed_partition_begins_again_at_all_front_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let one = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     create(&one, "t").await;
     let sent = || write(&one, "t", batch(PLAIN, 0, &["a"]));
     assert_eq!(sent().await, Ok(0));
@@ -368,11 +370,15 @@ async fn consumers_skip_batches_that_were_declared_lost() {
     front.cleaner().clean_up_at(0).await.unwrap();
 
     let partition = front.partitions().open("t", 0).await.unwrap();
-    let stored = partition.stored_batches(partition.view.read_stale(all));
-    let headers = stored.await.unwrap().into_iter().map(|(place, batch)| {
-        let header = BatchHeader::parse(&batch).unwrap();
-        (place.offset, header.records, header.is_control())
-    });
+    let headers = partition
+        .stored_batches(partition.view.read_stale(all))
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|(place, batch)| {
+            let header = BatchHeader::parse(&batch).unwrap();
+            (place.offset, header.records, header.is_control())
+        });
     let expected = [(0, 1, false), (1, 1, true), (2, 1, false), (3, 2, true)];
     assert_eq!(headers.collect::<Vec<_>>(), expected);
 }
@@ -381,7 +387,8 @@ async fn consumers_skip_batches_that_were_declared_lost() {
 #[tokio::test(start_paused = true)]
 async fn a_new_front_end_replays_only_what_no_snapshot_has() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let one = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     let clock = one.log().host().clock.clone();
     clock.sleep(SECOND).await;
     let topics = ["t", "u", "v", "w"];
@@ -420,7 +427,8 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
 #[tokio::test(start_paused = true)]
 async fn members_stay_when_their_coordinator_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let one = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     let clock = one.log().host().clock.clone();
     clock.sleep(SECOND).await;
     let (first, second) = match one.groups().coordinator("g").1.port {
@@ -585,7 +593,8 @@ async fn a_client_above_its_quota_waits() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let log = connect(&cluster);
     let clock = log.host().clock.clone();
-    let (now, free_from) = (clock.clone(), Mutex::new(clock.now()));
+    let now = clock.clone();
+    let free_from = Mutex::new(clock.now());
     let quota: ChargeClient = Arc::new(move |client, _| {
         assert_eq!(client, "there");
         let mut free_from = free_from.lock();
@@ -613,8 +622,11 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     let compact = ("cleanup.policy".to_owned(), "compact".to_owned());
-    let created = front.topics().create("t", None, BTreeMap::from([compact]));
-    created.await.unwrap();
+    front
+        .topics()
+        .create("t", None, BTreeMap::from([compact]))
+        .await
+        .unwrap();
     for count in 0..10 {
         let records = ["a", "b", "c"].map(|key| TopicRecord::new(key, format!("{key}{count}")));
         let sent = &records[usize::from(count > 4)..];
@@ -629,8 +641,9 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     // As they are in the log, not in memory.
     let found = found.unwrap().into_iter().map(|(place, _)| (place, None));
     let stored = partition.stored_batches(found.collect()).await;
-    let left = stored.unwrap().into_iter();
-    let left: Vec<_> = left
+    let left: Vec<_> = stored
+        .unwrap()
+        .into_iter()
         .map(|(place, batch)| (place.offset, values(&batch)))
         .collect();
     let expected = [(12, vec!["a4"]), (23, vec!["b9", "c9"])];
@@ -671,8 +684,10 @@ async fn programs_write_to_topics_in_their_transactions() {
     create(&front, "sales").await;
     let objects = Objects::new(&connect(&cluster));
     let stock = Map::open(&objects, "stock").await.unwrap();
-    let sales = Topic::open(&objects, "kafka", "sales").await.unwrap();
-    let sales = sales.unwrap();
+    let sales = Topic::open(&objects, "kafka", "sales")
+        .await
+        .unwrap()
+        .unwrap();
     for is_sold in [true, false] {
         let sold = objects.transact(|txn| {
             txn.put(&stock, "shoes", "6");
@@ -786,7 +801,8 @@ async fn changes_are_kept_once_their_topic_is_created() {
 async fn the_parts_of_a_namespace_are_removed_and_no_others() {
     let cluster = Cluster::new(1, 2, 8, 1);
     for name in ["kafka", "kafka/inner"] {
-        let (log, mut options) = (connect(&cluster), options(1, None));
+        let log = connect(&cluster);
+        let mut options = options(1, None);
         options.name = name.to_owned();
         let front = Frontend::open(&log, options).await.unwrap();
         let source = [("milonga.changes".to_owned(), "map:m".to_owned())];
@@ -906,8 +922,10 @@ async fn a_feed_of_a_trimmed_map_begins_with_its_values() {
     let found = partition
         .view
         .read(|it| it.stored_below(Position(u64::MAX)));
-    let stored = partition.stored_batches(found.await.unwrap());
-    let stored = stored.await.unwrap();
+    let stored = partition
+        .stored_batches(found.await.unwrap())
+        .await
+        .unwrap();
     let fed: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
     assert_eq!(fed, ["a", "b", "c"]);
 }
@@ -919,7 +937,8 @@ async fn partly_fed_changes_are_read_again() {
     let objects = Objects::new(&connect(&cluster));
     let map = Map::open(&objects, "stock").await.unwrap();
     let at = map.put("shoes", "6").await.unwrap();
-    let (clock, known) = (objects.log().host().clock.clone(), Some(at.0));
+    let clock = objects.log().host().clock.clone();
+    let known = Some(at.0);
     let mut changes = open_map(objects, "stock".to_owned(), String::new(), known)
         .await
         .unwrap();
@@ -976,9 +995,13 @@ fn produce_batch(number: i32, batch: &Bytes) -> Vec<u8> {
 #[tokio::test(start_paused = true)]
 async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (_other, front) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
-    let created = front.topics().create("t", Some(250), BTreeMap::new());
-    created.await.unwrap();
+    let _other = front_end(&cluster, 1).await;
+    let front = front_end(&cluster, 2).await;
+    front
+        .topics()
+        .create("t", Some(250), BTreeMap::new())
+        .await
+        .unwrap();
     let first = [("t", 0)];
     assert_eq!(
         front.partitions().list_to_open(first.into_iter()),
@@ -988,7 +1011,8 @@ async fn a_write_opens_neighbouring_partitions_once_many_are_open() {
         .partitions()
         .open_all((100..170).map(|number| ("t", number)))
         .await;
-    let ((mut client, server), served) = (duplex(1 << 10), front.clone());
+    let (mut client, server) = duplex(1 << 10);
+    let served = front.clone();
     tokio::spawn(async move { served.serve(server, "h").await });
 
     client.write_all(&produce(0)).await.unwrap();
@@ -1059,7 +1083,8 @@ fn fetch(bytes_min: i32) -> Vec<u8> {
 
 /// A client that has sent [`fetch`].
 async fn consumer(front: &Frontend, bytes_min: i32) -> DuplexStream {
-    let ((mut client, server), front) = (duplex(1 << 10), front.clone());
+    let (mut client, server) = duplex(1 << 10);
+    let front = front.clone();
     tokio::spawn(async move { front.serve(server, "h").await });
     client.write_all(&fetch(bytes_min)).await.unwrap();
     client
@@ -1070,7 +1095,8 @@ async fn consumer(front: &Frontend, bytes_min: i32) -> DuplexStream {
 async fn a_fetch_sleeps_until_its_partition_changes_or_cannot_be_read() {
     for ending in ["written here", "written elsewhere", "deleted", "stopped"] {
         let cluster = Cluster::new(1, 2, 8, 1);
-        let (front, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+        let front = front_end(&cluster, 1).await;
+        let other = front_end(&cluster, 2).await;
         let clock = front.log().host().clock.clone();
         let send = async |front, topic| write(front, topic, batch(PLAIN, 0, &["a"])).await;
         create(&front, "t").await;
@@ -1113,7 +1139,8 @@ async fn responses_shrink_while_others_are_not_read() {
 
     let mut stalled = consumer(&front, 1).await;
     assert_eq!(batches(&mut stalled).await, 10);
-    let (clock, mut next) = (&front.log().host().clock, consumer(&front, 1 << 20).await);
+    let clock = &front.log().host().clock;
+    let mut next = consumer(&front, 1 << 20).await;
     assert_eq!(clock.within(SECOND, batches(&mut next)).await.ok(), Some(9));
     drop(next);
 
@@ -1128,7 +1155,8 @@ async fn a_certificate_decides_what_its_client_may_do() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
-    let (written, forbidden) = (Some(0), Some(KafkaError::TopicForbidden.code()));
+    let written = Some(0);
+    let forbidden = Some(KafkaError::TopicForbidden.code());
     for (role, streams, expected) in [
         (Role::LogUnit, vec![], None),
         (Role::Reader, vec![], forbidden),
@@ -1199,7 +1227,8 @@ async fn all_front_ends_are_within_reach_of_all_clients() {
 #[tokio::test(start_paused = true)]
 async fn clients_of_a_front_end_that_leaves_go_on_at_once() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (one, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let one = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     one.hand_over().await;
     let running = other
         .namespace()
@@ -1246,16 +1275,16 @@ async fn front_ends_share_the_lag_of_a_group() {
 /// Regression: clients of a restored backup were sent to the original cluster, and wrote there.
 #[tokio::test(start_paused = true)]
 async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
-    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
     let theirs = (front_end(&original, 1).await, front_end(&original, 2).await);
-    let (source, mirror) = (
-        connect_as(&original, Role::Control),
-        connect_as(&copy, Role::Control),
-    );
+    let source = connect_as(&original, Role::Control);
+    let mirror = connect_as(&copy, Role::Control);
     MirrorCopier::begin(&source, &mirror, false).await.unwrap();
     promote(&mirror, Some(&source)).await.unwrap();
 
-    let (_first, second) = (front_end(&copy, 3).await, front_end(&copy, 4).await);
+    let _first = front_end(&copy, 3).await;
+    let second = front_end(&copy, 4).await;
 
     let listed_by = async |front: &Frontend| {
         front.cleaner().clean_up_at(0).await.unwrap();
@@ -1278,7 +1307,8 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
 /// Regression: producers that knew the front ends of both clusters stayed at the former source.
 #[tokio::test(start_paused = true)]
 async fn after_a_switch_over_the_old_front_end_is_offline_until_it_knows_the_new_ones() {
-    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
     let old = front_end(&original, 1).await;
     let [source, mirror] = [&original, &copy].map(|it| connect_as(it, Role::Control));
     let clock = &source.host().clock;
@@ -1348,7 +1378,8 @@ async fn a_change_feed_of_an_internal_object_is_refused() {
 async fn the_partitions_of_all_topics_are_limited() {
     let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
     let create = async |name: u8, partitions| {
-        let (name, settings) = (name.to_string(), BTreeMap::new());
+        let name = name.to_string();
+        let settings = BTreeMap::new();
         front
             .topics()
             .create(&name, Some(partitions), settings)

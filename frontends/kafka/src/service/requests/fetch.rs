@@ -55,8 +55,11 @@ impl FoundPartition {
 
     fn bytes(&self) -> usize {
         let batches = self.batches.as_ref().map(Vec::as_slice);
-        let sizes = batches.unwrap_or_default().iter();
-        sizes.map(|(batch, _)| batch.bytes as usize).sum()
+        batches
+            .unwrap_or_default()
+            .iter()
+            .map(|(batch, _)| batch.bytes as usize)
+            .sum()
     }
 }
 
@@ -244,11 +247,12 @@ fn offsets_of(partition: &Partition) -> FetchOffsets {
 /// Waits until the offsets of one of these partitions change. Looking up each of them after each
 /// append would let a few hundred idle consumers saturate the processor.
 async fn await_change(found: &ByTopic<(i32, FoundPartition)>) {
-    let changes = entries_in(found).filter_map(|(_, (_, found))| {
-        let view = &found.handle.as_ref()?.view;
-        Some(view.wait_local(|partition| offsets_of(partition) != found.bounds))
-    });
-    let mut changes: FuturesUnordered<_> = changes.collect();
+    let mut changes: FuturesUnordered<_> = entries_in(found)
+        .filter_map(|(_, (_, found))| {
+            let view = &found.handle.as_ref()?.view;
+            Some(view.wait_local(|partition| offsets_of(partition) != found.bounds))
+        })
+        .collect();
     if changes.next().await.is_none() {
         std::future::pending::<()>().await;
     }

@@ -167,8 +167,10 @@ async fn refuse_unless_stored(
     batch: &[u8],
     refusal: KafkaError,
 ) -> PendingOffset {
-    let header = BatchHeader::parse(batch).filter(|_| refusal != KafkaError::CorruptBatch);
-    let header = header.filter(|it| it.producer >= 0).ok_or(refusal)?;
+    let header = BatchHeader::parse(batch)
+        .filter(|_| refusal != KafkaError::CorruptBatch)
+        .filter(|it| it.producer >= 0)
+        .ok_or(refusal)?;
     let original = |it: &Partition| {
         let offset = it.offset_of(&header)?;
         Some((offset, it.position_of(offset)))

@@ -54,9 +54,12 @@ impl Rig {
     /// Saves and spreads assignments: each member gets its own id.
     fn assign(&mut self, generation: i32) {
         let leader = self.group.leader.clone().unwrap();
-        let ids = self.group.members.keys();
-        let assignments = ids.map(|id| (id.clone(), Bytes::from(id.clone())));
-        let assignments = assignments.collect();
+        let assignments = self
+            .group
+            .members
+            .keys()
+            .map(|id| (id.clone(), Bytes::from(id.clone())))
+            .collect();
         let step = self
             .group
             .sync(self.now, (&leader, generation), assignments);
@@ -195,8 +198,8 @@ async fn a_restarted_static_member_replaces_itself() {
 async fn a_restart_rebalances_only_for_other_topics_and_an_admin_removes_the_member() {
     let mut rig = Rig::new();
     let restart = |rig: &mut Rig, id: &str, topics: [&str; 2], owned: &[u8]| {
-        let (mut request, mut metadata) =
-            (Rig::request("", Some("n"), &["range"]), Writer::default());
+        let mut request = Rig::request("", Some("n"), &["range"]);
+        let mut metadata = Writer::default();
         metadata.i16(1);
         metadata.array(topics, Writer::string);
         metadata.bytes(owned);

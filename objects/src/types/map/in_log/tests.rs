@@ -119,9 +119,11 @@ fn a_value_that_was_put_again_meanwhile_stays_where_it_is() {
             from_bytes: Some(1),
         },
     );
-    let (key, value) = (Bytes::from("k"), Bytes::from("v"));
+    let key = Bytes::from("k");
+    let value = Bytes::from("v");
     for position in [1, 2] {
-        let (key, value) = (key.clone(), value.clone());
+        let key = key.clone();
+        let value = value.clone();
         state.apply(Position(position), MapUpdate::Put { key, value });
     }
     let at = |state: &MapState| {
@@ -136,7 +138,9 @@ fn a_value_that_was_put_again_meanwhile_stays_where_it_is() {
         (2, None, (3, false)),
         (3, None, (3, true)),
     ] {
-        let (key, from, to) = (key.clone(), Position(from), to.map(Position));
+        let key = key.clone();
+        let from = Position(from);
+        let to = to.map(Position);
         let values = vec![MovedValue { key, from, to }];
         state.apply(Position(4), MapUpdate::Moved(values));
         assert_eq!(at(&state), expected);
@@ -207,8 +211,8 @@ async fn values_that_stay_in_the_log_are_read_as_they_were_put() {
             .into_iter()
             .map(|(key, found)| (String::from_utf8(key.to_vec()).unwrap(), found.value))
             .collect();
-        let whole = expected.iter();
-        let whole: Vec<_> = whole
+        let whole: Vec<_> = expected
+            .iter()
             .map(|(key, value)| ((*key).to_owned(), value.clone()))
             .collect();
         assert_eq!(all, whole);
@@ -299,15 +303,19 @@ async fn a_value_that_is_brought_forward_while_it_is_looked_for_is_found() {
         cluster.rule(once("u", "read", Fault::Hold(gate.clone())));
         let reading = async {
             if is_in_transaction {
-                let got = reader.transact(|txn| txn.get(&slow, b"k"));
-                got.await.unwrap().value
+                reader
+                    .transact(|txn| txn.get(&slow, b"k"))
+                    .await
+                    .unwrap()
+                    .value
             } else {
                 value_of(&slow, "k").await
             }
         };
         let moving = async {
             gate.arrived().await;
-            let (stream, to) = (map.stream(), first.next());
+            let stream = map.stream();
+            let to = first.next();
             if is_put_again {
                 map.put("k", long("2")).await.unwrap();
             } else {

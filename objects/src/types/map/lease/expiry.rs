@@ -60,9 +60,11 @@ impl Objects {
     fn live_leases(&self, map: &ObjectId) -> Option<Vec<(LastRenewal, Duration)>> {
         self.read_for_task(map, |state| {
             let playable = state.playable::<MapState>(map).ok();
-            let leases = playable.into_iter().flat_map(|map| map.state.leases());
-            let leases = leases.map(|(lease, found)| ((lease, found.renewed), found.ttl()));
-            let leases: Vec<_> = leases.collect();
+            let leases: Vec<_> = playable
+                .into_iter()
+                .flat_map(|map| map.state.leases())
+                .map(|(lease, found)| ((lease, found.renewed), found.ttl()))
+                .collect();
             (!leases.is_empty()).then_some(leases)
         })
     }

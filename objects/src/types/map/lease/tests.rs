@@ -33,8 +33,9 @@ fn put(key: &'static str, lease: Position) -> MapUpdate {
 
 async fn keys(map: &Map) -> Vec<String> {
     let page = map.scan(&Keys::all(), usize::MAX).await.unwrap();
-    let keys = page.entries.iter();
-    keys.map(|(key, _)| String::from_utf8(key.to_vec()).unwrap())
+    page.entries
+        .iter()
+        .map(|(key, _)| String::from_utf8(key.to_vec()).unwrap())
         .collect()
 }
 
@@ -69,7 +70,8 @@ async fn grant(map: &Map) -> Position {
 #[tokio::test(start_paused = true)]
 async fn the_keys_of_a_process_that_dies_go_when_its_lease_is_over() {
     let cluster = Cluster::new(2, 2, 3);
-    let (owner, other) = (open(&cluster), open(&cluster));
+    let owner = open(&cluster);
+    let other = open(&cluster);
     let clock = other.log().host().clock.clone();
     let lease = owner.grant(TTL).await.unwrap();
     for key in ["b", "a", "c", "d"] {
@@ -109,7 +111,8 @@ async fn the_keys_of_a_process_that_dies_go_when_its_lease_is_over() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_was_renewed_lives_and_one_that_ended_does_not_come_back() {
     let cluster = Cluster::new(1, 2, 3);
-    let (map, other) = (open(&cluster), open(&cluster));
+    let map = open(&cluster);
+    let other = open(&cluster);
     let lease = grant(&map).await;
     map.put_leased("k", "v", lease).await.unwrap();
     assert_eq!(map.renew(lease).await.unwrap(), TTL);
@@ -236,7 +239,8 @@ async fn a_transaction_conflicts_with_the_end_of_a_lease_whose_keys_it_read_and_
     let cluster = Cluster::new(1, 2, 3);
     let map = open(&cluster);
     for kind in 0..3 {
-        let (lease, idle) = (grant(&map).await, grant(&map).await);
+        let lease = grant(&map).await;
+        let idle = grant(&map).await;
         map.put_leased("k", "v", lease).await.unwrap();
         let on = [On::Key, On::Keys, On::Lease(lease)][kind];
         for (between, expected) in [
@@ -391,7 +395,8 @@ async fn a_log_that_was_out_of_reach_ends_no_lease() {
 #[tokio::test(start_paused = true)]
 async fn the_holder_of_a_lease_notices_that_it_is_over() {
     let cluster = Cluster::new(1, 2, 3);
-    let (map, other) = (open(&cluster), open(&cluster));
+    let map = open(&cluster);
+    let other = open(&cluster);
     let clock = map.log().host().clock.clone();
     let lease = map.grant(TTL).await.unwrap();
     other.revoke(lease.id()).await.unwrap();
@@ -437,7 +442,8 @@ async fn a_map_that_starts_from_a_snapshot_has_its_leases() {
 async fn a_roll_back_leaves_the_leases_as_they_are() {
     let cluster = Cluster::new(1, 2, 3);
     let (objects, [map]) = process(&cluster, ["m"]);
-    let (over, lifetime) = (grant(&map).await, map.grant(TTL).await.unwrap());
+    let over = grant(&map).await;
+    let lifetime = map.grant(TTL).await.unwrap();
     map.put_leased("a", "v", over).await.unwrap();
     let b = map.put_leased("b", "v", lifetime.id()).await.unwrap();
     map.put_leased("c", "v", lifetime.id()).await.unwrap();
@@ -527,7 +533,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (key, lease) = (|| 0_u8..4, || 0_usize..6);
+    let key = || 0_u8..4;
+    let lease = || 0_usize..6;
     prop_oneof![
         2 => key().prop_map(Step::Put),
         2 => key().prop_map(Step::Delete),
@@ -619,8 +626,10 @@ impl Model {
 
     /// Checks Y1, and that both indexes of the state agree.
     fn check(&self, state: &MapState) -> Result<(), TestCaseError> {
-        let page = state.scan(&Keys::all(), usize::MAX).entries.into_iter();
-        let keys: Keyed = page
+        let keys: Keyed = state
+            .scan(&Keys::all(), usize::MAX)
+            .entries
+            .into_iter()
             .map(|(key, found)| {
                 let lease = state.lease_of(&key);
                 let found = found.here().unwrap();
@@ -749,7 +758,8 @@ fn a_snapshot_with_a_duplicate_lease_is_refused() {
 async fn no_lease_ends_while_its_owner_may_rely_on_it() {
     for step in 0..20 {
         let cluster = Cluster::new(1, 2, 3);
-        let (owner, other) = (open(&cluster), open(&cluster));
+        let owner = open(&cluster);
+        let other = open(&cluster);
         let clock = other.log().host().clock.clone();
         let lease = owner.grant(Duration::from_secs(9)).await.unwrap();
         other.get(b"k").await.unwrap();

@@ -70,7 +70,8 @@ proptest! {
 fn a_scan_goes_page_by_page_and_says_when_it_is_done() {
     let mut state = MapState::default();
     for (position, key) in (0..).map(Position).zip(["a", "b1", "b2", "b3", "c"]) {
-        let (key, value) = (Bytes::from(key), Bytes::from("v"));
+        let key = Bytes::from(key);
+        let value = Bytes::from("v");
         state.apply(position, MapUpdate::Put { key, value });
     }
     let names = |page: &Page<StoredEntry>| -> Vec<Bytes> {

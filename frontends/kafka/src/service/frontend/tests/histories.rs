@@ -199,7 +199,9 @@ impl Run {
             (found, partition.aborted(0, end))
         });
         let (found, mut aborted) = found.await.unwrap();
-        let (mut all, mut counting, mut next) = (BTreeMap::new(), BTreeSet::new(), 0);
+        let mut all = BTreeMap::new();
+        let mut counting = BTreeSet::new();
+        let mut next = 0;
         // As clients do: an abort counts from its first offset up to the marker.
         let mut ignored = BTreeSet::new();
         aborted.sort_by_key(|(_, first)| *first);
@@ -227,7 +229,8 @@ impl Run {
 
     async fn check(&self) {
         // Ends what the last producers have left open.
-        let (one, other) = (self.open(7).await, self.open(8).await);
+        let one = self.open(7).await;
+        let other = self.open(8).await;
         for id in ["x", "y"] {
             one.transactions()
                 .begin_producer(ANYONE, id, 60_000, None)
@@ -235,7 +238,8 @@ impl Run {
                 .unwrap();
         }
         let known = std::mem::take(&mut *self.known.lock());
-        let (mut counting, mut partitions) = (BTreeSet::new(), vec![]);
+        let mut counting = BTreeSet::new();
+        let mut partitions = vec![];
         for number in 0..PARTITIONS {
             let (all, counts) = self.read(&one, number).await;
             assert_eq!(self.read(&other, number).await.0, all, "O2");

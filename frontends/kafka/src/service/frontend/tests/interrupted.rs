@@ -16,7 +16,8 @@ fn hold_next_append(cluster: &Cluster) -> Gate {
 }
 
 fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {
-    let (offset, metadata) = (7, String::new());
+    let offset = 7;
+    let metadata = String::new();
     (
         ("t".to_owned(), partition),
         CommittedOffset { offset, metadata },
@@ -47,7 +48,8 @@ async fn promote_copy(original: &Cluster, copy: &Cluster) {
 #[tokio::test(start_paused = true)]
 async fn a_late_end_of_a_transaction_leaves_the_next_one_open() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let slow = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     create(&slow, "t").await;
     let producer = slow
         .transactions()
@@ -83,7 +85,8 @@ async fn a_late_end_of_a_transaction_leaves_the_next_one_open() {
 async fn late_offsets_and_partitions_do_not_join_the_next_transaction() {
     for is_offset in [true, false] {
         let cluster = Cluster::new(1, 2, 8, 1);
-        let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+        let slow = front_end(&cluster, 1).await;
+        let other = front_end(&cluster, 2).await;
         create(&slow, "t").await;
         let producer = slow
             .transactions()
@@ -93,7 +96,8 @@ async fn late_offsets_and_partitions_do_not_join_the_next_transaction() {
         begin_transaction(&slow, producer).await;
         let gate = hold_next_append(&cluster);
         let add = async || {
-            let (arrival, offsets) = (slow.transactions().arrival(), vec![offset_of(0)]);
+            let arrival = slow.transactions().arrival();
+            let offsets = vec![offset_of(0)];
             if is_offset {
                 return slow
                     .transactions()
@@ -191,7 +195,8 @@ async fn a_front_end_without_the_log_serves_no_new_client() {
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_was_held_up_until_its_front_end_timed_out_is_refused() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (slow, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let slow = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     create(&slow, "t").await;
     let commit = async |front: &Frontend, offset| {
         let mut committed = offset_of(0);
@@ -208,7 +213,8 @@ async fn a_commit_that_was_held_up_until_its_front_end_timed_out_is_refused() {
         let heartbeat = other
             .namespace()
             .read(|catalog| catalog.brokers().next().unwrap().2);
-        let (broker, renewed) = (slow.membership().broker_id(), heartbeat.await.unwrap());
+        let broker = slow.membership().broker_id();
+        let renewed = heartbeat.await.unwrap();
         let timed_out = CatalogUpdate::Leave { broker, renewed };
         other.namespace().change(&timed_out).await.unwrap();
         commit(&other, 2).await.unwrap();
@@ -232,7 +238,8 @@ async fn requests_from_before_an_outage_are_not_served_after_it() {
     let clock = front.log().host().clock.clone();
     create(&front, "t").await;
     let [mut client, mut idle] = [(); 2].map(|()| {
-        let ((client, server), serving) = (duplex(1 << 10), front.clone());
+        let (client, server) = duplex(1 << 10);
+        let serving = front.clone();
         tokio::spawn(async move { serving.serve(server, "h").await });
         client
     });
@@ -370,7 +377,8 @@ async fn all_offsets_of_a_group_are_listed_by_topic() {
 #[tokio::test(start_paused = true)]
 async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (behind, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let behind = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     let producer = other
         .transactions()
         .begin_producer(ANYONE, "p", 900_000, None)
@@ -419,7 +427,8 @@ async fn a_front_end_serves_again_once_its_replacement_has_died() {
 /// KAFKA-9. Regression: it committed the half of its transaction that had been copied.
 #[tokio::test(start_paused = true)]
 async fn a_promoted_mirror_fences_the_producers_of_its_source() {
-    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
     let theirs = front_end(&original, 1).await;
     create(&theirs, "t").await;
     let open = theirs
@@ -483,7 +492,8 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
 /// KAFKA-9. Regression: its offset lay above the partition's end, so the group skipped new records.
 #[tokio::test(start_paused = true)]
 async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
-    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
     let theirs = front_end(&original, 1).await;
     let (id, generation) = join(&theirs).await;
     promote_copy(&original, &copy).await;
@@ -501,7 +511,8 @@ async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
 #[tokio::test(start_paused = true)]
 async fn a_group_of_an_old_copy_is_kept_for_another_week() {
     const WEEK_MS: u64 = 7 * 24 * 3_600_000;
-    let (original, copy) = (Cluster::with_writes(1, 1, 1, 1, true), Cluster::another(1));
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
     let theirs = front_end(&original, 1).await;
     create(&theirs, "t").await;
     let committed = theirs

@@ -51,7 +51,8 @@ async fn batches_without_a_latest_time_are_kept_and_found_by_the_times_of_their_
         .unwrap();
     assert_eq!(bounds(&front, "t").await, (0, 1));
 
-    let ((mut client, server), serving) = (duplex(1 << 10), front.clone());
+    let (mut client, server) = duplex(1 << 10);
+    let serving = front.clone();
     tokio::spawn(async move { serving.serve(server, "h").await });
     client.write_all(&produce_batch(0, &sent)).await.unwrap();
     assert_eq!(produced(&answer(&mut client).await.unwrap()), (0, 1));
@@ -153,7 +154,8 @@ async fn a_search_with_leader_epochs_is_answered_with_an_unknown_epoch() {
     request.i32(-1);
     request.i8(0);
     request.topics(&vec![("t".to_owned(), vec![(0, ())])], |request, ()| {
-        let (leader_epoch, latest) = (5, -1);
+        let leader_epoch = 5;
+        let latest = -1;
         request.i32(leader_epoch);
         request.i64(latest);
     });
@@ -175,7 +177,8 @@ async fn a_commit_with_a_time_for_each_partition_counts() {
     request.i32(-1);
     request.string("");
     request.topics(&vec![("t".to_owned(), vec![(0, ())])], |request, ()| {
-        let (offset, time_ms) = (7, -1);
+        let offset = 7;
+        let time_ms = -1;
         request.i64(offset);
         request.i64(time_ms);
         request.string("note");
@@ -186,7 +189,8 @@ async fn a_commit_with_a_time_for_each_partition_counts() {
     let saved = front
         .namespace()
         .read(|catalog| catalog.groups["g"].offsets.values().next().cloned());
-    let (offset, metadata) = (7, "note".to_owned());
+    let offset = 7;
+    let metadata = "note".to_owned();
     assert_eq!(saved.await, Ok(Some(CommittedOffset { offset, metadata })));
 }
 
@@ -225,7 +229,8 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
         .unwrap();
     for topic in ["t", "kept"] {
         create(&front, topic).await;
-        let (offset, metadata) = (5, String::new());
+        let offset = 5;
+        let metadata = String::new();
         let read = vec![((topic.to_owned(), 0), CommittedOffset { offset, metadata })];
         front
             .transactions()
@@ -297,8 +302,10 @@ async fn fetch_sizes(front: &Frontend, topics: &[&str], bytes_max: i32) -> Vec<u
     });
     let mut response = call(front, ApiKey::Fetch, 4, body).await;
     let found = response.topics(|body| {
-        let (error, _high, _stable, _aborted) =
-            (body.i16()?, body.i64()?, body.i64()?, body.i32()?);
+        let error = body.i16()?;
+        let _high = body.i64()?;
+        let _stable = body.i64()?;
+        let _aborted = body.i32()?;
         assert_eq!(error, 0);
         body.bytes()
     });
@@ -327,7 +334,8 @@ async fn only_the_first_batch_of_a_fetch_exceeds_its_limit() {
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_another_front_end_deleted_leaves_nothing_behind() {
     let cluster = Cluster::new(1, 1, 8, 1);
-    let (front, other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let front = front_end(&cluster, 1).await;
+    let other = front_end(&cluster, 2).await;
     let producer = front
         .transactions()
         .begin_producer(ANYONE, "p", 60_000, None)

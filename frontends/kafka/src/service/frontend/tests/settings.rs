@@ -32,7 +32,8 @@ async fn setting_a_value_to_null_is_refused() {
 
     let mut response = call(&front, ApiKey::IncrementalAlterConfigs, 0, request).await;
 
-    let (count, code) = (response.i32().unwrap(), response.i16().unwrap());
+    let count = response.i32().unwrap();
+    let code = response.i16().unwrap();
     assert_eq!((count, code), (1, KafkaError::InvalidRequest.code()));
     assert_eq!(
         front.namespace().topic("t", |topic| topic.settings.len()),
@@ -60,7 +61,8 @@ async fn a_topic_that_is_named_twice_is_described_once() {
 #[tokio::test(start_paused = true)]
 async fn the_description_of_the_cluster_lists_all_front_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let (front, _other) = (front_end(&cluster, 1).await, front_end(&cluster, 2).await);
+    let front = front_end(&cluster, 1).await;
+    let _other = front_end(&cluster, 2).await;
 
     let mut request = Writer::new(true);
     request.bool(false);
