@@ -19,7 +19,7 @@ pub enum Append {
 /// The protocol of appends and resolutions.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Writes {
-    /// Today's: an append passes the units of its chain one after the other, the head decides, and
+    /// An append passes the units of its chain one after the other, the head decides, and
     /// the tail answers readers.
     Serial,
     /// Parallel writes in `terms`. In the others appends pass the chain one after the

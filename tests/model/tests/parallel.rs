@@ -63,7 +63,7 @@ fn a_full_unit_refuses_and_others_may_have_the_record() {
     clean(Guards::ALL, Scope::parallel_full(), &events);
 }
 
-/// PAR-10: trims and copies follow today's rules.
+/// PAR-10: trims and copies follow the same rules in both modes.
 #[test]
 fn trims_and_copies_follow_what_all_units_hold() {
     clean(Guards::ALL, Scope::parallel_trims(), &[]);
@@ -73,8 +73,8 @@ fn trims_and_copies_follow_what_all_units_hold() {
 
 /// PAR-5: its fill is refused, its completions do no harm.
 #[test]
-fn an_old_client_cannot_fill_what_it_did_not_fence() {
-    clean(Guards::ALL, Scope::parallel_with_old_client(), &[]);
+fn a_head_to_tail_client_cannot_fill_what_it_did_not_fence() {
+    clean(Guards::ALL, Scope::parallel_with_head_to_tail_client(), &[]);
 }
 
 /// PAR-12, PAR-13: resolvers of both kinds, then a term that switches, on or off.
@@ -141,8 +141,8 @@ fn wide_race() {
 
 #[test]
 #[ignore = "wide"]
-fn wide_old_client() {
-    wide(Scope::wide_old_client());
+fn wide_head_to_tail_client() {
+    wide(Scope::wide_head_to_tail_client());
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn without_par_3_order_a_fence_overtakes_a_record() {
     caught(Guard::FenceBehindWrites, &Scope::parallel(), AGREEMENT, 5);
 }
 
-/// PAR-4: the head decides, as today, while only the other unit has the record.
+/// PAR-4: the head decides, while only the other unit has the record.
 #[test]
 fn without_par_4_questions_the_head_fills_what_another_unit_holds() {
     caught(Guard::FillAsksBelowHead, &Scope::parallel(), AGREEMENT, 4);
@@ -227,17 +227,17 @@ fn without_par_4_waiting_the_last_unit_has_the_record() {
     caught(Guard::FillWaitsForLast, scope, AGREEMENT, 5);
 }
 
-/// PAR-5: a client that knows only today's protocol fills a position at the head.
+/// PAR-5: a client that ignores the write mode fills a position at the head.
 #[test]
-fn without_par_5_fences_an_old_client_fills_at_the_head_alone() {
-    let scope = &Scope::parallel_with_old_client();
+fn without_par_5_fences_a_head_to_tail_client_fills_at_the_head_alone() {
+    let scope = &Scope::parallel_with_head_to_tail_client();
     caught(Guard::FillNeedsFence, scope, AGREEMENT, 4);
 }
 
 /// PAR-5: the same, after a resolver has fenced the head and before it has asked the other unit.
 #[test]
-fn without_par_5_kinds_an_old_client_uses_the_fence_of_another() {
-    let scope = &Scope::parallel_with_old_client();
+fn without_par_5_kinds_a_head_to_tail_client_uses_the_fence_of_another() {
+    let scope = &Scope::parallel_with_head_to_tail_client();
     caught(Guard::FillDecidesNothing, scope, AGREEMENT, 5);
 }
 
@@ -252,7 +252,7 @@ fn without_par_7_a_slice_is_judged_by_one_of_its_records() {
     );
 }
 
-/// PAR-8: today's read. The tail was removed unsealed, and its position was issued again.
+/// PAR-8: a read of the tail alone. The tail was removed unsealed, and its position was issued again.
 #[test]
 fn without_par_8_a_removed_tail_answers_alone() {
     caught(Guard::ReadAsksEveryUnit, &Scope::parallel(), ONE_VALUE, 10);
@@ -269,7 +269,7 @@ fn without_par_8_waiting_a_record_is_read_and_lost() {
     );
 }
 
-/// PAR-9: the tail's watermark, which is today's.
+/// PAR-9: the tail's watermark, as with head-to-tail writes.
 #[test]
 fn without_par_9_a_watermark_speaks_for_units_that_were_not_asked() {
     let scope = &Scope::parallel();
@@ -304,7 +304,7 @@ fn without_par_12_an_old_reader_sees_what_the_next_chain_lacks() {
 
 /// PAR-13: in a closed segment the head lacks what the other unit holds, and fills it.
 #[test]
-fn without_par_13_todays_rules_come_back_for_parallel_segments() {
+fn without_par_13_head_to_tail_rules_come_back_for_parallel_segments() {
     let scope = &Scope::switched_off();
     caught(Guard::SegmentKeepsMode, scope, AGREEMENT, 8);
 }
@@ -326,9 +326,9 @@ fn without_4_4_a_parallel_append_is_done_twice() {
     caught(Guard::StartOfNextTerm, &Scope::parallel(), ONE_ENTRY, 13);
 }
 
-/// PAR-10: the other rules on terms, units and copies are needed as today.
+/// PAR-10: the other rules on terms, units and copies are needed in both modes.
 #[test]
-fn rules_of_today_stay_in_force() {
+fn the_other_rules_stay_in_force() {
     let restart = Scope::parallel_restart();
     let restart_for_two_terms = Scope::parallel_restart_for_two_terms();
     let sequencer = Scope {

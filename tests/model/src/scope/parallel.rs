@@ -94,8 +94,8 @@ impl Scope {
         }
     }
 
-    /// A client that knows only today's protocol fills a position.
-    pub fn parallel_with_old_client() -> Scope {
+    /// A faulty client ignores the write mode, and fills a position from head to tail.
+    pub fn parallel_with_head_to_tail_client() -> Scope {
         Scope {
             resolves: 1,
             ..Scope::parallel()
@@ -179,8 +179,8 @@ impl Scope {
         }
     }
 
-    /// A client that knows only today's protocol, and a restart.
-    pub fn wide_old_client() -> Scope {
+    /// A faulty client that ignores the write mode, and a restart.
+    pub fn wide_head_to_tail_client() -> Scope {
         Scope {
             resolves: 1,
             ..Scope::parallel_restart_for_two_terms()
