@@ -16,8 +16,8 @@ use axum::routing::{MethodRouter, get, post};
 use futures_util::stream::{Stream, StreamExt, iter};
 use metrics::Histogram;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
+use milonga_frontend_server::roles::check_client;
 use milonga_host::{BoxFuture, Clock, Moment};
-use milonga_wire::{Caller, Role};
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -78,8 +78,9 @@ impl Service<Request> for EtcdRoutes {
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        if let Some(refused) = refused_client(&request) {
-            return Box::pin(ready(Ok(refused)));
+        if let Err(refused) = check_client(&request) {
+            let status = Status::permission_denied(refused.to_string());
+            return Box::pin(ready(Ok(refuse(&request, &status))));
         }
         match self.methods.get(request.uri().path()) {
             Some(method) if request.version() == Version::HTTP_2 => method(request),
@@ -285,21 +286,6 @@ impl Methods {
 
 fn is_set(request: &Request, flag: HeaderName) -> bool {
     request.headers().get(flag).is_some_and(|it| it == "true")
-}
-
-/// Refuses pages in a browser, which name their origin as no other client does: any page that a
-/// user of this machine opens could write keys, though it could not read the answer. Refuses
-/// certificates of servers, too: they are for the log.
-fn refused_client(request: &Request) -> Option<Response> {
-    let caller: Option<&Arc<Caller>> = request.extensions().get();
-    let why = if request.headers().contains_key(header::ORIGIN) {
-        "pages in a browser are not served; call from a program that sends no `Origin`"
-    } else if caller.is_some_and(|caller| !caller.may(Role::Reader)) {
-        "a server's certificate is not for clients; issue one with `--role writer`"
-    } else {
-        return None;
-    };
-    Some(refuse(request, &Status::permission_denied(why)))
 }
 
 /// Durations of the requests of one method.
