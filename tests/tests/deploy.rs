@@ -46,8 +46,10 @@ fn alerts_and_boards_ask_for_metrics_that_there_are() {
         "layout",
         "client",
         "objects",
-        "etcd",
-        "kafka",
+        "frontends/server",
+        "frontends/http",
+        "frontends/etcd",
+        "frontends/kafka",
         "milonga",
     ] {
         sources(&root().join(package).join("src"), &mut code);
