@@ -66,10 +66,8 @@ fn keys_expire_with_their_lease() {
     let imported = json(&["kv", "import", &export, "--map", "copy"])
         .done()
         .json();
-    assert_eq!(
-        (&imported["imported"], &imported["passed_over"]),
-        (&2.into(), &3.into())
-    );
+    assert_eq!(imported["imported"], 2);
+    assert_eq!(imported["passed_over"], 3);
 
     // The owner dies. The next process that opens the map ends its lease.
     renewer.kill().unwrap();

@@ -22,9 +22,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let orders = Map::open(&objects, "orders").await?;
 
     let sold = objects.transact(|txn| {
-        let left: u64 = txn
-            .get(&stock, article.as_bytes())?
-            .map_or(Ok(0), |text| String::from_utf8_lossy(&text).parse())?;
+        let stored = txn.get(&stock, article.as_bytes())?;
+        let left: u64 = stored.map_or(Ok(0), |text| String::from_utf8_lossy(&text).parse())?;
         if left > 0 {
             txn.put(&stock, article.clone(), (left - 1).to_string());
             txn.put(&orders, format!("{customer}/{article}"), "to be sent");

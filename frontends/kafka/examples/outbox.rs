@@ -24,9 +24,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let sales = sales.ok_or("create the topic `sales` first")?;
 
     let sold = objects.transact(|txn| {
-        let left: u64 = txn
-            .get(&stock, article.as_bytes())?
-            .map_or(Ok(0), |text| String::from_utf8_lossy(&text).parse())?;
+        let stored = txn.get(&stock, article.as_bytes())?;
+        let left: u64 = stored.map_or(Ok(0), |text| String::from_utf8_lossy(&text).parse())?;
         if left > 0 {
             txn.put(&stock, article.clone(), (left - 1).to_string());
             let record = TopicRecord::new(article.clone(), format!("{} left", left - 1));

@@ -229,8 +229,8 @@ async fn kill(
     let sequencer = Some(&layout.sequencer.name).filter(|_| !layout.standbys.is_empty());
     let names: Vec<ServerName> = units
         .chain(sequencer)
+        .filter(|name| **name != world.name(spared))
         .cloned()
-        .filter(|name| *name != world.name(spared))
         .collect();
     let victim = pick(&random, &names).clone();
     let mut servers = cluster.servers.iter().flatten();
