@@ -170,14 +170,17 @@ pub fn read_regular(path: &Path) -> io::Result<String> {
 /// Maps a regular file into memory, so that a file larger than memory can be read without copies.
 ///
 /// This is for offline commands, and for files that no process writes any more: a snapshot of etcd,
-/// or a closed file of a backup. If the disk cannot read a page, or the file is shortened while it
-/// is mapped, the process ends with `SIGBUS`. So a server must not use it.
+/// or a closed file of a backup. If the disk cannot read a mapped page, or the file is shortened,
+/// the process ends with `SIGBUS`. The file is therefore read once before, so that a bad sector is
+/// an error. One may still go bad later, so a server must not use this.
 ///
 /// # Errors
-/// As [`open_regular`], and those of `mmap`.
+/// As [`open_regular`], and those of `read` and `mmap`.
 #[allow(unsafe_code)]
 pub fn map_closed_file(path: &Path) -> io::Result<Bytes> {
     let file = open_regular(path)?;
+    let mut reader = io::BufReader::with_capacity(1 << 20, &file);
+    io::copy(&mut reader, &mut io::sink())?;
     // SAFETY: The map is read-only, and callers name only files that are no longer written. No
     // program can rule out that another one changes a file; see above for the consequence.
     let map = unsafe { memmap2::Mmap::map(&file) }?;
@@ -279,6 +282,18 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let disk = FsDisk::at(&temporary.path().join("unit")).unwrap();
         (temporary, disk)
+    }
+
+    /// A bad sector in a map would end a restore that can do without it. The first page of a
+    /// process's memory fails to be read in the same way.
+    #[test]
+    fn a_file_is_read_before_it_is_mapped() {
+        let error = map_closed_file(Path::new("/proc/self/mem")).unwrap_err();
+
+        assert_eq!(
+            error.raw_os_error(),
+            Some(rustix::io::Errno::IO.raw_os_error())
+        );
     }
 
     #[test]

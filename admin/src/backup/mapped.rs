@@ -2,7 +2,7 @@
 //!
 //! A restore reads all records twice: to check them, and to copy them. Maps need no system call for
 //! a read, and no open file for each 16 MiB of the backup. The directory's lock keeps the next
-//! backup from writing the files meanwhile. An unreadable sector ends the process.
+//! backup from writing the files meanwhile.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -40,7 +40,8 @@ impl Disk for MappedDisk {
         let file = self.disk.open(name)?;
         match map_closed_file(&self.path.join(name)) {
             Ok(bytes) => Ok(Arc::new(MappedFile(bytes))),
-            // Some file systems have no maps, and a backup on them must still be restored.
+            // The file system has no maps, or the file has a bad sector that the store may not
+            // need.
             Err(_) => Ok(file),
         }
     }
