@@ -19,7 +19,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use milonga_wire::{Caller, ClusterId, InvalidName, Role};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
 /// Scheme of the URIs.
 pub const SCHEME: &str = "milonga://";
@@ -137,9 +138,15 @@ impl Certificate {
     /// [`CertificateError::NotMilonga`] or [`CertificateError::BadStream`].
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(not_x509)?;
-        // Both fail for an extension that is malformed or given twice.
         let names = parsed.subject_alternative_name().map_err(not_x509)?;
-        let constraints = parsed.basic_constraints().map_err(not_x509)?;
+        let constraints = parsed
+            .get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS)
+            .map_err(not_x509)?;
+        let is_authority = match constraints.map(X509Extension::parsed_extension) {
+            None => false,
+            Some(ParsedExtension::BasicConstraints(constraints)) => constraints.ca,
+            Some(_) => return Err(not_x509("its basic constraints are malformed")),
+        };
 
         let mut uris = vec![];
         let mut hosts = vec![];
@@ -158,7 +165,6 @@ impl Certificate {
             let why = format!("it does not carry exactly one {SCHEME}… name");
             return Err(CertificateError::not_milonga(why));
         };
-        let is_authority = constraints.is_some_and(|constraints| constraints.value.ca);
         Ok(Self {
             subject: subject_of(identity, is_authority)?,
             hosts,

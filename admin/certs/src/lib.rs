@@ -919,6 +919,23 @@ mod tests {
         }
     }
 
+    /// The names and the basic constraints decide the role, so neither may be in doubt.
+    #[test]
+    fn a_certificate_with_an_empty_extension_is_refused() {
+        let key = new_key(&PKCS_ECDSA_P256_SHA256);
+        let is_read = |oid: &[u64]| {
+            let member = format!("{SCHEME}{}/reader/r", ClusterId([1; 16]));
+            let mut params = CertificateParams::default();
+            params.subject_alt_names = vec![uri(&member)];
+            params.custom_extensions = vec![rcgen::CustomExtension::from_oid_content(oid, vec![])];
+            Certificate::from_der(params.self_signed(&key).unwrap().der()).is_ok()
+        };
+
+        assert!(is_read(&[1, 2, 3, 4]), "one of no meaning here");
+        assert!(!is_read(&[2, 5, 29, 17]), "a second list of names");
+        assert!(!is_read(&[2, 5, 29, 19]), "basic constraints");
+    }
+
     /// Regression: a server started with such credentials, and failed every handshake.
     #[test]
     fn credentials_that_peers_would_refuse_are_not_loaded() {
