@@ -90,8 +90,8 @@ pub fn rotate(
             trusted.insert(0, new.certificate);
         }
         (RotationPhase::Finish, false, 2) => {
-            let new = details(&trusted[0])?.issuer;
-            if let Some(old) = leaves(dir)?.into_iter().find(|leaf| leaf.issuer != new) {
+            let new = Certificate::from_pem(&trusted[0])?.name_der;
+            if let Some(old) = leaves(dir)?.into_iter().find(|leaf| leaf.issuer_der != new) {
                 let name = old.name;
                 return Err(IssueError::OutOfTurn(format!(
                     "the certificate of {name} was issued by the old authority; reissue it with `milonga certs issue --force`, or remove it"
@@ -154,7 +154,7 @@ struct MemberCertificate {
     name: String,
     path: PathBuf,
     pem: String,
-    issuer: String,
+    issuer_der: Vec<u8>,
 }
 
 /// All certificates in `dir` that have their key beside them, and those of members whose key was
@@ -180,7 +180,7 @@ fn leaves(dir: &Path) -> Result<Vec<MemberCertificate>, CertificateError> {
             let pem = read(&path, HINT)?;
             leaves.push(MemberCertificate {
                 name: name.into_owned(),
-                issuer: details(&pem)?.issuer,
+                issuer_der: Certificate::from_pem(&pem)?.issuer_der,
                 path: path.clone(),
                 pem,
             });
@@ -199,14 +199,17 @@ fn reissue(
     clock: &Clock,
 ) -> Result<Vec<PathBuf>, IssueError> {
     const DAY: i64 = 86_400;
-    let own = details(&authority.certificate)?.issuer;
+    let own = Certificate::from_pem(&authority.certificate)?.name_der;
     let old = authorities(dir)?;
     let old = old
         .iter()
         .map(|pem| Ok(Certificate::from_pem(pem)?.not_after));
     let ends: Vec<i64> = old.collect::<Result<_, CertificateError>>()?;
     let mut reissued = vec![];
-    for leaf in leaves(dir)?.into_iter().filter(|leaf| leaf.issuer != own) {
+    for leaf in leaves(dir)?
+        .into_iter()
+        .filter(|leaf| leaf.issuer_der != own)
+    {
         let certificate = Certificate::from_pem(&leaf.pem)?;
         let CertificateSubject::Member(caller) = certificate.subject else {
             continue;
