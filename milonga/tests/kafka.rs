@@ -182,7 +182,7 @@ fn a_repeated_restore_carries_out_its_last_steps() {
     dev.run(&["cluster", "backup", &backup]).done();
     let restored = Dev::start(&[&SMALL[..], &["--restore", &backup]].concat());
     restored
-        .run(&["cursor", "set", "mirror-0123abcd", "0"])
+        .run(&["cursor", "set", "milonga/mirror-0123abcd", "0"])
         .done();
     let servers = ["--layout", "a:1", "--sequencer", "a:2", "--chain", "a:3"];
     let repeat =
@@ -192,7 +192,9 @@ fn a_repeated_restore_carries_out_its_last_steps() {
     repeat("--keep-all").refused(4, &["last steps"]);
 
     assert!(!has_age_limit(&restored));
-    restored.run(&["cursor", "get", "mirror-0123abcd"]).done();
+    restored
+        .run(&["cursor", "get", "milonga/mirror-0123abcd"])
+        .done();
 
     // Regression: a later repetition removed the limits that were set since.
     let setting = b"\0\0\0\x01\0\x0cretention.ms\0\x09604800000\0";
@@ -295,7 +297,8 @@ fn a_trim_tells_the_cost_of_passing_a_change_feed_or_a_mirror() {
     says(&[], "until that change feed has caught up");
     dev.run(&["cursor", "set", cursor, end])
         .refused(4, &["belongs to a change feed"]);
-    dev.run(&["cursor", "set", "mirror-0123abcd", "0"]).done();
+    dev.run(&["cursor", "set", "milonga/mirror-0123abcd", "0"])
+        .done();
     says(&["--force"], &format!("also those above {end}"));
     dev.run(&["cursor", "delete", cursor]).done();
     says(&[], "give the mirror up");

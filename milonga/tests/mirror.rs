@@ -169,7 +169,7 @@ fn a_promotion_names_the_cursors_of_other_mirrors() {
     let mirror = Dev::start(&SMALL);
     source.run(&["kv", "put", "colour", "red"]).done();
     source.run(&["log", "trim", "2", "--snapshots"]).done();
-    let other = ["cursor", "set", "mirror-0123abcd", "2"];
+    let other = ["cursor", "set", "milonga/mirror-0123abcd", "2"];
     source.run(&other).done();
     let copier = Copier::start(&source, &mirror);
     catches_up(&mirror, &source);
@@ -185,7 +185,10 @@ fn a_promotion_names_the_cursors_of_other_mirrors() {
     ];
     let said = mirror.run(&promote).done().err;
 
-    assert!(said.contains("cursor delete mirror-0123abcd"), "{said}");
+    assert!(
+        said.contains("cursor delete milonga/mirror-0123abcd"),
+        "{said}"
+    );
     assert_eq!(said.matches("cursor delete").count(), 1, "{said}");
 }
 
@@ -194,7 +197,9 @@ fn a_promotion_names_the_cursors_of_other_mirrors() {
 fn a_restored_log_has_no_cursors_of_mirrors() {
     let source = Dev::start(&SMALL);
     let mirror = Dev::start(&SMALL);
-    source.run(&["cursor", "set", "mirror-images", "0"]).done();
+    source
+        .run(&["cursor", "set", "mirror-20261230", "0"])
+        .done();
     let cursors = |dev: &Dev| dev.run(&["cursor", "list"]).done().out;
     let _copier = Copier::start(&source, &mirror);
     while cursors(&source).matches("mirror-").count() < 2 {}
@@ -204,7 +209,7 @@ fn a_restored_log_has_no_cursors_of_mirrors() {
 
     let left = cursors(&Dev::start(&[&SMALL[..], &["--restore", backup]].concat()));
 
-    assert!(left.contains("mirror-images"), "{left}");
+    assert!(left.contains("mirror-20261230"), "{left}");
     assert_eq!(left.matches("mirror-").count(), 1, "{left}");
 }
 

@@ -6,7 +6,7 @@ use milonga_objects::retention::RetentionError;
 use milonga_objects::{Cursors, Objects, PlayError};
 
 /// The name of a mirror's cursor: this prefix, and this many digits of its cluster's id.
-const CURSOR_PREFIX: &str = "mirror-";
+const CURSOR_PREFIX: &str = "milonga/mirror-";
 const CURSOR_DIGITS: usize = 8;
 
 /// Name of the cursor that a mirror has in its source: retention keeps uncopied records.
