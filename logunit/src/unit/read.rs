@@ -354,7 +354,7 @@ impl ReadReply<'_> {
 
 /// Upper bound for the size of a record's head in a frame.
 fn head_bytes(head: &EntryHead) -> usize {
-    const BASE: usize = 64;
+    const BASE: usize = 80;
     let link = |link: &StreamLink| match &link.backpointers {
         Backpointers::Known(positions) => 20 + 10 * positions.len(),
         Backpointers::Unknown => 20,
