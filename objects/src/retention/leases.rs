@@ -410,5 +410,6 @@ mod tests {
         watch.observe_leases().await.unwrap();
 
         assert_eq!(cluster.seen("q", "end"), 2, "new leases, and the sync");
+        assert_eq!(cluster.seen("q", "tail"), 0);
     }
 }

@@ -211,6 +211,7 @@ async fn readers_share_rounds_that_begin_after_them() {
     }
     early.await.unwrap().unwrap();
     assert_eq!(cluster.seen("q", "end"), 2);
+    assert_eq!(cluster.seen("q", "tail"), 0);
 }
 
 /// Found between regions: a reader looked for updates of its own process, as for holes, while those
