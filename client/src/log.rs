@@ -272,6 +272,12 @@ impl Log {
                 run_unpaused(Box::pin(async move { shared.layouts.refresh().await }))
             };
             while let Err(error) = refresh().await {
+                // A client that was once trusted waits, since certificates may be in rotation.
+                if matches!(error, LayoutsError::Untrusted(_))
+                    && self.shared.layouts.known().is_none()
+                {
+                    return Err(Unavailable::Protocol(error.to_string()));
+                }
                 self.on_error(&mut backoff, Term::GENESIS, error.into())
                     .await?;
             }

@@ -705,6 +705,8 @@ fn wrong_certificates_are_refused_and_random_bytes_do_no_harm() {
     foreign_cluster_file(&dev);
     dev.run_as("foreign.toml", &["log", "append", "x"])
         .refused(1, &["not appended: ", "authority", "need the ca.pem"]);
+    dev.run_as("foreign.toml", &["cluster", "status"])
+        .refused(1, &["need the ca.pem"]);
     expired_cluster_file(&dev);
     dev.run_as("expired.toml", &["log", "end"])
         .refused(1, &["expired", "certs issue"]);
