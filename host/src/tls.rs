@@ -487,7 +487,7 @@ pub(crate) fn explain(reason: &str, owner: CertificateOwner) -> String {
     } else if has("peer sent no certificates") {
         format!("{other} received no certificate; configure one on this node")
     } else if has("known protocol") {
-        "the two ends speak different versions of the protocol; use programs of one version"
+        "the two ends speak different versions of the protocol; run the same build at both"
             .to_owned()
     } else {
         format!("the handshake failed: {reason}")
@@ -674,7 +674,7 @@ fn provider() -> Arc<CryptoProvider> {
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
-        ..rustls::crypto::ring::default_provider()
+        ..ring_provider()
     })
 }
 
@@ -812,7 +812,14 @@ fn verify_as_server(
 }
 
 fn algorithms() -> rustls::crypto::WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    ring_provider().signature_verification_algorithms
+}
+
+/// rustls 0.23.49 deprecates this provider, since it has no post-quantum key exchange. A program
+/// that depends on Milonga by path would get that warning in each build.
+#[allow(deprecated)]
+fn ring_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 #[cfg(test)]
