@@ -141,6 +141,8 @@ pub struct SegmentRow {
     pub end: Option<u64>,
     /// Consecutive positions that go to one chain.
     pub stripe_width: u32,
+    /// The write mode in which its records were appended.
+    pub writes: WriteMode,
     /// The names of each chain's units, head first.
     pub chains: Vec<Vec<String>>,
 }
@@ -161,7 +163,13 @@ impl SegmentRow {
 
 impl fmt::Display for SegmentRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}  {}", self.range(), self.chain_names())
+        write!(
+            f,
+            "{}  {}   ({} writes)",
+            self.range(),
+            self.chain_names(),
+            self.writes
+        )
     }
 }
 
@@ -448,6 +456,7 @@ pub fn segments(layout: &Layout) -> Vec<SegmentRow> {
             start: segment.start.0,
             end: segment.end.map(|end| end.0),
             stripe_width: segment.stripe_width,
+            writes: segment.writes(),
             chains: segment.chains.iter().map(names).collect(),
         })
         .collect()

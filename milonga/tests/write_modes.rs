@@ -24,7 +24,10 @@ fn a_dev_cluster_keeps_its_write_mode_until_a_command_or_a_flag_switches_it() {
     dev.start_again();
     assert_writes(&dev, "chain");
 
-    dev.run(&["cluster", "set", "writes=parallel"]).done();
+    dev.run(&["cluster", "set", "writes=paralel"])
+        .refused(2, &["`chain` or `parallel`"]);
+    let segments = dev.run(&["cluster", "set", "writes=parallel"]).done().out;
+    assert!(segments.contains("(parallel writes)"), "{segments}");
     assert_writes(&dev, "parallel");
     dev.run(&["log", "append", "b"]).done();
 

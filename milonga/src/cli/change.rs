@@ -271,6 +271,7 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         ("stripe-width", _) => ChangeRequest::StripeWidth(parse_number(value)?),
         ("writes", "chain") => ChangeRequest::Writes(WriteMode::Chain),
         ("writes", "parallel") => ChangeRequest::Writes(WriteMode::Parallel),
+        ("writes", _) => return Err(Failure::usage("`writes` must be `chain` or `parallel`")),
         ("trust-restarted", "always" | "never") => ChangeRequest::TrustRestarted(value == "always"),
         ("spread", _) => ChangeRequest::Spread(value.parse().map_err(Failure::usage)?),
         ("sequencer", to) if !to.is_empty() => ChangeRequest::MoveSequencer { to: to.to_owned() },
