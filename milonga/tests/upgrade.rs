@@ -156,6 +156,7 @@ fn directories_of_another_format_are_refused_in_one_line_and_left_untouched() {
         assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
         assert!(contents(old.path()) == before, "`{command}` changed files");
     }
+    assert!(!dev.dir().join("restored").exists());
 }
 
 /// A unit with much data takes seconds to restart. If it announced the restart, it keeps its place

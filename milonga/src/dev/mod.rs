@@ -13,6 +13,7 @@ pub(crate) mod write_mode;
 
 use std::path::{Path, PathBuf};
 
+use milonga_admin::restore::PendingRestore;
 use milonga_client::Log;
 use milonga_host::Transport;
 use milonga_wire::WriteMode;
@@ -71,6 +72,11 @@ impl DevOptions {
     /// Runs the cluster in `dir` until a signal ends it.
     pub(crate) async fn run_until_signal(self, dir: &Path) -> Outcome {
         let shutdown = crate::serve::catch_signals()?;
+        // A backup that is refused must leave no new directory behind.
+        let backup = self
+            .restore
+            .map(|backup| PendingRestore::open(&backup, self.to, self.keep_all))
+            .transpose()?;
         let mut supervisor = DevSupervisor::open(
             dir,
             self.in_process,
@@ -80,8 +86,8 @@ impl DevOptions {
             self.writes,
         )
         .await?;
-        if let Some(backup) = &self.restore {
-            supervisor.restore(backup, self.to, self.keep_all)?;
+        if let Some(backup) = backup {
+            supervisor.restore(backup)?;
         }
         let socket = ControlSocket::open(supervisor.dir())?;
         let tasks = milonga_host::Tasks::new();

@@ -156,8 +156,8 @@ impl DevSupervisor {
         })
     }
 
-    /// Lets a new cluster start with the log of the backup in `dir`.
-    pub(super) fn restore(&mut self, dir: &Path, to: Option<u64>, keeps_all: bool) -> Outcome {
+    /// Lets a new cluster start with the log of `backup`.
+    pub(super) fn restore(&mut self, backup: PendingRestore) -> Outcome {
         if self.plan.initialised {
             let text = format!(
                 "{} holds a cluster with a log already; expected a new directory; try another --dir",
@@ -165,7 +165,7 @@ impl DevSupervisor {
             );
             return Err(Failure::conflict(text));
         }
-        self.backup = Some(PendingRestore::open(dir, to, keeps_all)?);
+        self.backup = Some(backup);
         Ok(())
     }
 
