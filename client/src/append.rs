@@ -21,7 +21,7 @@ use milonga_wire::limits::{
 use milonga_wire::{Position, Refusal, Stamp, StreamId};
 
 use crate::append::batch::{write_batch, write_batch_as};
-use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedOutcome};
+use crate::append::outcome::{AppendError, Appended, RecordOrder, SharedBatch};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 
@@ -71,13 +71,17 @@ impl Log {
     /// Like [`Log::append_batch`], and also returns the records of appends that went with this one.
     ///
     /// Small concurrent appends to the same streams are written as one batch. If all of that batch
-    /// is in the log, its first append gets it as a [`SharedBatch`](crate::SharedBatch), and the
+    /// is in the log, its first append gets it as a [`SharedBatch`], and the
     /// others get `None`. A process that also replays these streams can then apply the records
     /// without reading them back.
     ///
     /// # Errors
     /// [`AppendError`], which says whether the records may be in the log.
-    pub async fn append_shared(&self, records: &[Bytes], streams: &[StreamId]) -> SharedOutcome {
+    pub async fn append_shared(
+        &self,
+        records: &[Bytes],
+        streams: &[StreamId],
+    ) -> Result<(Appended, Option<Box<SharedBatch>>), AppendError> {
         check_records(records, streams)?;
         if batcher::is_batchable(records) && self.calls.trace.is_none() && !self.calls.uses_reserve
         {

@@ -170,6 +170,7 @@ fn the_rust_of_the_pages_is_that_of_the_examples() {
         "objects/examples/cinema/main.rs",
         "objects/examples/cinema/seats.rs",
         "milonga/tests/own_object.rs",
+        "objects/src/types/set.rs",
     ];
     let unindented = |path: &str| {
         let text = read(&root().join(path));

@@ -40,7 +40,7 @@ use crate::transaction::part::{ObjectPart, PartVersion};
 ///     }
 ///
 ///     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-///         Ok(Self(from.read()?.unwrap_or_default()))
+///         Ok(Self(from.read_required()?))
 ///     }
 /// }
 ///

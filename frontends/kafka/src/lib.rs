@@ -11,20 +11,7 @@
 //!
 //! `protocol/` turns bytes into typed messages and back. `state/` has the replicated objects and
 //! the decisions. Both are pure. `service/` has the connections, handlers and background work.
-//!
-//! # Where a Kafka request is added
-//!
-//! 1. Declare its request and response in a file of `protocol/messages/`. The header of
-//!    `protocol/schema.rs` shows the notation.
-//! 2. Add its row to the table in `protocol/request.rs`. `ApiVersions` then offers it.
-//! 3. Write its handler, a function from the request to the response, in `service/requests/`, and
-//!    name it in the `match` of `service/requests.rs`. A change of stored state is a new variant at
-//!    the end of an update in `state/`.
-//! 4. Add an exchange for each version to `protocol/exchanges.txt`. Tests check the encoding
-//!    against it, and fuzz the decoder from it.
-//!
-//! For a new version of a request, widen the range in its row, mark the new fields with
-//! `#[versions(N..)]`, and add an exchange.
+//! `ARCHITECTURE.md` lists the steps by which a request is added.
 
 mod listener;
 mod protocol;

@@ -21,10 +21,7 @@ pub enum ObjectPart {
 
 impl ObjectPart {
     /// The version of this part, if it consists of keys. `of` computes the version of a range.
-    pub(crate) fn keys_version(
-        &self,
-        of: impl FnOnce(&Keys) -> PartVersion,
-    ) -> Option<PartVersion> {
+    pub fn keys_version(&self, of: impl FnOnce(&Keys) -> PartVersion) -> Option<PartVersion> {
         match self {
             Self::Whole | Self::Lease(_) => None,
             Self::Key(key) => Some(of(&Keys::one(key.clone()))),
