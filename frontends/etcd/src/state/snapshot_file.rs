@@ -74,8 +74,8 @@ pub struct EtcdSnapshot {
 }
 
 impl EtcdSnapshot {
-    /// Reads a file that `etcdctl snapshot save` has written. Keys and values are not copied:
-    /// they keep `file` alive, which may come from [`milonga_host::fs::map_closed_file`].
+    /// Reads a file that `etcdctl snapshot save` has written. Keys and values are copied, since
+    /// `file` may come from [`milonga_host::fs::map_closed_file`], and change after the checks.
     ///
     /// # Errors
     /// [`ImportError::Snapshot`] or [`ImportError::TooLarge`].
@@ -144,7 +144,7 @@ impl StoredKeyspace {
     }
 
     /// Reads a database of etcd.
-    fn read(file: &Bytes) -> Result<Self, BoltError> {
+    fn read(file: &[u8]) -> Result<Self, BoltError> {
         let reader = BoltReader::open(file)?;
         let mut stored = Self {
             revision: 1,
@@ -173,7 +173,7 @@ impl StoredKeyspace {
             if before.is_some_and(|(_, before)| before.revision > revision) {
                 return Err(UNREADABLE);
             }
-            let kv = KeyValue::decode(file.slice_ref(value)).or(Err(UNREADABLE))?;
+            let kv = KeyValue::decode(value).or(Err(UNREADABLE))?;
             // Behind the revision and the number of the change, which may end in the same byte.
             let is_deleted = key.get(REVISION_BYTES) == Some(&DELETED);
             let version = KeyVersion {
@@ -506,15 +506,15 @@ pub(crate) mod tests {
         }
     }
 
-    /// A snapshot may be larger than the free memory.
+    /// A mapped file that changed after the checks would be imported as garbage.
     #[test]
-    fn values_are_read_in_place() {
+    fn a_checked_snapshot_does_not_refer_to_its_file() {
         let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
 
-        let read = StoredKeyspace::read(&file).unwrap();
+        let snapshot = EtcdSnapshot::read(&file).unwrap();
 
-        let value = &read.versions[0].1.content.as_ref().unwrap().value;
-        assert!(file.as_ptr_range().contains(&value.as_ptr()));
+        assert!(file.is_unique());
+        assert!(snapshot.keys.versions > 0);
     }
 
     /// etcd forgets leases with negative ids at a restart, and keeps their keys.
