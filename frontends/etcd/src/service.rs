@@ -22,6 +22,7 @@ mod maintenance;
 mod members;
 mod quota;
 mod replica;
+mod request_stream;
 pub(crate) mod routes;
 mod snapshots;
 mod streams;

@@ -1,8 +1,8 @@
 //! Reads the bodies of requests, within a limit for all of them together.
 //!
 //! - BODY-1 Large requests that wait for their answer have [`BYTES_MAX`] together. One that does
-//!   not fit is refused without effect. Small ones, such as those of leases and locks, and the
-//!   messages of streams are not counted.
+//!   not fit is refused without effect. Small ones, such as those of leases and locks, are not
+//!   counted. A large message of a stream is counted until it is decoded.
 //!
 //! Requests do not wait for memory: their unread parts would fill the window of their connection,
 //! and block those that have been admitted.
@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The bytes of all large requests together. Each has several copies on its way to the log.
 pub const BYTES_MAX: usize = 256 << 20;
 /// Largest request that is not counted: a frame of HTTP/2.
-const SMALL_BYTES: usize = 16 << 10;
+pub const SMALL_BYTES: usize = 16 << 10;
 /// Longest pause of a sender whose request holds memory.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
@@ -66,16 +66,7 @@ impl RequestMemory {
     ) -> Result<(Bytes, MemoryShare), BodyError> {
         let mut length = 0;
         let mut kept = Ok((vec![], MemoryShare::default()));
-        loop {
-            let frame = if length > SMALL_BYTES {
-                let frame = Box::pin(self.clock.within(STALL_MAX, body.frame())).await;
-                frame.or(Err(BodyError::Incomplete))?
-            } else {
-                body.frame().await
-            };
-            let Some(frame) = frame else { break };
-            let frame = frame.or(Err(BodyError::Incomplete))?;
-            let part = frame.into_data().unwrap_or_default();
+        while let Some(part) = self.next_part(&mut body, length).await? {
             length += part.len();
             if length > bytes_max {
                 return Err(BodyError::TooLarge(bytes_max));
@@ -92,6 +83,26 @@ impl RequestMemory {
         let whole =
             <[Bytes; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only);
         Ok((whole, share))
+    }
+
+    /// Waits for more of a request of which `received_bytes` have come: without a timeout, unless
+    /// they are counted. Returns `None` at the end of the body.
+    ///
+    /// # Errors
+    /// [`BodyError::Incomplete`].
+    pub async fn next_part(
+        &self,
+        body: &mut Body,
+        received_bytes: usize,
+    ) -> Result<Option<Bytes>, BodyError> {
+        let frame = if received_bytes > SMALL_BYTES {
+            let frame = Box::pin(self.clock.within(STALL_MAX, body.frame())).await;
+            frame.or(Err(BodyError::Incomplete))?
+        } else {
+            body.frame().await
+        };
+        let frame = frame.transpose().or(Err(BodyError::Incomplete))?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
     /// Makes `share` cover a request of `bytes`.

@@ -30,6 +30,7 @@ use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
 use super::replica::{Access, Answer, Replica};
+use super::request_stream::read_messages;
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
 use crate::API_VERSION;
@@ -228,12 +229,17 @@ impl Methods {
             let call = for_grpc.clone();
             let access = context.replica.access_of(request.extensions().get());
             let needs_log = is_set(&request, REQUIRE_LEADER);
+            // tonic checks the headers and encodes the answers, but does not get the body.
+            let (head, mut body) = request.into_parts();
+            let request = Request::from_parts(head, Body::empty());
             Box::pin(async move {
                 let mut server = Grpc::new(ProstCodec::<P, Q>::default())
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(context.limits.message_bytes_max);
-                let method = service_fn(|request: tonic::Request<Streaming<Q>>| {
-                    let answers = call(access, needs_log, request.into_inner().boxed());
+                    .accept_compressed(CompressionEncoding::Gzip);
+                let method = service_fn(|_: tonic::Request<Streaming<Q>>| {
+                    let tasks = &context.replica.host().tasks;
+                    let body = std::mem::take(&mut body);
+                    let requests = read_messages(tasks, &context.memory, body, context.limits);
+                    let answers = call(access, needs_log, requests);
                     ready(Ok(tonic::Response::new(until_stopping(
                         &context.stopping,
                         answers,
@@ -419,6 +425,8 @@ mod tests {
     use std::time::Duration;
 
     use axum::body::{BodyDataStream, Bytes, to_bytes};
+    use futures_util::stream::pending;
+    use http_body_util::BodyExt;
     use milonga_frontend_server::request_memory::BYTES_MAX;
     use miniature::{Cluster, Fault};
     use serde_json::Value;
@@ -426,7 +434,9 @@ mod tests {
     use super::*;
     use crate::Frontend;
     use crate::protocol::large_range::PART_BYTES;
-    use crate::protocol::{PutRequest, RangeRequest, RangeResponse};
+    use crate::protocol::{
+        PutRequest, RangeRequest, RangeResponse, WatchCommand, WatchCreateRequest, WatchRequest,
+    };
     use crate::service::replica::Access::Full;
     use crate::service::testing::frontend;
 
@@ -643,6 +653,91 @@ mod tests {
                 .await,
             Ok(4)
         );
+    }
+
+    /// A request for a watch, behind gRPC's prefix.
+    fn framed_watch(key_bytes: usize) -> Vec<u8> {
+        let create = WatchCreateRequest {
+            key: vec![b'k'; key_bytes].into(),
+            ..WatchCreateRequest::default()
+        };
+        let request = Some(WatchCommand::Create(create));
+        let message = WatchRequest { request }.encode_to_vec();
+        [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat()
+    }
+
+    /// Opens a stream whose client sends `bytes`, in parts that split prefixes, and falls silent.
+    async fn open_stream(front: &Frontend, method: &str, bytes: &[u8]) -> Body {
+        let parts: Vec<_> = bytes.chunks(3).map(<[u8]>::to_vec).collect();
+        let body = Body::from_stream(iter(parts).map(Ok::<_, Infallible>).chain(pending()));
+        let request = Request::post(format!("/etcdserverpb.{method}"))
+            .version(Version::HTTP_2)
+            .body(body)
+            .unwrap();
+        let response = front.routes(Router::new()).call(request).await.unwrap();
+        response.into_body()
+    }
+
+    /// The code with which a stream ends, if it does within so many seconds.
+    async fn end_within(front: &Frontend, seconds: u64, answers: &mut Body) -> Option<Code> {
+        let clock = &front.replica.host().clock;
+        let ended = clock.within(Duration::from_secs(seconds), answers.collect());
+        let answers = ended.await.ok()?.unwrap();
+        Some(
+            Status::from_header_map(answers.trailers().unwrap())
+                .unwrap()
+                .code(),
+        )
+    }
+
+    fn take_memory(front: &Frontend, bytes: usize) -> Result<MemoryShare, BodyError> {
+        let mut share = MemoryShare::default();
+        front.request_memory().grow(&mut share, bytes)?;
+        Ok(share)
+    }
+
+    /// BODY-1, also if the client reads no answers. Each stream could hold 2 MiB forever.
+    #[tokio::test(start_paused = true)]
+    async fn an_unfinished_message_of_a_stream_holds_memory_until_it_times_out() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let clock = &front.replica.host().clock;
+        for method in ["Watch/Watch", "Lease/LeaseKeepAlive"] {
+            let mut answers = open_stream(&front, method, &framed_watch(40_000)[..30_000]).await;
+            assert_eq!(end_within(&front, 1, &mut answers).await, None);
+            assert!(take_memory(&front, BYTES_MAX).is_err(), "{method}");
+
+            clock.sleep(Duration::from_secs(60)).await;
+
+            assert!(take_memory(&front, BYTES_MAX).is_ok(), "{method}");
+            assert_eq!(
+                end_within(&front, 1, &mut answers).await,
+                Some(Code::Cancelled)
+            );
+        }
+    }
+
+    /// BODY-1.
+    #[tokio::test(start_paused = true)]
+    async fn without_memory_only_a_large_message_ends_its_stream() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let _others = take_memory(&front, BYTES_MAX).unwrap();
+        for (key_bytes, expected) in [(1, None), (40_000, Some(Code::ResourceExhausted))] {
+            let mut answers = open_stream(&front, "Watch/Watch", &framed_watch(key_bytes)).await;
+            assert_eq!(end_within(&front, 1, &mut answers).await, expected);
+        }
+    }
+
+    /// The client of a watch may send nothing for days.
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_watch_holds_no_memory_and_does_not_time_out() {
+        let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+        let requests = [1, 40_000, 2, 40_000].map(framed_watch).concat();
+
+        let mut answers = open_stream(&front, "Watch/Watch", &requests).await;
+
+        assert!(answers.frame().await.unwrap().unwrap().is_data());
+        assert_eq!(end_within(&front, 60, &mut answers).await, None);
+        assert!(take_memory(&front, BYTES_MAX).is_ok());
     }
 
     /// Regression: a script that misspelt the field was told that it had resigned.

@@ -1,6 +1,6 @@
 //! gRPC's framing of one message: a byte for compression, the length, and the message.
 //!
-//! tonic serves the methods with streams. For a single message it would take a buffer of 8 KiB in
+//! tonic encodes the answers of streams. For a single message it would take a buffer of 8 KiB in
 //! each direction.
 
 use std::convert::Infallible;
@@ -10,7 +10,7 @@ use std::iter::once;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use flate2::bufread::GzDecoder;
 use futures_util::stream::iter;
 use http_body::Frame;
@@ -24,7 +24,7 @@ use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
 use crate::protocol::protobuf;
 
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Reads the only message of a request.
@@ -33,36 +33,55 @@ pub(crate) async fn read_message<M: Message + Default + 'static>(
     body: Body,
     limits: DecodeLimits,
 ) -> Result<(M, MemoryShare), Status> {
-    let bytes_max = limits.message_bytes_max;
-    let too_large = || Status::resource_exhausted("grpc: received message larger than max");
-    let refused = |why| match why {
-        BodyError::TooLarge(_) => too_large(),
-        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
-        BodyError::Incomplete => Status::cancelled(why.to_string()),
-    };
-    let body = memory.read(body, PREFIX_BYTES + bytes_max).await;
-    let (mut body, mut share) = body.map_err(refused)?;
+    let body = memory
+        .read(body, PREFIX_BYTES + limits.message_bytes_max)
+        .await;
+    let (mut body, mut share) = body.map_err(status_of)?;
     let Some((&[compressed, ref length @ ..], _)) = body.split_first_chunk::<PREFIX_BYTES>() else {
         return Err(Status::internal("the request has no message"));
     };
     let length = u32::from_be_bytes(*length) as usize;
-    let mut message = body.split_off(PREFIX_BYTES);
+    let message = body.split_off(PREFIX_BYTES);
     if message.len() != length {
         return Err(Status::internal(
             "expected one message, of the length before it",
         ));
     }
-    if compressed != 0 {
+    let message = decode_message(memory, &mut share, message, compressed != 0, limits)?;
+    Ok((message, share))
+}
+
+/// Decodes a message without its prefix. `share` grows to its unpacked size.
+pub(super) fn decode_message<M: Message + Default + 'static>(
+    memory: &RequestMemory,
+    share: &mut MemoryShare,
+    mut message: Bytes,
+    is_compressed: bool,
+    limits: DecodeLimits,
+) -> Result<M, Status> {
+    if is_compressed {
+        let bytes_max = limits.message_bytes_max;
         let mut plain = vec![];
         let mut bounded = GzDecoder::new(&message[..]).take(bytes_max as u64 + 1);
         let unknown = |_| Status::unimplemented("send messages with gzip, or without compression");
         if bounded.read_to_end(&mut plain).map_err(unknown)? > bytes_max {
-            return Err(too_large());
+            return Err(status_of(BodyError::TooLarge(bytes_max)));
         }
-        memory.grow(&mut share, plain.len()).map_err(refused)?;
+        memory.grow(share, plain.len()).map_err(status_of)?;
         message = plain.into();
     }
-    Ok((protobuf::decode(message, limits.items_max)?, share))
+    protobuf::decode(message, limits.items_max)
+}
+
+/// The status for a message that was not read.
+pub(super) fn status_of(why: BodyError) -> Status {
+    match why {
+        BodyError::TooLarge(_) => {
+            Status::resource_exhausted("grpc: received message larger than max")
+        }
+        BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
+        BodyError::Incomplete => Status::cancelled(why.to_string()),
+    }
 }
 
 /// An answer with a message, or with the reason why there is none.

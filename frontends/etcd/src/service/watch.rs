@@ -75,8 +75,8 @@ impl WatchSession {
                 biased;
                 () = self.out.closed() => return Ok(()),
                 request = requests.next() => match request {
-                    Some(Ok(request)) => Some(request),
-                    Some(Err(_)) | None => return Ok(()),
+                    Some(request) => Some(request?),
+                    None => return Ok(()),
                 },
                 () = waiter.changed() => None,
                 () = clock.sleep_until(progress) => None,

@@ -1,6 +1,6 @@
 //! Feeds any bytes to the decoders of the etcd front end, and checks their memory (ETCD-13).
 //!
-//! Requests go through the public routes, so that tonic and the handlers see them, too. libFuzzer's
+//! Requests go through the public routes, so that the handlers see them, too. libFuzzer's
 //! target in `tests/fuzz` includes this file.
 
 use std::sync::Arc;

@@ -118,7 +118,7 @@ fn nesting_is_limited_and_takes_no_more_memory() {
     }
 }
 
-/// Streams are unpacked by tonic, single messages by the front end.
+/// Streams and single messages have a reader each.
 #[test]
 fn the_limit_on_a_message_holds_after_unpacking() {
     let harness = Harness::new();
