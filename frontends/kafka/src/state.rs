@@ -13,4 +13,6 @@ pub(crate) mod partitioner;
 pub(crate) mod producers;
 pub(crate) mod retries;
 pub(crate) mod settings;
+#[cfg(test)]
+mod stored_tests;
 pub(crate) mod transaction_table;

@@ -1,0 +1,241 @@
+//! Pins the bytes of each update and snapshot. If a test fails, stored bytes have changed their
+//! meaning: see `docs/formats.md`.
+//!
+//! Fields of one type have different values, so that swapping them shows.
+
+use bytes::Bytes;
+use milonga_objects::{ImageReader, ImageWriter, Object};
+use milonga_wire::{ClusterId, Position};
+
+use super::catalog::{
+    BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
+    SavedMember,
+};
+use super::partition::{ChangeId, CompactionRules, Partition, PartitionUpdate};
+use super::producers::SendOrder;
+use super::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
+use crate::protocol::batch::tests::{batch, transactional};
+
+const FIRST: Position = Position(100);
+
+#[test]
+fn the_catalogue_keeps_its_bytes() {
+    let member = SavedMember {
+        id: "m".into(),
+        instance: Some("i".into()),
+        client: "c".into(),
+        host: "h".into(),
+        session_ms: 6,
+        rebalance_ms: 7,
+        protocols: vec![("range".into(), "s".into())],
+        assignment: "a".into(),
+    };
+    let generation = SavedGeneration {
+        number: 3,
+        protocol_type: "consumer".into(),
+        protocol: "range".into(),
+        leader: Some("m".into()),
+        members: vec![member],
+        is_abridged: false,
+    };
+    let join = |port| CatalogUpdate::Join {
+        address: BrokerAddress {
+            host: "b".into(),
+            port,
+        },
+        incarnation: 8,
+        is_start: true,
+    };
+    let updates = vec![
+        CatalogUpdate::Adopt {
+            cluster: ClusterId([9; 16]),
+        },
+        join(9092),
+        join(9093),
+        CatalogUpdate::Leave {
+            broker: 0,
+            renewed: Position(FIRST.0 + 1),
+        },
+        CatalogUpdate::CreateTopic {
+            name: "t".into(),
+            partitions: 2,
+            settings: [("k".into(), "v".into())].into(),
+        },
+        CatalogUpdate::AddPartitions {
+            name: "t".into(),
+            partitions: 3,
+        },
+        CatalogUpdate::Configure {
+            name: "t".into(),
+            settings: [("k".into(), None), ("l".into(), Some("w".into()))].into(),
+        },
+        CatalogUpdate::CreateOnUse {
+            name: "u".into(),
+            partitions: 1,
+        },
+        CatalogUpdate::DeleteTopic { name: "u".into() },
+        CatalogUpdate::RefuseTopic { name: "u".into() },
+        CatalogUpdate::RefuseTopic { name: "v".into() },
+        CatalogUpdate::SaveGeneration {
+            group: "g".into(),
+            generation,
+        },
+        CatalogUpdate::RenameMember {
+            group: "g".into(),
+            generation: 3,
+            from: "m".into(),
+            to: "n".into(),
+        },
+        CatalogUpdate::Commit {
+            broker: 1,
+            received: FIRST,
+            group: "g".into(),
+            generation: Some(3),
+            offsets: offsets(),
+        },
+        CatalogUpdate::CommitTransaction {
+            group: "f".into(),
+            offsets: offsets(),
+        },
+        CatalogUpdate::DeleteGroup {
+            group: "f".into(),
+            unchanged_since: Some(Position(200)),
+        },
+    ];
+
+    check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));
+}
+
+#[test]
+fn a_partition_keeps_its_bytes() {
+    let plain = |values| batch((-1, -1, -1), 5_000, values);
+    let append = |batch, order| PartitionUpdate::Append { batch, order };
+    let change = ChangeId::after(None, 40);
+    let updates = vec![
+        append(plain(&["a", "b"]), SendOrder::Unknown),
+        PartitionUpdate::Feed {
+            after: None,
+            upto: change,
+            batch: Some(plain(&["c"])),
+        },
+        PartitionUpdate::Feed {
+            after: Some(change),
+            upto: ChangeId::after(Some(change), 40),
+            batch: None,
+        },
+        PartitionUpdate::Begin {
+            producer: 7,
+            epoch: 2,
+        },
+        append(transactional((7, 2, 0), &["d", "e"]), SendOrder::Oldest),
+        PartitionUpdate::End {
+            producer: 7,
+            epoch: 2,
+            committed: false,
+        },
+        PartitionUpdate::Begin {
+            producer: 8,
+            epoch: 3,
+        },
+        append(transactional((8, 3, 0), &["f"]), SendOrder::Unknown),
+        PartitionUpdate::Replace {
+            offset: 0,
+            from: FIRST,
+            batch: plain(&["g", "h"]),
+        },
+        PartitionUpdate::Remove {
+            batches: vec![(2, Position(FIRST.0 + 1))],
+        },
+        PartitionUpdate::Trim { below: 1 },
+        compaction_after(append(plain(&["a", "b"]), SendOrder::Unknown)),
+    ];
+
+    check_bytes::<Partition>(updates, include_str!("stored/partition.hex"));
+}
+
+#[test]
+fn the_table_of_transactions_keeps_its_bytes() {
+    let producer = ProducerName { id: 7, epoch: 2 };
+    let begin = |id: &str| TransactionUpdate::Begin {
+        id: id.into(),
+        producer,
+        timeout_ms: 60_000,
+        before: Some(ProducerName::first(6)),
+    };
+    let updates = vec![
+        begin("new"),
+        begin("open"),
+        TransactionUpdate::Extend {
+            id: "open".into(),
+            producer,
+            partitions: vec![("u".into(), 4)],
+            group: Some(("g".into(), offsets())),
+        },
+        begin("ended"),
+        TransactionUpdate::End {
+            id: "ended".into(),
+            committed: true,
+        },
+        begin("idle"),
+        TransactionUpdate::Forget {
+            id: "idle".into(),
+            unchanged_since: Position(200),
+        },
+    ];
+
+    check_bytes::<TransactionTable>(updates, include_str!("stored/transaction_table.hex"));
+}
+
+fn offsets() -> Vec<(PartitionName, CommittedOffset)> {
+    let offset = CommittedOffset {
+        offset: 5,
+        metadata: "o".into(),
+    };
+    vec![(("t".into(), 1), offset)]
+}
+
+/// The update that ends a compaction which has kept a tombstone.
+fn compaction_after(append: PartitionUpdate) -> PartitionUpdate {
+    let rules = CompactionRules {
+        lag_min_ms: 0,
+        lag_max_ms: 0,
+        dirty_ratio_min: 0.0,
+        tombstones_kept_ms: 0,
+    };
+    let mut partition = Partition::default();
+    partition.apply(FIRST, append).unwrap();
+    let due = partition.due_compaction(rules, 9_000).unwrap();
+    due.finish(true, Some(1))
+}
+
+/// Expects a line for each update with its outcome, and one for the snapshot after all of them.
+/// Each item has its length before it.
+fn check_bytes<O: Object + Default>(updates: Vec<O::Update>, expected: &str) {
+    let mut object = O::default();
+    let mut lines = vec![];
+    for (position, update) in (FIRST.0..).zip(updates) {
+        let stored = encode(|to| to.write(&update));
+        let read = ImageReader::new(vec![stored.clone()])
+            .read_required()
+            .unwrap();
+        let outcome = encode(|to| to.write(&object.apply(Position(position), read)));
+        lines.push(format!("{stored:x} {outcome:x}"));
+    }
+    let image = encode(|to| object.snapshot(to));
+    lines.push(format!("{image:x}"));
+
+    assert!(
+        expected.lines().eq(&lines),
+        "{} now has:\n{}",
+        O::KIND,
+        lines.join("\n")
+    );
+    let restored = O::restore(&mut ImageReader::new(vec![image.clone()])).unwrap();
+    assert_eq!(encode(|to| restored.snapshot(to)), image);
+}
+
+fn encode(write: impl FnOnce(&mut ImageWriter)) -> Bytes {
+    let mut image = ImageWriter::default();
+    write(&mut image);
+    image.finish().0.concat().into()
+}
