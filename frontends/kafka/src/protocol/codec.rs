@@ -6,8 +6,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Elements of an array in a request.
 const ELEMENTS_MAX: usize = 1 << 16;
-/// Partitions of all topics of a request.
-const PARTITIONS_MAX: usize = 1 << 18;
+/// Elements of all arrays of a request: enough for all partitions, and an array of their topics.
+const TOTAL_ELEMENTS_MAX: usize = (1 << 18) + ELEMENTS_MAX;
 
 /// A request that does not follow the protocol. Its connection ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -19,8 +19,8 @@ pub(crate) struct Reader {
     rest: Bytes,
     /// Lengths are varints, and each structure ends with tagged fields.
     is_flexible: bool,
-    /// The partitions that the request has named so far.
-    partitions: usize,
+    /// The elements of all arrays so far.
+    elements: usize,
 }
 
 impl Reader {
@@ -28,7 +28,7 @@ impl Reader {
         Self {
             rest,
             is_flexible: false,
-            partitions: 0,
+            elements: 0,
         }
     }
 
@@ -115,6 +115,10 @@ impl Reader {
         if count > ELEMENTS_MAX {
             return Err(Malformed("an array has more than 65536 elements"));
         }
+        self.elements += count;
+        if self.elements > TOTAL_ELEMENTS_MAX {
+            return Err(Malformed("its arrays have more than 327680 elements"));
+        }
         (0..count)
             .map(|_| element(self))
             .collect::<Result<_, _>>()
@@ -126,15 +130,6 @@ impl Reader {
         element: impl FnMut(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Vec<T>, Malformed> {
         Ok(self.nullable_array(element)?.unwrap_or_default())
-    }
-
-    /// Checks that the request may name so many more partitions.
-    pub(crate) fn count_partitions(&mut self, more: usize) -> Result<(), Malformed> {
-        self.partitions += more;
-        if self.partitions > PARTITIONS_MAX {
-            return Err(Malformed("it names more than 262144 partitions"));
-        }
-        Ok(())
     }
 
     /// The end of a structure: calls `read` with the tag and the value of each tagged field.
@@ -314,6 +309,21 @@ mod tests {
         assert!(reader.bytes().is_err());
         let mut reader = Reader::new(Bytes::from_static(&[127, 255, b'a']));
         assert!(reader.string().is_err());
+    }
+
+    /// A decoded element is many times as large as its encoding.
+    #[test]
+    fn the_elements_of_nested_arrays_are_limited_together() {
+        for (inner, is_read) in [(ELEMENTS_MAX - 1, true), (ELEMENTS_MAX, false)] {
+            let mut writer = Writer::default();
+            writer.array(0..TOTAL_ELEMENTS_MAX / ELEMENTS_MAX, |writer, _| {
+                writer.array(vec![0; inner], Writer::i8);
+            });
+
+            let read = Reader::new(writer.finish()).array(|reader| reader.array(Reader::i8));
+
+            assert_eq!(read.is_ok(), is_read);
+        }
     }
 
     #[test]

@@ -132,7 +132,6 @@ impl<P: Field> Field for TopicPartitions<P> {
             return Err(Malformed("the name of a topic has more than 249 bytes"));
         }
         let partitions = Vec::read(from, version)?;
-        from.count_partitions(partitions.len())?;
         from.end()?;
         Ok(Self { name, partitions })
     }
