@@ -2,12 +2,18 @@
 //!
 //! - KAFKA-1 A length in a request reserves no memory: only bytes that are there do.
 
+use std::collections::VecDeque;
+use std::io::IoSlice;
+
+use bytes::buf::Chain;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Elements of an array in a request.
 const ELEMENTS_MAX: usize = 1 << 16;
 /// Elements of all arrays of a request: enough for all partitions, and an array of their topics.
 const TOTAL_ELEMENTS_MAX: usize = (1 << 18) + ELEMENTS_MAX;
+/// Smallest part of a response that is not copied. Smaller ones would make each write short.
+const SHARED_BYTES_MIN: usize = 4 << 10;
 
 /// A request that does not follow the protocol. Its connection ends.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -158,18 +164,29 @@ impl Reader {
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
+    /// All that comes before `to`.
+    earlier: PartQueue,
     to: BytesMut,
     is_flexible: bool,
 }
 
 impl Writer {
     pub(crate) fn new(is_flexible: bool) -> Self {
-        let to = BytesMut::new();
-        Self { to, is_flexible }
+        Self {
+            is_flexible,
+            ..Self::default()
+        }
     }
 
+    #[allow(dead_code, reason = "for tagged fields, which no served version has")]
     pub(crate) fn finish(self) -> Bytes {
-        self.to.freeze()
+        let mut parts = self.into_parts();
+        parts.copy_to_bytes(parts.remaining())
+    }
+
+    /// Like [`Self::finish`], but does not join the parts.
+    pub(crate) fn into_parts(self) -> EncodedParts {
+        self.earlier.chain(self.to.freeze())
     }
 
     pub(crate) fn i8(&mut self, value: i8) {
@@ -229,12 +246,24 @@ impl Writer {
         self.to.put_slice(bytes);
     }
 
-    /// Bytes that `parts` make up together.
+    /// Bytes that `parts` make up together. Large parts are not copied.
     pub(crate) fn parts(&mut self, parts: &[Bytes]) {
-        let length: usize = parts.iter().map(Bytes::len).sum();
-        self.count(length);
-        self.to.reserve(length);
-        parts.iter().for_each(|part| self.to.put_slice(part));
+        let lengths = || parts.iter().map(Bytes::len);
+        self.count(lengths().sum());
+        let copied = lengths().filter(|length| *length < SHARED_BYTES_MIN);
+        self.to.reserve(copied.sum());
+        for part in parts {
+            if part.len() < SHARED_BYTES_MIN {
+                self.to.put_slice(part);
+            } else {
+                self.earlier.push(self.to.split().freeze());
+                self.earlier.push(part.clone());
+            }
+        }
+        // Otherwise the next field would double a large buffer.
+        if self.to.len() >= SHARED_BYTES_MIN {
+            self.earlier.push(self.to.split().freeze());
+        }
     }
 
     pub(crate) fn array<T>(
@@ -270,6 +299,54 @@ impl Writer {
     /// The end of a structure, without tagged fields.
     pub(crate) fn end(&mut self) {
         self.tagged_fields(&[]);
+    }
+}
+
+/// An encoded message. The queue of a small one is empty, and allocates nothing.
+pub(crate) type EncodedParts = Chain<PartQueue, Bytes>;
+
+/// Bytes for vectored writes. No part is empty, and each is dropped once it is consumed.
+#[derive(Debug, Default)]
+pub(crate) struct PartQueue {
+    parts: VecDeque<Bytes>,
+    remaining: usize,
+}
+
+impl PartQueue {
+    fn push(&mut self, part: Bytes) {
+        if !part.is_empty() {
+            self.remaining += part.len();
+            self.parts.push_back(part);
+        }
+    }
+}
+
+impl Buf for PartQueue {
+    fn remaining(&self) -> usize {
+        self.remaining
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.parts.front().map_or(&[], |part| part)
+    }
+
+    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        for (slice, part) in slices.iter_mut().zip(&self.parts) {
+            *slice = IoSlice::new(part);
+        }
+        slices.len().min(self.parts.len())
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        self.remaining -= count;
+        while let Some(first) = self.parts.front_mut() {
+            if count < first.len() {
+                first.advance(count);
+                return;
+            }
+            count -= first.len();
+            self.parts.pop_front();
+        }
     }
 }
 
@@ -366,5 +443,50 @@ mod tests {
         assert_eq!(reader.array(element).unwrap(), ["a", "b"]);
         reader.end().unwrap();
         assert!(reader.i8().is_err());
+    }
+
+    /// Regression: a fetch held its batches, and a copy in a buffer of up to twice their size.
+    #[test]
+    fn large_parts_are_not_copied_and_small_ones_once() {
+        for (part_bytes, percent_max) in [(SHARED_BYTES_MIN, 5), (100, 105)] {
+            let parts = vec![Bytes::from(vec![7; part_bytes]); 100];
+
+            let memory = allocation_counter::measure(|| {
+                let mut writer = Writer::default();
+                writer.array([&parts[..]; 10], Writer::parts);
+                drop(writer.into_parts());
+            });
+
+            let percent = 100 * memory.bytes_max / (1_000 * part_bytes as u64);
+            assert!(percent <= percent_max, "{part_bytes}: {percent}%");
+        }
+    }
+
+    /// A socket may take any number of bytes, and fewer slices than there are parts.
+    #[test]
+    fn parts_keep_their_order_in_vectored_writes_of_any_size() {
+        let parts = [3, 5_000, 6_000, 0, 9, 7_000, 2]
+            .map(|length: usize| (length..2 * length).map(|it| it as u8).collect::<Bytes>());
+        for write_bytes in [7, 1_000, usize::MAX] {
+            let mut writer = Writer::default();
+            writer.parts(&parts);
+            let mut encoded = writer.into_parts();
+
+            let mut sent: Vec<u8> = vec![];
+            while encoded.has_remaining() {
+                let mut slices = [IoSlice::new(&[]); 3];
+                let count = encoded.chunks_vectored(&mut slices);
+                let before = sent.len();
+                sent.extend(
+                    slices[..count]
+                        .iter()
+                        .flat_map(|it| it.iter())
+                        .take(write_bytes),
+                );
+                encoded.advance(sent.len() - before);
+            }
+
+            assert!(Reader::new(sent.into()).bytes().unwrap() == parts.concat());
+        }
     }
 }

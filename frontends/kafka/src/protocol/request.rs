@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::protocol::codec::{Malformed, Reader, Writer};
+use crate::protocol::codec::{EncodedParts, Malformed, Reader, Writer};
 use crate::protocol::messages::{
     cluster, groups, offsets, records, settings, topics, transactions,
 };
@@ -139,7 +139,15 @@ pub(crate) struct RequestHeader {
 pub(crate) struct ResponseFrame {
     pub(crate) correlation_id: i32,
     /// All that follows the correlation id.
-    pub(crate) rest: Bytes,
+    pub(crate) rest: EncodedParts,
+}
+
+#[cfg(test)]
+impl ResponseFrame {
+    pub(crate) fn join_rest(mut self) -> Bytes {
+        use bytes::Buf;
+        self.rest.copy_to_bytes(self.rest.remaining())
+    }
 }
 
 impl RequestFrame {
@@ -213,7 +221,7 @@ impl RequestHeader {
         response.write(&mut to, version);
         ResponseFrame {
             correlation_id: self.correlation_id,
-            rest: to.finish(),
+            rest: to.into_parts(),
         }
     }
 

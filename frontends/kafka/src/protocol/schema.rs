@@ -143,7 +143,7 @@ impl<P: Field> Field for TopicPartitions<P> {
     }
 }
 
-/// Bytes in several parts, which are joined only in the response.
+/// Bytes in several parts, of which a response copies only the small ones.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ByteParts(pub(crate) Vec<Bytes>);
 

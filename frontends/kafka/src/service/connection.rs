@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use milonga_host::clock::DeadlineElapsed;
@@ -207,9 +207,9 @@ async fn send(
     }) = answer
     {
         let mut head = BytesMut::with_capacity(8);
-        head.put_u32(rest.len() as u32 + 4);
+        head.put_u32(rest.remaining() as u32 + 4);
         head.put_i32(correlation_id);
-        let mut whole = bytes::Buf::chain(head, rest);
+        let mut whole = head.chain(rest);
         writer.write_all_buf(&mut whole).await?;
         writer.flush().await?;
     }

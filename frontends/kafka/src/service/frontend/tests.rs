@@ -167,7 +167,7 @@ async fn call(front: &Frontend, api: ApiKey, version: i16, mut body: Writer) -> 
         is_librdkafka: false,
     };
     let answer = requests::answer(context, &request).await.unwrap();
-    let mut response = Reader::new(answer.response.rest);
+    let mut response = Reader::new(answer.response.join_rest());
     response.set_flexible(is_flexible);
     response.end().unwrap();
     response.i32().unwrap();

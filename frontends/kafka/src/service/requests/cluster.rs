@@ -175,7 +175,7 @@ mod tests {
             let header = RequestFrame::parse(request.into(), "h").unwrap().header;
             header
                 .respond::<ApiVersionsRequest>(&list_versions(header.is_served()))
-                .rest
+                .join_rest()
         };
         let count = ApiKey::ALL.len();
         assert_eq!(bytes(0).len(), 2 + 4 + 6 * count);
