@@ -248,6 +248,7 @@ fn transcode<T: Field>(body: Bytes, header: RequestHeader) -> Result<Bytes, Malf
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::protocol::schema::Implied;
 
     /// The requests and responses of `exchanges.txt`.
     pub(crate) fn exchanges() -> impl Iterator<Item = (Bytes, Bytes)> {
@@ -305,6 +306,43 @@ pub(super) mod tests {
                     "exchanges.txt lacks {api:?} {version}"
                 );
             }
+        }
+    }
+
+    /// The served versions in which a fact holds.
+    fn versions_with<R: Request>(fact: fn(R) -> Implied) -> Vec<i16> {
+        let mut versions: Vec<_> = exchanges()
+            .map(|(request, _)| RequestFrame::parse(request, "h").unwrap())
+            .filter(|frame| frame.header.api == R::API && fact(frame.decode().unwrap()).holds())
+            .map(|frame| frame.header.version)
+            .collect();
+        versions.sort_unstable();
+        versions.dedup();
+        versions
+    }
+
+    /// They take no bytes, so the recorded exchanges do not show a wrong boundary.
+    #[test]
+    fn implied_facts_hold_in_the_versions_that_kafka_defines() {
+        for (found, expected) in [
+            (
+                versions_with::<records::ProduceRequest>(|it| it.knows_storage_errors),
+                4..=7,
+            ),
+            (
+                versions_with::<cluster::MetadataRequest>(|it| it.empty_means_all),
+                0..=0,
+            ),
+            (
+                versions_with::<groups::JoinGroupRequest>(|it| it.requires_member_id),
+                4..=5,
+            ),
+            (
+                versions_with::<groups::LeaveGroupRequest>(|it| it.names_one_member),
+                0..=2,
+            ),
+        ] {
+            assert_eq!(found, expected.collect::<Vec<_>>());
         }
     }
 }
