@@ -8,6 +8,9 @@ mod harness;
 use harness::{Decoder, Harness};
 use libfuzzer_sys::fuzz_target;
 
+/// Inputs with this first byte, or a higher one, are also sent by a writer. That is much slower.
+const WRITER_FROM: u8 = 240;
+
 thread_local! {
     // Never dropped: the runtime needs other locals of the thread for that.
     static HARNESS: &'static Harness = Box::leak(Box::new(Harness::new()));
@@ -15,7 +18,12 @@ thread_local! {
 
 fuzz_target!(|bytes: &[u8]| {
     if let [decoder, method, input @ ..] = bytes {
+        let is_writer = *decoder >= WRITER_FROM;
         let decoder = Decoder::ALL[usize::from(*decoder) % Decoder::ALL.len()];
-        HARNESS.with(|harness| harness.feed(decoder, usize::from(*method), input));
+        let method = usize::from(*method);
+        if HARNESS.with(|harness| harness.feed(decoder, method, input)) && is_writer {
+            // In a keyspace of its own, so that one input reproduces a failure.
+            Harness::new().feed_as_writer(decoder, method, input);
+        }
     }
 });

@@ -84,10 +84,11 @@ impl Decoder {
     }
 }
 
-/// A front end with a few keys, and a client that may only read, so that no input changes them.
+/// A front end with a few keys, a client that may only read them, and one that may write.
 pub(crate) struct Harness {
     pub(crate) routes: EtcdRoutes,
     reader: Arc<Caller>,
+    writer: Arc<Caller>,
     clock: Clock,
     _cluster: Cluster,
     pub(crate) runtime: Runtime,
@@ -129,6 +130,7 @@ impl Harness {
         Self {
             routes,
             reader: Arc::new(cluster.connect(Role::Reader).1),
+            writer: Arc::new(cluster.connect(Role::Writer).1),
             clock: log.host().clock.clone(),
             _cluster: cluster,
             runtime,
@@ -138,16 +140,10 @@ impl Harness {
     /// Decodes `input`, as a request of the method with this index unless it is a file. Returns
     /// true if it was accepted, or refused only since the client may not write.
     pub(crate) fn feed(&self, decoder: Decoder, method: usize, input: &[u8]) -> bool {
-        let (path, name) = METHODS[method % METHODS.len()];
+        let (path, _) = METHODS[method % METHODS.len()];
         let mut is_accepted = false;
         let memory = allocation_counter::measure(|| {
-            is_accepted = match decoder {
-                Decoder::Frames => self.call(grpc_request(name, input.to_vec())),
-                Decoder::Protobuf => self.call(grpc_request(name, framed(false, input))),
-                Decoder::Gzip => self.call(grpc_request(name, framed(true, input))),
-                Decoder::Json => self.call(json_request(path, input.to_vec())),
-                Decoder::Snapshot => EtcdSnapshot::read(&Bytes::copy_from_slice(input)).is_ok(),
-            };
+            is_accepted = self.send(&self.reader, decoder, method, input);
         });
         assert!(
             memory.bytes_max <= decoder.memory_max(input.len()) as u64,
@@ -158,8 +154,33 @@ impl Harness {
         is_accepted
     }
 
-    fn call(&self, mut request: Request<Body>) -> bool {
-        request.extensions_mut().insert(Arc::clone(&self.reader));
+    /// Sends `input` as a writer, and checks that the keyspace still answers: an update that
+    /// panics would stop it at every front end. Memory is not checked, since the log grows.
+    pub(crate) fn feed_as_writer(&self, decoder: Decoder, method: usize, input: &[u8]) {
+        self.send(&self.writer, decoder, method, input);
+        let all = json_request("kv/range", r#"{"key":"AA==","range_end":"AA=="}"#.into());
+        let Ok(response) = self.runtime.block_on(self.routes.clone().oneshot(all));
+        let (path, _) = METHODS[method % METHODS.len()];
+        assert!(
+            response.status().is_success(),
+            "a range fails after {decoder:?} of {path}"
+        );
+    }
+
+    fn send(&self, caller: &Arc<Caller>, decoder: Decoder, method: usize, input: &[u8]) -> bool {
+        let (path, name) = METHODS[method % METHODS.len()];
+        let request = match decoder {
+            Decoder::Frames => grpc_request(name, input.to_vec()),
+            Decoder::Protobuf => grpc_request(name, framed(false, input)),
+            Decoder::Gzip => grpc_request(name, framed(true, input)),
+            Decoder::Json => json_request(path, input.to_vec()),
+            Decoder::Snapshot => return EtcdSnapshot::read(&Bytes::copy_from_slice(input)).is_ok(),
+        };
+        self.call(caller, request)
+    }
+
+    fn call(&self, caller: &Arc<Caller>, mut request: Request<Body>) -> bool {
+        request.extensions_mut().insert(Arc::clone(caller));
         // In both protocols: success, or "permission denied".
         let accepts = |headers: &HeaderMap| {
             headers

@@ -8,6 +8,7 @@ mod harness;
 
 use std::cell::Cell;
 use std::io::Read;
+use std::sync::Once;
 
 use axum::body::to_bytes;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -26,15 +27,26 @@ thread_local! {
     static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The runtime would hide a panic in the task of a stream.
+fn record_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            HAS_PANICKED.set(true);
+            report(panic);
+        }));
+    });
+}
+
+fn input_count() -> usize {
+    std::env::var("MILONGA_DECODER_INPUTS").map_or(2_000, |it| it.parse().unwrap())
+}
+
 #[test]
 fn damaged_input_is_decoded_or_refused_within_bounded_memory() {
-    // The runtime would hide a panic in the task of a stream.
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        HAS_PANICKED.set(true);
-        report(panic);
-    }));
-    let inputs = std::env::var("MILONGA_DECODER_INPUTS").map_or(2_000, |it| it.parse().unwrap());
+    record_panics();
+    let inputs = input_count();
     let harness = Harness::new();
     for decoder in Decoder::ALL {
         let samples = samples(&harness, decoder);
@@ -48,6 +60,30 @@ fn damaged_input_is_decoded_or_refused_within_bounded_memory() {
         // Otherwise the inputs would not get past the first check, or never fail one.
         let share = inputs / 100..inputs - inputs / 100;
         assert!(share.contains(&accepted), "{decoder:?}: {accepted}");
+    }
+}
+
+/// A reader's input never reaches the log, or the code that applies updates.
+#[test]
+fn damaged_input_of_a_writer_does_not_stop_the_keyspace() {
+    // Inputs remove the keys and the lease that the samples name.
+    const INPUTS_PER_KEYSPACE: usize = 200;
+    record_panics();
+    for decoder in [Decoder::Protobuf, Decoder::Json] {
+        let samples = samples(&Harness::new(), decoder);
+        let random = Random::seeded(2);
+        let mut has_written = false;
+        for first in (0..input_count()).step_by(INPUTS_PER_KEYSPACE) {
+            let harness = Harness::new();
+            let before = database(&harness);
+            for number in first..first + INPUTS_PER_KEYSPACE {
+                let (method, sample) = &samples[number % samples.len()];
+                harness.feed_as_writer(decoder, *method, &mutated(&random, sample));
+                assert!(!HAS_PANICKED.get(), "input {number} of {decoder:?}");
+            }
+            has_written |= database(&harness) != before;
+        }
+        assert!(has_written, "{decoder:?}");
     }
 }
 
