@@ -35,8 +35,9 @@ pub(crate) async fn restore_with_topics(
             ));
         }
     }
-    if restored.has_retention_limit || !pending.keeps_all() && kafka.is_ok_and(|it| !it.is_empty())
-    {
+    // A build without the feature `kafka` gets an error if there are topics.
+    let may_have_topics = !kafka.is_ok_and(|parts| parts.is_empty());
+    if restored.has_retention_limit || !pending.keeps_all() && may_have_topics {
         notice(format_args!(
             "the restored retention, of the log or of Kafka's topics, may delete old records within seconds; to keep them, restore to blank servers with --keep-all"
         ));
