@@ -54,7 +54,8 @@ pub struct KeyChanges {
 
 impl KeyChanges {
     /// Opens the keyspace `name` for the changes that go to `object`. They begin at revision
-    /// `from`. Of the revisions that are compacted, only the last put of each remaining key comes.
+    /// `from`, which is `None` if the object has none yet. Of the revisions that are compacted,
+    /// only the last put of each remaining key comes.
     ///
     /// # Errors
     /// [`KeyChangesError`].
@@ -63,18 +64,20 @@ impl KeyChanges {
         name: &'a str,
         object: String,
         prefix: Bytes,
-        from: i64,
+        from: Option<i64>,
     ) -> BoxFuture<'a, Result<Self, KeyChangesError>> {
         Box::pin(async move {
-            let view: View<Keyspace> = if from == 0 {
+            let view: View<Keyspace> = if from.is_none() {
                 objects.open(name).await?
             } else {
                 objects.find(name).await?.ok_or(KeyChangesError::Removed)?
             };
-            if from == 0 {
+            if from.is_none() {
                 // First, since loading the keys may take seconds.
                 let object = object.clone();
-                let retained = view.append(&KeyspaceUpdate::Retain { object, from }).await;
+                let retained = view
+                    .append(&KeyspaceUpdate::Retain { object, from: 0 })
+                    .await;
                 retained.map_err(|error| OpenError::Decide(error.into()))?;
             }
             view.sync().await?;
@@ -86,7 +89,7 @@ impl KeyChanges {
                 view,
                 object,
                 prefix,
-                next: retained.max(from),
+                next: from.map_or(retained, |from| retained.max(from)),
             };
             opened.retain().await.map_err(OpenError::from)?;
             Ok(opened)
@@ -185,7 +188,7 @@ mod tests {
         let front = frontend(&cluster).await;
         let objects = front.replica.view().objects();
         Map::open(objects, "topic").await.unwrap();
-        let open = || KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), 0);
+        let open = || KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), None);
         let write = async || {
             let put = PutRequest {
                 key: "k".into(),
@@ -258,8 +261,12 @@ mod tests {
             found.into_iter().map(|it| it.key).collect::<Vec<_>>()
         };
 
-        assert_eq!(keys_from(0).await, ["b", "a", "c", "d"]);
-        assert_eq!(keys_from(3).await, ["a", "c", "d"], "after an interruption");
+        assert_eq!(keys_from(None).await, ["b", "a", "c", "d"]);
+        assert_eq!(
+            keys_from(Some(3)).await,
+            ["a", "c", "d"],
+            "after an interruption"
+        );
     }
 
     /// Regression: it waited at the old keyspace, and then skipped as many revisions of the new
@@ -270,16 +277,17 @@ mod tests {
         let front = frontend(&cluster).await;
         let objects = front.replica.view().objects();
         let open = |from| KeyChanges::open(objects, "etcd", "topic".to_owned(), "k".into(), from);
-        let mut changes = open(0).await.unwrap();
+        let mut changes = open(None).await.unwrap();
 
         objects.remove("etcd").await.unwrap();
 
         let waited = objects.log().host().clock.within(PAUSES.1, changes.wait());
         assert!(matches!(waited.await, Ok(Err(KeyChangesError::Removed))));
-        assert!(matches!(open(5).await, Err(KeyChangesError::Removed)));
+        assert!(matches!(open(Some(5)).await, Err(KeyChangesError::Removed)));
         assert_eq!(objects.look_up("etcd").await.unwrap(), None);
         frontend(&cluster).await;
-        assert!(matches!(open(5).await, Err(KeyChangesError::Removed)));
-        assert!(open(0).await.is_ok());
+        assert!(matches!(open(Some(5)).await, Err(KeyChangesError::Removed)));
+        assert!(matches!(open(Some(0)).await, Err(KeyChangesError::Removed)));
+        assert!(open(None).await.is_ok());
     }
 }

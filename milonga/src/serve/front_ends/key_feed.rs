@@ -16,7 +16,7 @@ pub(super) fn open_keys(
     known: Option<u64>,
 ) -> BoxFuture<'static, Result<ChangeStream, String>> {
     Box::pin(async move {
-        let from = known.unwrap_or_default().cast_signed();
+        let from = known.map(u64::cast_signed);
         let changes = KeyChanges::open(&objects, KEYSPACE, object, prefix.into(), from)
             .await
             .map_err(|error| error.to_string())?;
