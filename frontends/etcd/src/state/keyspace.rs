@@ -263,7 +263,7 @@ impl Keyspace {
                 let (_, first) = first.ok_or(EtcdError::TooManyLargeRequests)?;
                 // Like any update of a newer version, it stops this object.
                 let whole = postcard::from_bytes(&[first, bytes].concat());
-                self.update(at, whole.expect("an update that this version knows"))
+                self.update(at, whole.expect("unknown update; use a newer program"))
             }
             _ if self.import.is_some() => Err(EtcdError::Importing),
             KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),

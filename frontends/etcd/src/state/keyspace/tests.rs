@@ -188,6 +188,21 @@ fn updates_and_snapshots_keep_their_bytes() {
     }
 }
 
+/// The operator sees this message as the reason why the keyspace has stopped.
+#[test]
+#[should_panic(expected = "use a newer program")]
+fn halves_of_an_unknown_update_ask_for_a_newer_program() {
+    let mut keyspace = Keyspace::default();
+    let bytes = Bytes::from_static(&[127]);
+    apply(&mut keyspace, 1, KeyspaceUpdate::FirstHalf { id: 1, bytes });
+    let bytes = Bytes::new();
+    apply(
+        &mut keyspace,
+        2,
+        KeyspaceUpdate::SecondHalf { id: 1, bytes },
+    );
+}
+
 /// ETCD-4.
 #[test]
 fn a_lease_takes_its_keys_along_at_one_revision() {
