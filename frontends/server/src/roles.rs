@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::http::{Request, header};
 use milonga_wire::{Caller, Role, StreamId};
 
-/// A sender of HTTP requests that is not served at all.
+/// A client that is not served at all.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum RefusedClient {
     /// A page in a browser. Any page that a user of this machine opens could write, though it could
@@ -27,7 +27,15 @@ pub fn check_client<B>(request: &Request<B>) -> Result<(), RefusedClient> {
     if request.headers().contains_key(header::ORIGIN) {
         return Err(RefusedClient::BrowserPage);
     }
-    match request.extensions().get::<Arc<Caller>>() {
+    check_caller(request.extensions().get::<Arc<Caller>>().map(Arc::as_ref))
+}
+
+/// Checks that a client's certificate, if it has one, permits reads.
+///
+/// # Errors
+/// [`RefusedClient::Server`].
+pub fn check_caller(caller: Option<&Caller>) -> Result<(), RefusedClient> {
+    match caller {
         Some(caller) if !caller.may(Role::Reader) => Err(RefusedClient::Server),
         Some(_) | None => Ok(()),
     }

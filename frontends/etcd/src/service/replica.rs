@@ -7,10 +7,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_client::{Log, Unavailable};
+use milonga_frontend_server::roles::may_append;
 use milonga_host::Host;
 use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, UpdateError, View};
-use milonga_wire::{Caller, Position, Refusal, Role};
+use milonga_wire::{Caller, Position, Refusal};
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -122,7 +123,7 @@ impl Replica {
 
     /// The rights of a client with this certificate. Without one, it has those of the front end.
     pub(super) fn access_of(&self, caller: Option<&Arc<Caller>>) -> Access {
-        if caller.is_none_or(|it| it.may(Role::Writer) && it.may_write_to(self.view.stream())) {
+        if caller.is_none_or(|it| may_append(it, &[self.view.stream()])) {
             Access::Full
         } else {
             Access::ReadOnly

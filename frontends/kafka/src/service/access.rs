@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use milonga_frontend_server::roles::may_append;
 use milonga_wire::{Caller, Role, StreamId};
 
 /// The permissions with which a request is carried out.
@@ -37,7 +38,7 @@ impl Access {
             Self::Unrestricted => true,
             Self::Certified { caller, namespace } => {
                 let stream = StreamId::of_text(&format!("{namespace}/{topic}"));
-                caller.may(Role::Writer) && caller.may_write_to(stream)
+                may_append(caller, &[stream])
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use milonga_frontend_server::roles::{RefusedClient, check_caller};
 use milonga_host::clock::DeadlineElapsed;
 use milonga_wire::Role;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -43,8 +44,8 @@ pub enum ConnectionError {
     #[error("the client does not read its responses")]
     Stuck(#[from] DeadlineElapsed),
     /// Server certificates are valid only within the cluster.
-    #[error("a server's certificate is not for clients; issue one with `--role reader`")]
-    ServerCertificate,
+    #[error(transparent)]
+    Client(#[from] RefusedClient),
     /// The front end has lost or regained the log since the connection began. Clients connect
     /// again.
     #[error("the front end lost or regained contact with the log")]
@@ -71,9 +72,7 @@ pub(super) async fn serve_requests(
     mut writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
     host: &str,
 ) -> Result<(), ConnectionError> {
-    if !access.may(Role::Reader) {
-        return Err(ConnectionError::ServerCertificate);
-    }
+    check_caller(access.caller())?;
     let bytes_max = if access.may(Role::Writer) {
         WRITE_BYTES_MAX
     } else {

@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use milonga_client::control::{ChangeRequest, MirrorCopier, apply_request, promote};
 use milonga_client::{Log, Options};
+use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::sync::Mutex;
 use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
@@ -1177,9 +1178,13 @@ async fn a_certificate_decides_what_its_client_may_do() {
             .await;
         assert_eq!(deleted == Err(KafkaError::UnknownTopic), may_manage);
         let (mut client, server) = duplex(1 << 20);
-        tokio::spawn(async move { served.serve(server, "h").await });
+        let serving = tokio::spawn(async move { served.serve(server, "h").await });
         client.write_all(&produce(0)).await.unwrap();
         let answer = answer(&mut client).await.ok();
+        if answer.is_none() {
+            let why = serving.await.unwrap().unwrap_err();
+            assert_eq!(why.to_string(), RefusedClient::Server.to_string());
+        }
         assert_eq!(answer.map(|answer| produced(&answer).0), expected, "{role}");
     }
 }
