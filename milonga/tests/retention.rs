@@ -72,7 +72,7 @@ fn a_log_is_trimmed_no_further_than_it_is_needed() {
         (&1.into(), &serde_json::Value::Null, &3.into())
     );
     dev.run(&["kv", "put", "stock", "4"]).done();
-    let kept = dev.run(&["keep", "--once", "-o", "json"]).done().json();
+    let kept = dev.run(&["retain", "--once", "-o", "json"]).done().json();
     // Growth of the log is measured from now on only, so nothing is trimmed yet.
     assert_eq!(kept.get("trimmed"), Some(&serde_json::Value::Null));
     let manifest = dev.run(&["kv", "snapshot", "-o", "json"]).done();

@@ -252,7 +252,8 @@ fn without_par_7_a_slice_is_judged_by_one_of_its_records() {
     );
 }
 
-/// PAR-8: a read of the tail alone. The tail was removed unsealed, and its position was issued again.
+/// PAR-8: a read of the tail alone. The tail was removed unsealed, and its position was issued
+/// again.
 #[test]
 fn without_par_8_a_removed_tail_answers_alone() {
     caught(Guard::ReadAsksEveryUnit, &Scope::parallel(), ONE_VALUE, 10);

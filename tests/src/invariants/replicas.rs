@@ -118,12 +118,11 @@ mod tests {
             })
         };
         let found = |times: [u64; 3]| {
-            let mut held: Vec<ReadAnswer> = [1, 2, 4]
+            let held: Vec<ReadAnswer> = [1, 2, 4]
                 .into_iter()
                 .zip(times)
                 .map(|(at, time)| timed(at, time))
                 .collect();
-            held.push(data(5, 1, 0));
             check(&replicas([(&held, b""), (&held, b"")])).len()
         };
         assert_eq!(found([7, 7, 9]), 0);
