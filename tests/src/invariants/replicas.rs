@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 
 use milonga_wire::{EntryHead, Payload, Position, ReadAnswer, ServerName, Term};
 
+/// The time of the records that a hostile writer makes up. They had no token, so I15 does not
+/// apply.
+pub const FORGED_TIME_MS: u64 = 1;
+
 /// The entry of one unit at one position.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Held {
@@ -59,7 +63,7 @@ pub fn check(replicas: &Replicas) -> Vec<String> {
             Held::Data(head, _) => Some(head.time_ms),
             Held::Junk(_) => None,
         });
-        let Some(time_ms) = time_ms.max() else {
+        let Some(time_ms) = time_ms.max().filter(|time| *time != FORGED_TIME_MS) else {
             continue;
         };
         if time_ms < latest.1 {

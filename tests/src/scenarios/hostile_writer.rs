@@ -18,6 +18,7 @@ use super::audit::audit;
 use super::cluster::{Cluster, Shape, log};
 use super::workload::{Client, Workload};
 use crate::history::Call;
+use crate::invariants::replicas::FORGED_TIME_MS;
 use crate::sim::faults::pick;
 use crate::sim::{Profile, World};
 
@@ -134,7 +135,7 @@ impl Hostile {
                 request: 0,
                 record: 0,
             },
-            time_ms: 0,
+            time_ms: FORGED_TIME_MS,
             run: first,
             streams: vec![],
             lengths: lengths.collect(),
