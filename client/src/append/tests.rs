@@ -652,6 +652,8 @@ async fn a_record_whose_token_reply_was_lost_is_found() {
         let appended = tokio::spawn(async move { appending.append("early").await });
         gate.arrived().await;
         if is_over {
+            // A sequencer that keeps running would still name the position.
+            cluster.restart_sequencer("q-0");
             cluster.next_term().await;
         }
         gate.open();

@@ -289,7 +289,7 @@ async fn a_spare_that_is_down_or_cannot_write_makes_no_term() {
         assert_eq!(open(&cluster), ["u-00", "u-02"]);
         let before = cluster.layout().term;
 
-        maintain(&log).await;
+        maintain_for_a_while(&log).await;
 
         assert_eq!(cluster.layout().term, before);
         cluster.heal();

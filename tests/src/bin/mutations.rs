@@ -293,6 +293,9 @@ fn build(
                 .map(str::to_owned)
                 .collect();
             let folder = manifest.parent().unwrap_or(copy).to_owned();
+            if binaries.contains_key(&target.name) {
+                bail!("two test programs are named `{}`; rename one", target.name);
+            }
             binaries.insert(
                 target.name,
                 Binary {

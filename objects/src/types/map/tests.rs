@@ -179,6 +179,28 @@ async fn a_conditional_update_after_records_of_others_confirms_no_end() {
     assert!(cluster.seen("u", "read") > 0);
 }
 
+/// The backpointers of a token say nothing in a later term, so what lies before is not known yet.
+#[tokio::test(start_paused = true)]
+async fn an_update_that_outlives_its_term_follows_those_of_others() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (log, map) = writer(&cluster);
+    let (_, other) = writer(&cluster);
+    map.put("k", "a").await.unwrap();
+    map.get(b"k").await.unwrap();
+    other.put("k", "b").await.unwrap();
+    let gate = Gate::new();
+    cluster.rule(once("u-00", "write", Fault::HoldReply(gate.clone())));
+
+    let late = tokio::spawn(async move { map.cas("k", ExpectedValue::value("a"), "c").await });
+    gate.arrived().await;
+    cluster.next_term().await;
+    log.newest_layout().await.unwrap();
+    gate.open();
+
+    let outcome = late.await.unwrap().unwrap();
+    assert!(matches!(outcome, CasResult::Conflict { .. }), "{outcome:?}");
+}
+
 /// One query for the end serves all waiting readers, but (H43) never a reader that arrived after it
 /// began.
 #[tokio::test(start_paused = true)]
