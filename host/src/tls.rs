@@ -988,7 +988,7 @@ mod tests {
                 "certificate does not allow extended key usage for server authentication",
                 "--role server",
             ),
-            ("peer doesn't support any known protocol", "one version"),
+            ("peer doesn't support any known protocol", "the same build"),
             ("other error: it names b, expected a", "it names b"),
         ] {
             for owner in [CertificateOwner::Ours, CertificateOwner::Theirs] {
