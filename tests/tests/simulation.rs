@@ -211,7 +211,20 @@ fn changes_by_an_admin_move_no_position() {
 
 /// Runs one kind of outage in one write mode, which the parity of its seeds selects.
 fn outlives(play: Scenario, first_seed: u64) {
-    for seed in (first_seed..).step_by(2).take(6) {
+    outlives_in_runs(play, first_seed, 6);
+}
+
+/// Only a few of these runs leave a gap in the records of the resume, too, so it takes more.
+fn outlives_partial_batches(first_seed: u64) {
+    outlives_in_runs(
+        |world, _| play_outage(world, Outage::PartialBatch),
+        first_seed,
+        30,
+    );
+}
+
+fn outlives_in_runs(play: Scenario, first_seed: u64, runs: usize) {
+    for seed in (first_seed..).step_by(2).take(runs) {
         let outcome = run(seed, "calm", Level::Calls, play, false).expect("a profile of that name");
         assert!(
             outcome.violations.is_empty(),
@@ -228,20 +241,14 @@ const PARALLEL: u64 = 2;
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn no_record_is_resumed_twice_head_to_tail() {
-    outlives(
-        |world, _| play_outage(world, Outage::PartialBatch),
-        HEAD_TO_TAIL,
-    );
+    outlives_partial_batches(HEAD_TO_TAIL);
 }
 
 /// H62; I3.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
 fn no_record_is_resumed_twice_in_parallel() {
-    outlives(
-        |world, _| play_outage(world, Outage::PartialBatch),
-        PARALLEL,
-    );
+    outlives_partial_batches(PARALLEL);
 }
 
 /// H63; I18.
