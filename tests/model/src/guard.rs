@@ -138,6 +138,64 @@ pub enum Guard {
     ResolveInOrder,
     /// PAR-13 A segment that was opened for parallel writes keeps their rules in all later terms.
     SegmentKeepsMode,
+    /// GC-1 A stream's trim point does not pass the watermark.
+    StreamTrimBelowWatermark,
+    /// GC-2 A trim point is durable at a unit before the unit acts on it.
+    TrimPointIsDurable,
+    /// GC-2 A unit ignores a trim point below the one that it has.
+    TrimPointsOnlyRise,
+    /// GC-2 A trim returns once all listed units have confirmed it.
+    TrimWaitsForAllUnits,
+    /// GC-2 These confirmations are of one term.
+    TrimInOneTerm,
+    /// GC-3 A record is collected only if all its streams are trimmed past it.
+    DeadInAllStreams,
+    /// GC-4 A tombstone is stored, and never inferred from the absence of an entry.
+    TombstoneIsStored,
+    /// GC-4 A unit that has lost its trim points no longer trusts its tombstones.
+    TombstonesNeedTrimPoints,
+    /// GC-5 A tombstone refuses writes and fills.
+    TombstoneRefusesWrites,
+    /// GC-6 Recovery and healing copy a tombstone like any entry.
+    TombstonesAreCopied,
+    /// GC-6 A copier fetches the source's trim points after it has read the entries.
+    TrimPointsFetchedLast,
+    /// GC-6 It sends them to the target before the entries.
+    TrimPointsSentFirst,
+    /// GC-6 It starts over in a new term.
+    CopyInOneTerm,
+    /// GC-7 A restarted or new unit gives no listing before it has the trim points of its chain.
+    JoinerLearnsTrimPoints,
+    /// GC-8 A listing counts only if the unit lacks nothing in its range.
+    ListingIsComplete,
+    /// GC-8 The trim point comes in the same reply as the listing.
+    ListingCarriesTrimPoint,
+    /// GC-8 The highest trim point of all chains counts.
+    HighestTrimPointCounts,
+    /// GC-8 A tombstone at a listed position means that the stream was trimmed meanwhile.
+    ListedTombstoneIsTrim,
+    /// GC-8 Any other tombstone says nothing about the stream.
+    ForeignTombstoneIsSkipped,
+    /// GC-9 An append whose position has a tombstone stays unknown.
+    CollectedStaysUnknown,
+    /// GC-10 A deleted stream is forgotten only once its records are collected.
+    ForgetAfterLastRecord,
+    /// GC-10 All listed units must report that.
+    ForgetAsksAllUnits,
+    /// GC-10 A unit that lacks an entry gives no such report: a copy may bring a record.
+    ForgetOnlyIfComplete,
+    /// GC-10 These reports are of one term.
+    ReportsOfOneTerm,
+    /// GC-11 A transaction is also in the streams of the objects that it only reads.
+    TransactionJoinsReadStreams,
+    /// GC-11 The outcomes of transactions that read an object are published before its snapshot.
+    OutcomesPrecedeSnapshot,
+    /// GC-12 A mirror or backup takes trim points once it has all that the source had with them.
+    CopyTrimsAfterSnapshots,
+    /// GC-12 Its copier fetches the source's end after the trim points.
+    EndFetchedLast,
+    /// GC-13 A copy that needs trim points sooner is first marked as inconsistent.
+    OvertakenCopyIsMarked,
 }
 
 impl Guard {
@@ -204,6 +262,35 @@ impl Guard {
         Guard::RefusalIsFinal,
         Guard::ResolveInOrder,
         Guard::SegmentKeepsMode,
+        Guard::StreamTrimBelowWatermark,
+        Guard::TrimPointIsDurable,
+        Guard::TrimPointsOnlyRise,
+        Guard::TrimWaitsForAllUnits,
+        Guard::TrimInOneTerm,
+        Guard::DeadInAllStreams,
+        Guard::TombstoneIsStored,
+        Guard::TombstonesNeedTrimPoints,
+        Guard::TombstoneRefusesWrites,
+        Guard::TombstonesAreCopied,
+        Guard::TrimPointsFetchedLast,
+        Guard::TrimPointsSentFirst,
+        Guard::CopyInOneTerm,
+        Guard::JoinerLearnsTrimPoints,
+        Guard::ListingIsComplete,
+        Guard::ListingCarriesTrimPoint,
+        Guard::HighestTrimPointCounts,
+        Guard::ListedTombstoneIsTrim,
+        Guard::ForeignTombstoneIsSkipped,
+        Guard::CollectedStaysUnknown,
+        Guard::ForgetAfterLastRecord,
+        Guard::ForgetAsksAllUnits,
+        Guard::ForgetOnlyIfComplete,
+        Guard::ReportsOfOneTerm,
+        Guard::TransactionJoinsReadStreams,
+        Guard::OutcomesPrecedeSnapshot,
+        Guard::CopyTrimsAfterSnapshots,
+        Guard::EndFetchedLast,
+        Guard::OvertakenCopyIsMarked,
     ];
 }
 

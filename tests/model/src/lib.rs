@@ -7,15 +7,16 @@
 //! It also covers the other kind of writes: appends that reach all units of their chain at
 //! once (`parallel.rs`), and the change from one kind to the other.
 //!
-//! Two coarser models cover what takes too many terms or servers for this one: [`membership`]
-//! has liveness, and [`rollback`] has layout servers that forget.
+//! Coarser models cover what takes too many terms or servers for this one: [`membership`] has
+//! liveness, [`rollback`] has layout servers that forget, [`collection`] has trims of single
+//! streams, and [`replay`] has objects and mirrors under such trims.
 //!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
 //! the encoding of messages.
 //!
 //! - With every guard in force, every property of [`property`] holds in every scope, except in
-//!   those of [`rollback`] that show the limits of the protocol.
+//!   those that show the limits of the protocol.
 //! - Without any one of the tested guards, some property fails within a few steps.
 //!
 //! Source: CORFU (NSDI '12); van Renesse and Schneider, *Chain Replication* (OSDI '04).
@@ -24,6 +25,7 @@ pub mod action;
 mod append;
 mod change;
 pub mod client;
+pub mod collection;
 mod copying;
 pub mod entry;
 mod fault;
@@ -34,6 +36,7 @@ pub mod membership;
 mod parallel;
 pub mod property;
 mod reading;
+pub mod replay;
 mod replicas;
 mod resolvable;
 mod resolving;

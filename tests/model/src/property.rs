@@ -19,6 +19,15 @@
 //! - M14 With the timer, it reaches full replication.
 //! - M15 After a change, the units that answered during it suffice to take appends again.
 //! - M16 No two different layouts are decided for one term.
+//! - M17 A record that one of its streams keeps is on some unit, and no unit calls it trimmed.
+//! - M18 A resume says "appended" or "not appended" only if that is so.
+//! - M19 A read of a stream returns all its records in the range, or says "trimmed". A deleted
+//!   stream may read as empty.
+//! - M20 It says "trimmed" only if that stream was trimmed within the range.
+//! - M21 A read by listings that begins after a trim has returned gets no record below it.
+//! - M22 A new process can load every object, whichever of them were trimmed to a snapshot.
+//! - M23 The same holds on a mirror or backup that calls itself consistent. Its trim points explain
+//!   all its tombstones, and none lies above its end.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -67,6 +76,20 @@ pub const FULLY_REPLICATED: &str = "M14 full replication returns";
 pub const NO_OUTAGE: &str = "M15 no change causes an outage";
 /// M16.
 pub const ONE_LAYOUT: &str = "M16 one layout per term";
+/// M17.
+pub const LIVE_STAYS: &str = "M17 live records stay";
+/// M18.
+pub const OUTCOME_IS_TRUE: &str = "M18 outcomes are true";
+/// M19.
+pub const NO_SILENT_GAP: &str = "M19 no silent gap";
+/// M20.
+pub const NO_FALSE_TRIM: &str = "M20 no false trim";
+/// M21.
+pub const TRIM_IS_FINAL: &str = "M21 a trim is final";
+/// M22.
+pub const OBJECTS_LOAD: &str = "M22 objects can be loaded";
+/// M23.
+pub const COPY_IS_USABLE: &str = "M23 a consistent copy is usable";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

@@ -83,6 +83,20 @@ pub enum Event {
     JunkAgreed,
     /// Only some records of a slice were proven not appended.
     SlicePartlyAppended,
+    /// A tombstone refused a late write, whose position had been filled.
+    TombstoneRefusedWrite,
+    /// A unit got a tombstone from another one.
+    TombstoneCopied,
+    /// A reader of a stream passed a tombstone, and went on.
+    TombstoneSkipped,
+    /// A record was collected between its listing and its read.
+    ReaderOvertaken,
+    /// A unit dropped the trim point of a deleted stream.
+    StreamForgotten,
+    /// An object was trimmed past a transaction that read it, and wrote one without any snapshot.
+    TrimmedWithoutPartner,
+    /// A copy with tombstones of its source became consistent.
+    OvertakenCopyCaughtUp,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }
