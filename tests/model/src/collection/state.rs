@@ -23,7 +23,7 @@ pub struct CollectingCluster {
     pub(super) emptied: Bits,
     /// The entry that all units of its chain once held at the last position. No client sees this.
     pub(super) last_entry: Option<SlotContent>,
-    /// What a resume told the writer of the last record: true if it was appended.
+    /// The answer of a resume to the writer of the last record: true if it was appended.
     pub(super) resumed: Option<bool>,
     pub(super) copy: Option<PendingCopy>,
     pub(super) read: StreamRead,
