@@ -420,7 +420,7 @@ async fn copy(
                 batch.push_record(head, payload.into());
             }
             EntryKind::Junk { .. } => batch.push_junk(position),
-            EntryKind::Trimmed => {
+            EntryKind::Trimmed | EntryKind::Collected => {
                 batch.commit(store)?;
                 return Ok(false);
             }

@@ -35,7 +35,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
             // A filled hole holds nothing, permanently.
             EntryKind::Junk { .. } => {}
-            EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {
+            EntryKind::Trimmed
+            | EntryKind::Collected
+            | EntryKind::Unwritten
+            | EntryKind::Unknown => {
                 println!("{} {:?}", entry.position, entry.kind);
             }
         }

@@ -59,6 +59,7 @@ pub(crate) enum UnitContent {
     Data(EntryHead, Payload),
     Junk(Span, Term),
     Trimmed(Span),
+    Collected(Span),
     Unwritten(Span),
     Unknown(Span),
     Damaged(Span),
@@ -70,6 +71,7 @@ impl UnitContent {
             Self::Data(head, _) => Span::one(head.position),
             Self::Junk(span, _)
             | Self::Trimmed(span)
+            | Self::Collected(span)
             | Self::Unwritten(span)
             | Self::Unknown(span)
             | Self::Damaged(span) => *span,
@@ -78,7 +80,10 @@ impl UnitContent {
 
     /// True if the unit's answer can no longer change, except by a trim.
     pub(crate) fn is_final(&self) -> bool {
-        matches!(self, Self::Data(..) | Self::Junk(..) | Self::Trimmed(_))
+        matches!(
+            self,
+            Self::Data(..) | Self::Junk(..) | Self::Trimmed(_) | Self::Collected(_)
+        )
     }
 }
 
@@ -273,6 +278,7 @@ impl<'a> ChainClient<'a> {
                 }
                 ReadAnswer::Junk { span, term } => UnitContent::Junk(span, term),
                 ReadAnswer::Trimmed(span) => UnitContent::Trimmed(span),
+                ReadAnswer::Collected(span) => UnitContent::Collected(span),
                 ReadAnswer::Unwritten(span) => UnitContent::Unwritten(span),
                 ReadAnswer::Unknown(span) => UnitContent::Unknown(span),
                 ReadAnswer::Damaged(span) => UnitContent::Damaged(span),
@@ -411,7 +417,7 @@ impl<'a> ChainClient<'a> {
                     UnitContent::Junk(span, decided) => {
                         junk.entry(*decided).or_default().push(*span);
                     }
-                    UnitContent::Trimmed(_) => {}
+                    UnitContent::Trimmed(_) | UnitContent::Collected(_) => {} // SEAM(copies)
                     UnitContent::Unwritten(span)
                     | UnitContent::Unknown(span)
                     | UnitContent::Damaged(span) => {

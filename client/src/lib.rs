@@ -73,5 +73,6 @@ pub use read::time::{CLOCKS_APART_MAX, agreed_by_machines, agreed_time};
 pub use trim::TrimError;
 
 pub use milonga_wire::{
-    Backpointers, ClusterId, Layout, Position, Role, Span, Stamp, StreamId, Term, WriteMode,
+    Backpointers, ClusterId, Layout, Position, Role, Span, Stamp, StreamId, StreamTrim, Term,
+    WriteMode,
 };

@@ -586,6 +586,7 @@ fn add_entries(entries: &mut Vec<Entry>, found: UnitContent) {
         }
         UnitContent::Junk(span, term) => (span, EntryKind::Junk { term }),
         UnitContent::Trimmed(span) => (span, EntryKind::Trimmed),
+        UnitContent::Collected(span) => (span, EntryKind::Collected),
         UnitContent::Unwritten(_) | UnitContent::Unknown(_) | UnitContent::Damaged(_) => return,
     };
     entries.extend(entries_of(span, &kind));

@@ -526,6 +526,11 @@ impl Unit {
             | UnitRequest::Lacking { .. }
             | UnitRequest::Missing { .. }
             | UnitRequest::Reset { .. }
+            | UnitRequest::TrimStreams { .. }
+            | UnitRequest::LearnTrims { .. }
+            | UnitRequest::CopyTombstones { .. }
+            | UnitRequest::ForgetStreams { .. }
+            | UnitRequest::StreamTrims { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => Err(Refusal::malformed("not a command")),

@@ -95,6 +95,7 @@ impl RequiredRole {
                 | UnitRequest::Watermark { .. }
                 | UnitRequest::Missing { .. }
                 | UnitRequest::StreamTails { .. }
+                | UnitRequest::StreamTrims { .. }
                 | UnitRequest::StreamPositions { .. } => Self::AtLeastOrServer(Role::Reader),
                 UnitRequest::Write { kind, .. } | UnitRequest::Fill(FillRequest { kind, .. }) => {
                     match kind {
@@ -111,6 +112,10 @@ impl RequiredRole {
                 | UnitRequest::Trim { .. }
                 | UnitRequest::Lacking { .. }
                 | UnitRequest::Reset { .. }
+                | UnitRequest::TrimStreams { .. }
+                | UnitRequest::LearnTrims { .. }
+                | UnitRequest::CopyTombstones { .. }
+                | UnitRequest::ForgetStreams { .. }
                 | UnitRequest::LearnStreams { .. } => Self::AtLeast(Role::Control),
                 UnitRequest::Probe | UnitRequest::Place { .. } => {
                     Self::AtLeastOrServer(Role::Control)

@@ -69,6 +69,8 @@ pub enum PositionHolder {
     Data(Stamp),
     /// A fill.
     Junk,
+    /// A tombstone. It may have replaced the very record that is being written again (GC-9).
+    Collected,
 }
 
 /// All of a record except its bytes.

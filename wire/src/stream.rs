@@ -46,3 +46,12 @@ pub struct StreamLink {
     /// Its previous positions.
     pub backpointers: Backpointers,
 }
+
+/// The trim point of one stream. A record is deleted once all its streams are trimmed past it.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
+pub struct StreamTrim {
+    /// The stream.
+    pub stream: StreamId,
+    /// First position of the log at which the stream keeps its records.
+    pub to: Position,
+}

@@ -130,7 +130,7 @@ async fn resolve_within(
                     outcomes.push(match entry.kind {
                         EntryKind::Data { stamp, .. } if stamp == mine => RecordOutcome::Appended(entry.position),
                         EntryKind::Data { .. } | EntryKind::Junk { .. } => RecordOutcome::NotAppended,
-                        EntryKind::Trimmed | EntryKind::Unknown => RecordOutcome::Unknown,
+                        EntryKind::Trimmed | EntryKind::Collected | EntryKind::Unknown => RecordOutcome::Unknown,
                         EntryKind::Unwritten => {
                             return Err(Unavailable::Protocol("this client does not resolve holes, so it cannot resolve an append either".to_owned()));
                         }

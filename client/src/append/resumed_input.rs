@@ -112,7 +112,10 @@ async fn find_resumed(
                     found.insert(record, entry.position);
                 }
                 EntryKind::Junk { .. } => {}
-                EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {
+                EntryKind::Trimmed
+                | EntryKind::Collected
+                | EntryKind::Unwritten
+                | EntryKind::Unknown => {
                     return Err(ResumeError::ResumeUnknown(entry.position));
                 }
             }

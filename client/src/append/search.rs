@@ -97,7 +97,10 @@ pub(crate) async fn find_batch(
                     }
                 }
                 EntryKind::Data { .. } | EntryKind::Junk { .. } => {}
-                EntryKind::Trimmed | EntryKind::Unknown | EntryKind::Unwritten => {
+                EntryKind::Trimmed
+                | EntryKind::Collected
+                | EntryKind::Unknown
+                | EntryKind::Unwritten => {
                     return Err(unknown("its position may have been trimmed or lost"));
                 }
             }

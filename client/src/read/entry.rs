@@ -34,8 +34,11 @@ pub enum EntryKind {
         /// The term of the fill that decided it.
         term: Term,
     },
-    /// Deleted by a trim.
+    /// Deleted by a trim, like everything below it: in the log, or in the stream that is read.
     Trimmed,
+    /// Deleted because its streams were trimmed, or because it was junk. Lower positions may still
+    /// hold records of other streams. Readers of streams never return it.
+    Collected,
     /// At or above the end of the log, or a hole, if reads do not resolve them.
     Unwritten,
     /// Missing or damaged on the units that answered. A control client recovers it if any unit

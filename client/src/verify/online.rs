@@ -508,9 +508,9 @@ impl OnlineVerification {
                 count_max: READ_ANSWERS_MAX as u32,
             };
             match self.ask(unit, request).await {
-                Ok(UnitReply::StreamPositions { positions, next })
-                    if next.is_none_or(|next| next > start) =>
-                {
+                Ok(UnitReply::StreamPositions {
+                    positions, next, ..
+                }) if next.is_none_or(|next| next > start) => {
                     positions.into_iter().filter(is_listed).for_each(&mut each);
                     from = next;
                 }
@@ -612,7 +612,7 @@ async fn read(
                     UnitAnswer::Data(record)
                 }
                 UnitContent::Junk(_, term) => UnitAnswer::Junk(term),
-                UnitContent::Trimmed(_) => UnitAnswer::Trimmed,
+                UnitContent::Trimmed(_) | UnitContent::Collected(_) => UnitAnswer::Trimmed, // SEAM(copies)
                 UnitContent::Unwritten(_) => UnitAnswer::Unwritten,
                 UnitContent::Unknown(_) => UnitAnswer::Unknown,
                 UnitContent::Damaged(_) => UnitAnswer::Damaged,

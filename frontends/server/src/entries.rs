@@ -78,7 +78,7 @@ pub fn kind_name(entry: &Entry) -> &'static str {
     match entry.kind {
         EntryKind::Data { .. } => "data",
         EntryKind::Junk { .. } => "junk",
-        EntryKind::Trimmed => "trimmed",
+        EntryKind::Trimmed | EntryKind::Collected => "trimmed",
         EntryKind::Unwritten => "unwritten",
         EntryKind::Unknown => "unknown",
     }
@@ -127,7 +127,10 @@ impl PrintedEntry {
                 printed.data = Some(STANDARD.encode(payload));
             }
             EntryKind::Junk { term } => printed.term = Some(term.0),
-            EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {}
+            EntryKind::Trimmed
+            | EntryKind::Collected
+            | EntryKind::Unwritten
+            | EntryKind::Unknown => {}
         }
         printed
     }
@@ -145,7 +148,7 @@ pub fn belongs_to(entry: &Entry, stream: Option<StreamId>) -> bool {
         (EntryKind::Data { streams, .. }, Some(stream)) => {
             streams.iter().any(|link| link.stream == stream)
         }
-        (EntryKind::Junk { .. } | EntryKind::Unwritten, Some(_)) => false,
+        (EntryKind::Junk { .. } | EntryKind::Collected | EntryKind::Unwritten, Some(_)) => false,
     }
 }
 

@@ -106,6 +106,7 @@ fn holder_at(holder: PositionHolder, count: u64) -> PositionHolder {
     match holder {
         PositionHolder::Data(stamp) => PositionHolder::Data(stamp.plus(count as u32)),
         PositionHolder::Junk => PositionHolder::Junk,
+        PositionHolder::Collected => PositionHolder::Collected,
     }
 }
 

@@ -55,7 +55,12 @@ impl Unit {
                 self.state.check_term(term)?;
                 let count_max = (count_max as usize).clamp(1, READ_ANSWERS_MAX);
                 let (positions, next) = storage.stream_positions(stream, span, count_max);
-                UnitReply::StreamPositions { positions, next }
+                let trimmed = Position::FIRST; // SEAM(store)
+                UnitReply::StreamPositions {
+                    positions,
+                    next,
+                    trimmed,
+                }
             }
             UnitRequest::Lacking {
                 stripes,
@@ -71,6 +76,11 @@ impl Unit {
             | UnitRequest::Trim { .. }
             | UnitRequest::Probe
             | UnitRequest::Reset { .. }
+            | UnitRequest::TrimStreams { .. }
+            | UnitRequest::LearnTrims { .. }
+            | UnitRequest::CopyTombstones { .. }
+            | UnitRequest::ForgetStreams { .. }
+            | UnitRequest::StreamTrims { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => {
@@ -311,7 +321,7 @@ impl ReadReply<'_> {
         self.up_to.is_none_or(|up_to| match answer {
             ReadAnswer::Data(head) => head.term <= up_to,
             ReadAnswer::Junk { term, .. } => *term <= up_to,
-            ReadAnswer::Trimmed(_) => true,
+            ReadAnswer::Trimmed(_) | ReadAnswer::Collected(_) => true,
             ReadAnswer::Unwritten(_) | ReadAnswer::Unknown(_) | ReadAnswer::Damaged(_) => false,
         })
     }
@@ -376,6 +386,7 @@ fn with_span(answer: &ReadAnswer, span: Span) -> Option<ReadAnswer> {
     Some(match answer {
         ReadAnswer::Data(_) => return None,
         ReadAnswer::Junk { term, .. } => ReadAnswer::Junk { span, term: *term },
+        ReadAnswer::Collected(_) => ReadAnswer::Collected(span),
         ReadAnswer::Trimmed(_) => ReadAnswer::Trimmed(span),
         ReadAnswer::Unwritten(_) => ReadAnswer::Unwritten(span),
         ReadAnswer::Unknown(_) => ReadAnswer::Unknown(span),

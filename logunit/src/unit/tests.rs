@@ -1284,6 +1284,7 @@ fn stream_tails_and_positions_are_served_in_the_units_own_term_only() {
     assert_eq!(
         reply,
         UnitReply::StreamPositions {
+            trimmed: Position::FIRST,
             positions: vec![Position(1), Position(2), Position(3)],
             next: Some(Position(4))
         }
@@ -1470,6 +1471,7 @@ fn spread((answers, payload): (Vec<ReadAnswer>, Payload)) -> Vec<(ReadAnswer, Ve
                     },
                     0,
                 ),
+                ReadAnswer::Collected(_) => (ReadAnswer::Collected(one), 0),
                 ReadAnswer::Trimmed(_) => (ReadAnswer::Trimmed(one), 0),
                 ReadAnswer::Unwritten(_) => (ReadAnswer::Unwritten(one), 0),
                 ReadAnswer::Unknown(_) => (ReadAnswer::Unknown(one), 0),

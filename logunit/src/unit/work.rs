@@ -16,6 +16,11 @@ pub fn is_command(request: &UnitRequest) -> bool {
         UnitRequest::Read { .. }
         | UnitRequest::Watermark { .. }
         | UnitRequest::StreamTails { .. }
+        | UnitRequest::TrimStreams { .. }
+        | UnitRequest::LearnTrims { .. }
+        | UnitRequest::CopyTombstones { .. }
+        | UnitRequest::ForgetStreams { .. }
+        | UnitRequest::StreamTrims { .. }
         | UnitRequest::StreamPositions { .. }
         | UnitRequest::Lacking { .. }
         | UnitRequest::Missing { .. }

@@ -226,7 +226,7 @@ impl Unit {
                 }
                 PositionContent::Trimmed
                 | PositionContent::Junk(_)
-                | PositionContent::Waiting(PositionHolder::Junk) => {}
+                | PositionContent::Waiting(PositionHolder::Junk | PositionHolder::Collected) => {}
                 PositionContent::Waiting(PositionHolder::Data(stamp)) => {
                     let stamps = (0..).map(|count| stamp.plus(count));
                     taken.extend(run.positions().zip(stamps));
@@ -235,7 +235,7 @@ impl Unit {
                     for position in run.positions() {
                         match self.holder(batch, position) {
                             Some(PositionHolder::Data(stamp)) => taken.push((position, stamp)),
-                            Some(PositionHolder::Junk) => {}
+                            Some(PositionHolder::Junk | PositionHolder::Collected) => {}
                             None => {
                                 let run = allow_unknown(fill.kind, Span::one(position))?;
                                 put_junk(batch, run, fill.decided)?;

@@ -184,7 +184,7 @@ async fn explain_position(log: &Log, position: Position) -> Outcome<PrintedExpla
             );
             Some(*term)
         }
-        EntryKind::Trimmed => {
+        EntryKind::Trimmed | EntryKind::Collected => {
             explained.add("holds", "nothing: it was trimmed");
             None
         }

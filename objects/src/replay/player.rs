@@ -314,7 +314,7 @@ impl Player {
                     }
                     state.played = state.played.max(position.next());
                 }
-                EntryKind::Trimmed => state.stop_trimmed(found.of, position),
+                EntryKind::Trimmed | EntryKind::Collected => state.stop_trimmed(found.of, position),
                 EntryKind::Unknown | EntryKind::Unwritten => {
                     drop(state);
                     self.playback.stop();

@@ -197,7 +197,7 @@ impl LeaseWatch {
                         EntryKind::Data { streams, .. } => {
                             leased.extend(streams.iter().map(|link| link.stream));
                         }
-                        EntryKind::Trimmed => is_any_trimmed = true,
+                        EntryKind::Trimmed | EntryKind::Collected => is_any_trimmed = true,
                         EntryKind::Unknown => is_any_lost = true,
                         EntryKind::Junk { .. } | EntryKind::Unwritten => {}
                     }

@@ -492,9 +492,11 @@ impl TransactionBuilder {
 async fn stamp_at(log: &Log, position: Position) -> Option<(Position, Stamp)> {
     match log.read(position).await.ok()?.kind {
         EntryKind::Data { stamp, .. } => Some((position, stamp)),
-        EntryKind::Junk { .. } | EntryKind::Trimmed | EntryKind::Unwritten | EntryKind::Unknown => {
-            None
-        }
+        EntryKind::Junk { .. }
+        | EntryKind::Trimmed
+        | EntryKind::Collected
+        | EntryKind::Unwritten
+        | EntryKind::Unknown => None,
     }
 }
 

@@ -27,8 +27,8 @@ pub fn check(source: &[Entry], mirror: &[Entry]) -> Vec<String> {
                 missing.get_or_insert(position);
             }
             (EntryKind::Junk { .. }, EntryKind::Junk { .. })
-            | (EntryKind::Trimmed, _)
-            | (_, EntryKind::Trimmed) => {}
+            | (EntryKind::Trimmed | EntryKind::Collected, _)
+            | (_, EntryKind::Trimmed | EntryKind::Collected) => {}
             (theirs, ours) => violations.push(format!(
                 "I16: the source has {theirs:?} at {position}, its mirror {ours:?}"
             )),

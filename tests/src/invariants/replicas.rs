@@ -39,6 +39,7 @@ pub fn add(
             }
             ReadAnswer::Junk { span, term } => (*span, Held::Junk(*term)),
             ReadAnswer::Trimmed(_)
+            | ReadAnswer::Collected(_)
             | ReadAnswer::Unwritten(_)
             | ReadAnswer::Unknown(_)
             | ReadAnswer::Damaged(_) => {

@@ -533,7 +533,7 @@ impl Client {
                 Value::of_record(payload).map_or(Observation::Damaged, Observation::Data)
             }
             EntryKind::Junk { .. } => Observation::Junk,
-            EntryKind::Trimmed => Observation::Trimmed,
+            EntryKind::Trimmed | EntryKind::Collected => Observation::Trimmed,
             EntryKind::Unwritten => Observation::Unwritten,
             EntryKind::Unknown => Observation::Unknown,
         };

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Backpointers, BatchSlice, EntryHead, Identity, Incarnation, Position, PositionHolder,
-    ServerName, Span, Stamp, StreamId, Stripes, Term, WriteMode,
+    ServerName, Span, Stamp, StreamId, StreamTrim, Stripes, Term, WriteMode,
 };
 
 /// Role of a write in its chain.
@@ -164,6 +164,39 @@ pub enum UnitRequest {
         /// The whole batch.
         slice: BatchSlice,
     },
+    /// Raises the trim points of streams (GC-2). Answered once durable. Idempotent. Control only.
+    TrimStreams {
+        /// The trim points, at most [`crate::limits::STREAM_TAILS_PAGE_MAX`].
+        trims: Vec<StreamTrim>,
+        /// Watermark of the log, as the client established it in this term (GC-1).
+        watermark: Position,
+    },
+    /// Lists the trim points of streams in the order in which they last changed, so that a copier
+    /// fetches each change once.
+    StreamTrims {
+        /// The `next` of an earlier reply of this incarnation, or 0 to list all.
+        from: u64,
+        /// Maximum number of streams.
+        count_max: u32,
+    },
+    /// Stores the trim points of another unit, and the tails below them (GC-6, GC-7). Answered once
+    /// durable. Idempotent. Control only.
+    LearnTrims {
+        /// One page, as in [`UnitReply::StreamTrims`].
+        trims: Vec<(StreamTrim, Backpointers)>,
+    },
+    /// Stores the tombstones of another unit at positions that this one lacks. The trim points of
+    /// that unit must have been sent first, in the same term (GC-6). Control only.
+    CopyTombstones {
+        /// The positions, in ascending order. A span may have any length.
+        spans: Vec<Span>,
+    },
+    /// Drops the trim points and tails of deleted streams (GC-10). A stream stays if its trim point
+    /// is another one, or if the unit holds a record of it. Control only.
+    ForgetStreams {
+        /// The streams, with the trim points at which they were found empty.
+        trims: Vec<StreamTrim>,
+    },
 }
 
 impl UnitRequest {
@@ -191,6 +224,11 @@ impl UnitRequest {
             Self::Missing { .. } => "missing",
             Self::Post { .. } => "post",
             Self::Place { .. } => "place",
+            Self::TrimStreams { .. } => "trim-streams",
+            Self::StreamTrims { .. } => "stream-trims",
+            Self::LearnTrims { .. } => "learn-trims",
+            Self::CopyTombstones { .. } => "copy-tombstones",
+            Self::ForgetStreams { .. } => "forget-streams",
         }
     }
 }
@@ -232,7 +270,7 @@ pub enum ReadAnswer {
         /// The term.
         term: Term,
     },
-    /// Trimmed.
+    /// Below the trim point of the log, like all lower positions.
     Trimmed(Span),
     /// Never written here, in this term. Says nothing about the log by itself.
     Unwritten(Span),
@@ -241,6 +279,9 @@ pub enum ReadAnswer {
     /// Once held here, and unreadable now. If no unit holds it, it is lost, and never filled
     /// automatically.
     Damaged(Span),
+    /// Tombstones: junk, or records whose streams are all trimmed past them. Lower positions may
+    /// still hold records. The unit has the trim points that explain them (GC-3).
+    Collected(Span),
 }
 
 impl ReadAnswer {
@@ -250,6 +291,7 @@ impl ReadAnswer {
             Self::Data(head) => Span::one(head.position),
             Self::Junk { span, .. }
             | Self::Trimmed(span)
+            | Self::Collected(span)
             | Self::Unwritten(span)
             | Self::Unknown(span)
             | Self::Damaged(span) => *span,
@@ -313,6 +355,8 @@ pub enum UnitReply {
         positions: Vec<Position>,
         /// Start of the next page; `None` at the end of the span.
         next: Option<Position>,
+        /// The trim point of the stream on this unit, also if the span is empty.
+        trimmed: Position,
     },
     /// Reply to a probe.
     Probed,
@@ -341,4 +385,19 @@ pub enum UnitReply {
     },
     /// Reply to [`UnitRequest::Place`].
     Noted,
+    /// Reply to [`UnitRequest::TrimStreams`] and [`UnitRequest::LearnTrims`].
+    StreamsTrimmed,
+    /// Reply to [`UnitRequest::StreamTrims`].
+    StreamTrims {
+        /// Trim points, each with the last positions of its stream on this unit.
+        trims: Vec<(StreamTrim, Backpointers)>,
+        /// The `from` that lists the next page, and later changes.
+        next: u64,
+        /// True if there are more streams now.
+        more: bool,
+    },
+    /// Reply to [`UnitRequest::CopyTombstones`].
+    TombstonesCopied,
+    /// Reply to [`UnitRequest::ForgetStreams`].
+    StreamsForgotten,
 }

@@ -791,6 +791,7 @@ enum Comparison {
 fn compare_entries(theirs: &Entry, ours: &Entry) -> Comparison {
     use EntryKind::{Data, Junk, Trimmed, Unknown, Unwritten};
     match (&theirs.kind, &ours.kind) {
+        (EntryKind::Collected, _) | (_, EntryKind::Collected) => Comparison::Incomparable, // SEAM(copies)
         (Data { .. }, Data { .. })
             if copied_head(theirs) == copied_head(ours) && theirs.payload() == ours.payload() =>
         {

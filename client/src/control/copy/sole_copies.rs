@@ -289,7 +289,7 @@ impl SoleCopies {
                             EntryKind::Data { stamp, .. } => records
                                 .get(&entry.position)
                                 .is_some_and(|(own, _)| own == stamp),
-                            EntryKind::Trimmed => true,
+                            EntryKind::Trimmed | EntryKind::Collected => true,
                             EntryKind::Junk { term } => removal
                                 .zip(records.get(&entry.position))
                                 .is_some_and(|(removal, (_, own))| removal.saw_fill(*own, *term)),

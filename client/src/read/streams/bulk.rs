@@ -223,11 +223,9 @@ async fn read_index(
         count_max: INDEX_POSITIONS,
     };
     match log.calls.unit(unit, layout.term, request).await? {
-        UnitReply::StreamPositions { positions, next }
-            if next.is_none_or(|next| next > span.start) =>
-        {
-            Ok((positions, next))
-        }
+        UnitReply::StreamPositions {
+            positions, next, ..
+        } if next.is_none_or(|next| next > span.start) => Ok((positions, next)),
         _ => Err(unexpected(&unit.name)),
     }
 }
@@ -282,7 +280,9 @@ impl StreamProof {
             EntryKind::Junk { .. } => {
                 self.junk.insert(position);
             }
-            EntryKind::Trimmed => self.trimmed = self.trimmed.max(Some(position.next())),
+            EntryKind::Trimmed | EntryKind::Collected => {
+                self.trimmed = self.trimmed.max(Some(position.next()))
+            }
             EntryKind::Data { .. } | EntryKind::Unwritten | EntryKind::Unknown => {
                 self.foreign.insert(position);
             }

@@ -90,7 +90,7 @@ impl WantedStreams {
                 from.is_some_and(|from| from <= entry.position)
             }),
             EntryKind::Unknown | EntryKind::Unwritten => true,
-            EntryKind::Junk { .. } | EntryKind::Trimmed => false,
+            EntryKind::Junk { .. } | EntryKind::Trimmed | EntryKind::Collected => false,
         });
         let found = |entry| MergedEntry { of: None, entry };
         entries.into_iter().map(found).collect()

@@ -26,7 +26,7 @@ impl Picker {
         let mut picked = vec![];
         for entry in entries {
             match &entry.kind {
-                EntryKind::Trimmed => {
+                EntryKind::Trimmed | EntryKind::Collected => {
                     let next = Span::one(entry.position);
                     let start = self.trimmed.map_or(next.start, |trimmed| trimmed.start);
                     self.trimmed = Some(Span::new(start, next.end));

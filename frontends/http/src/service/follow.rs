@@ -53,7 +53,7 @@ pub(super) async fn follow(
             // came.
             let with_id = |event: Event| event.id(position.to_string());
             match entry.kind {
-                EntryKind::Trimmed => return None,
+                EntryKind::Trimmed | EntryKind::Collected => return None,
                 EntryKind::Unknown => {
                     let why = ApiError::Unreadable(position).body().to_string();
                     return Some((Event::default().event("unreadable").data(why), None));

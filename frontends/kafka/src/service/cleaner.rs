@@ -255,7 +255,7 @@ impl Cleaner {
                     EntryKind::Junk { .. } => {
                         lost.extend(some.iter().filter(|it| it.position == entry.position));
                     }
-                    EntryKind::Data { .. } | EntryKind::Trimmed => {}
+                    EntryKind::Data { .. } | EntryKind::Trimmed | EntryKind::Collected => {}
                     EntryKind::Unknown | EntryKind::Unwritten => {
                         return Err(KafkaError::NotReadable);
                     }

@@ -142,7 +142,9 @@ async fn read_values(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Bytes>, PlayE
         match entries.get(&position) {
             Some(EntryKind::Data { payload, .. }) => stored.find_in(payload, key).ok_or(missing),
             Some(EntryKind::Unknown | EntryKind::Unwritten) => Err(PlayError::Lost(position)),
-            Some(EntryKind::Junk { .. } | EntryKind::Trimmed) | None => Err(missing),
+            Some(EntryKind::Junk { .. } | EntryKind::Trimmed | EntryKind::Collected) | None => {
+                Err(missing)
+            }
         }
     };
     wanted.iter().map(found).collect()
