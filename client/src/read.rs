@@ -10,6 +10,7 @@ mod hand_over;
 pub(crate) mod lost;
 pub(crate) mod streams;
 pub(crate) mod time;
+mod tombstones;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

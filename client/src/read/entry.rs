@@ -63,6 +63,11 @@ impl Entry {
         }
     }
 
+    /// True if a trim has deleted the entry: one of the log, or those of its streams.
+    pub fn is_trimmed(&self) -> bool {
+        matches!(self.kind, EntryKind::Trimmed | EntryKind::Collected)
+    }
+
     /// The backpointers in `stream`, if this is one of its records.
     pub(crate) fn link_to(&self, stream: StreamId) -> Option<&StreamLink> {
         match &self.kind {

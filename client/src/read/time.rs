@@ -9,10 +9,12 @@ use milonga_wire::{Position, ServerKind, Span};
 
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
-use crate::read::entry::EntryKind;
+use crate::read::entry::{Entry, EntryKind};
 
 /// Positions that a probe reads first. Each further read doubles the number.
 const PROBE_MIN: u64 = 4;
+/// Deleted positions in a row after which a probe asks where they end.
+const SKIP_AFTER: u64 = 1_024;
 
 /// Maximum difference between the clocks of one cluster.
 pub const CLOCKS_APART_MAX: Duration = Duration::from_secs(60);
@@ -94,7 +96,10 @@ async fn find_first_time(
                 unreadable.get_or_insert(entry.position);
             }
         }
-        count *= 2;
+        count = count.saturating_mul(2);
+        if count > SKIP_AFTER && entries.iter().all(Entry::is_trimmed) {
+            span.start = log.skip_trimmed(span).await?;
+        }
     }
     Ok(None)
 }

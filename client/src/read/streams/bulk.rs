@@ -28,6 +28,7 @@ use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 use crate::read::read_first;
+use crate::read::tombstones::KnownTrim;
 
 /// Positions requested from one unit at a time.
 const INDEX_POSITIONS: u32 = if cfg!(test) { 3 } else { 4_096 };
@@ -48,33 +49,22 @@ pub(super) fn names_all_from(named: &[Position], start: Position) -> bool {
     named.len() < BACKPOINTERS || named.iter().any(|position| *position < start)
 }
 
-/// Reads one batch of `stream` from `at` on, in order, and returns the position at which the next
+/// Reads one batch of a stream from `at` on, in order, and returns the position at which the next
 /// one starts. Memory use does not depend on the length of the stream. No entry lies above `top`.
 pub(super) async fn batch(
     log: &Log,
-    stream: StreamId,
+    trim: &mut KnownTrim,
     at: Position,
     top: &ProofStart,
 ) -> Result<(Vec<Entry>, Position), Unavailable> {
-    let (positions, mut upto) = match &top.before {
+    let stream = trim.stream;
+    let (entries, upto) = match &top.before {
         // All new positions are named, so the indexes are not needed.
         Backpointers::Known(named) if names_all_from(named, at) => (vec![], top.position),
         Backpointers::Known(_) | Backpointers::Unknown => {
-            let mut from = at;
-            loop {
-                let (positions, upto) =
-                    read_indexes(log, stream, Span::new(from, top.position)).await?;
-                if !positions.is_empty() || upto >= top.position {
-                    break (positions, upto);
-                }
-                from = upto;
-            }
+            read_indexed(log, trim, Span::new(at, top.position)).await?
         }
     };
-    let entries = read_first(log, &positions, BATCH_BYTES).await?;
-    if entries.len() < positions.len() {
-        upto = entries.last().map_or(upto, |last| last.position.next());
-    }
     let newest = entries.last().filter(|_| upto < top.position);
     let above = newest.is_none().then_some(&top.before);
     if is_gapless(stream, at, &entries, above) {
@@ -95,12 +85,14 @@ pub(super) async fn batch(
         match step {
             ProofStep::Down(to, next) => (above, before) = (to, next),
             ProofStep::Read(positions) => {
-                for entry in log.read_each(&positions).await? {
+                let mut entries = log.read_each(&positions).await?;
+                trim.apply(log, &mut entries).await?;
+                for entry in entries {
                     proof.add(entry);
                 }
             }
             ProofStep::Scan(span) => {
-                let mut scan = StreamScan::new(log, stream, span, Some(before.clone()));
+                let mut scan = StreamScan::new(log, *trim, span, Some(before.clone()));
                 while let Some(entries) = scan.next().await? {
                     let entries = entries.into_iter();
                     proof
@@ -112,6 +104,29 @@ pub(super) async fn batch(
         }
     }
     Ok((proof.entries(), end))
+}
+
+/// Reads the first entries in `rest` that the indexes list, and that are not trimmed. Also returns
+/// the position up to which they list no others.
+async fn read_indexed(
+    log: &Log,
+    trim: &mut KnownTrim,
+    mut rest: Span,
+) -> Result<(Vec<Entry>, Position), Unavailable> {
+    loop {
+        let (positions, mut upto) = read_indexes(log, trim, rest).await?;
+        let mut entries = read_first(log, &positions, BATCH_BYTES).await?;
+        if entries.len() < positions.len() {
+            upto = entries.last().map_or(upto, |last| last.position.next());
+        }
+        trim.apply(log, &mut entries).await?;
+        // The backpointers of the next record lead the proof to these.
+        entries.retain(|entry| entry.position >= trim.to);
+        if !entries.is_empty() || upto >= rest.end {
+            return Ok((entries, upto));
+        }
+        rest.start = upto;
+    }
 }
 
 /// The usual proof: `above` and all entries name exactly those before them, from `at` on. Without
@@ -146,8 +161,9 @@ pub(super) async fn top_of(
 ) -> Result<ProofStart, Unavailable> {
     let end = log.end_of(&[stream]).await?;
     let mut rest = Span::new(from, end.counter);
+    let mut trim = KnownTrim::new(stream);
     while !rest.is_empty() {
-        let (positions, upto) = read_indexes(log, stream, rest).await?;
+        let (positions, upto) = read_indexes(log, &mut trim, rest).await?;
         if let Some(first) = positions.first() {
             let entry = log.read(*first).await?;
             if let Some(link) = entry.link_to(stream) {
@@ -166,13 +182,14 @@ pub(super) async fn top_of(
     })
 }
 
-/// The positions of `stream` in `span` according to the index of one unit of each chain, in order,
-/// and the position up to which they answered. An index may lack some.
+/// The positions of a stream in `span` according to the index of one unit of each chain, in order,
+/// and the position up to which they answered. An index may lack some. Trimmed ones are left out.
 async fn read_indexes(
     log: &Log,
-    stream: StreamId,
+    trim: &mut KnownTrim,
     span: Span,
 ) -> Result<(Vec<Position>, Position), Unavailable> {
+    let stream = trim.stream;
     let read = log.retry(move |newest| async move {
         let layout = &newest.layout;
         let round_trips = &log.shared.round_trips;
@@ -197,17 +214,29 @@ async fn read_indexes(
             answer
         });
         let answers: Result<Vec<_>, ServerFailure> = join_all(answers).await.into_iter().collect();
-        let answers = answers?;
-        let upto = answers
-            .iter()
-            .filter_map(|(_, next)| *next)
-            .min()
-            .unwrap_or(span.end);
-        let all: BTreeSet<Position> = answers.into_iter().flat_map(|(all, _)| all).collect();
-        let below = all.into_iter().filter(|position| *position < upto);
-        Ok((below.collect(), upto))
+        Ok(answers?)
     });
-    read.await
+    let pages = read.await?;
+    for page in &pages {
+        trim.raise(page.trimmed);
+    }
+    let upto = pages
+        .iter()
+        .filter_map(|page| page.next)
+        .min()
+        .unwrap_or(span.end);
+    let all: BTreeSet<Position> = pages.into_iter().flat_map(|page| page.positions).collect();
+    let kept = all
+        .into_iter()
+        .filter(|position| (trim.to..upto).contains(position));
+    Ok((kept.collect(), upto.max(trim.to.min(span.end))))
+}
+
+/// The answer of one unit's index.
+struct IndexPage {
+    positions: Vec<Position>,
+    next: Option<Position>,
+    trimmed: Position,
 }
 
 async fn read_index(
@@ -216,7 +245,7 @@ async fn read_index(
     unit: &ServerEntry,
     stream: StreamId,
     span: Span,
-) -> Result<(Vec<Position>, Option<Position>), ServerFailure> {
+) -> Result<IndexPage, ServerFailure> {
     let request = UnitRequest::StreamPositions {
         stream,
         span,
@@ -224,8 +253,14 @@ async fn read_index(
     };
     match log.calls.unit(unit, layout.term, request).await? {
         UnitReply::StreamPositions {
-            positions, next, ..
-        } if next.is_none_or(|next| next > span.start) => Ok((positions, next)),
+            positions,
+            next,
+            trimmed,
+        } if next.is_none_or(|next| next > span.start) => Ok(IndexPage {
+            positions,
+            next,
+            trimmed,
+        }),
         _ => Err(unexpected(&unit.name)),
     }
 }
@@ -281,7 +316,7 @@ impl StreamProof {
                 self.junk.insert(position);
             }
             EntryKind::Trimmed | EntryKind::Collected => {
-                self.trimmed = self.trimmed.max(Some(position.next()))
+                self.trimmed = self.trimmed.max(Some(position.next()));
             }
             EntryKind::Data { .. } | EntryKind::Unwritten | EntryKind::Unknown => {
                 self.foreign.insert(position);

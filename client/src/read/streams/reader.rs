@@ -9,6 +9,7 @@ use super::scan::{SCAN_POSITIONS, StreamScan};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::Entry;
+use crate::read::tombstones::KnownTrim;
 
 /// Reads a part of one stream, batch by batch. Dropping a pending call loses nothing.
 ///
@@ -17,7 +18,7 @@ use crate::read::entry::Entry;
 /// whatever the length of the stream.
 pub struct StreamReader {
     log: Log,
-    stream: StreamId,
+    trim: KnownTrim,
     rest: Span,
     /// The last positions of the stream at the end of the span, if the sequencer named them.
     last: Option<Backpointers>,
@@ -36,12 +37,22 @@ impl StreamReader {
     pub(crate) fn new(log: &Log, stream: StreamId, span: Span, last: Option<Backpointers>) -> Self {
         Self {
             log: log.clone(),
-            stream,
+            trim: KnownTrim::new(stream),
             rest: span,
             last,
             plan: None,
             scan_positions: SCAN_POSITIONS,
         }
+    }
+
+    /// Treats the records below `trim_point`, as from [`Log::stream_trimmed`], as trimmed. Call it
+    /// before the first read.
+    ///
+    /// Without this, the reader may still return trimmed records that another of their streams
+    /// keeps. It never leaves one out without a marker.
+    pub fn trimmed_to(mut self, trim_point: Position) -> Self {
+        self.trim.raise(trim_point);
+        self
     }
 
     /// The next entries, at least one, or `None` at the end.
@@ -64,7 +75,8 @@ impl StreamReader {
                             self.plan = Some(ReadPlan::Bulk(self.top(self.rest.end).await?));
                         } else {
                             if scan.is_in_doubt() {
-                                let top = top_of(&self.log, self.stream, self.rest.end).await?;
+                                let top =
+                                    top_of(&self.log, self.trim.stream, self.rest.end).await?;
                                 scan.set_last(top.before);
                             }
                             match scan.next().await? {
@@ -77,7 +89,7 @@ impl StreamReader {
             };
             while !self.rest.is_empty() {
                 let (mut entries, end) =
-                    batch(&self.log, self.stream, self.rest.start, top).await?;
+                    batch(&self.log, &mut self.trim, self.rest.start, top).await?;
                 self.rest.start = end;
                 entries.retain(|entry| entry.position < self.rest.end);
                 if !entries.is_empty() {
@@ -100,10 +112,9 @@ impl StreamReader {
         let start = self.rest.start;
         let is_named = |last: &Backpointers| matches!(last, Backpointers::Known(named) if names_all_from(named, start));
         let log = &self.log;
-        let stream = self.stream;
         let last = &self.last;
         if self.rest.len() <= self.scan_positions && !last.as_ref().is_some_and(is_named) {
-            let scan = StreamScan::new(log, stream, self.rest, last.clone());
+            let scan = StreamScan::new(log, self.trim, self.rest, last.clone());
             return Ok(ReadPlan::Scan(scan));
         }
         Ok(ReadPlan::Bulk(self.top(top).await?))
@@ -116,7 +127,7 @@ impl StreamReader {
                 position: top,
                 before: before.clone(),
             }),
-            None => top_of(&self.log, self.stream, top).await,
+            None => top_of(&self.log, self.trim.stream, top).await,
         }
     }
 }

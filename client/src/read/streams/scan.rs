@@ -1,12 +1,13 @@
 //! Scans read every position of a part of the log, and select the entries of one stream.
 
 use bytes::Bytes;
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_wire::{Backpointers, Position, Span};
 
 use super::pick::Picker;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
+use crate::read::tombstones::KnownTrim;
 
 /// Spans up to this length are scanned: one round reads them.
 pub(super) const SCAN_POSITIONS: u64 = 4_096;
@@ -32,17 +33,19 @@ pub(super) struct StreamScan {
     rest: Span,
     /// The last positions of the stream at the end of the span, if known.
     last: Option<Backpointers>,
+    trim: KnownTrim,
     picker: Picker,
     has_large_entries: bool,
 }
 
 impl StreamScan {
-    pub(super) fn new(log: &Log, stream: StreamId, span: Span, last: Option<Backpointers>) -> Self {
+    pub(super) fn new(log: &Log, trim: KnownTrim, span: Span, last: Option<Backpointers>) -> Self {
         Self {
             log: log.clone(),
             rest: span,
             last,
-            picker: Picker::new(stream),
+            trim,
+            picker: Picker::new(trim.stream),
             has_large_entries: false,
         }
     }
@@ -54,19 +57,27 @@ impl StreamScan {
             return Ok(self.picker.end(&last).map(|gap| vec![gap]));
         }
         let mut some = self.log.read_some(self.rest).await?;
-        // Billions of trimmed positions may follow. For the picker, the last one stands for them.
-        let kind = EntryKind::Trimmed;
-        if some.len() as u64 >= SCAN_POSITIONS && some.iter().all(|entry| entry.kind == kind) {
-            let kept = self.log.trimmed().await?.min(self.rest.end);
-            if kept > self.rest.start.plus(some.len() as u64) {
-                let position = Position(kept.0 - 1);
-                some.push(Entry { position, kind });
-            }
-        }
-        // Without an entry, a later term has begun, and the rest was never written.
-        let end = some.last().map(|entry| entry.position.next());
-        self.rest.start = end.unwrap_or(self.rest.end);
+        let is_deleted = some.len() as u64 >= SCAN_POSITIONS && some.iter().all(Entry::is_trimmed);
+        self.trim.apply(&self.log, &mut some).await?;
         self.has_large_entries |= are_large(&some);
+        // Without an entry, a later term has begun, and the rest was never written.
+        let end = some
+            .last()
+            .map_or(self.rest.end, |entry| entry.position.next());
+        let mut rest = Span::new(end, self.rest.end);
+        if is_deleted {
+            rest.start = self.trim.skip(&self.log, rest).await?;
+        }
+        // Billions of trimmed positions may follow. For the picker, two stand for all between them.
+        let kept = self.trim.to.min(rest.end);
+        if kept > end {
+            let trimmed = |position| Entry {
+                position,
+                kind: EntryKind::Trimmed,
+            };
+            some.extend([end, Position(kept.0 - 1)].map(trimmed));
+        }
+        self.rest.start = rest.start.max(kept);
         Ok(Some(self.picker.pick(some)))
     }
 

@@ -22,12 +22,20 @@ const WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
     let request = ReadRequest::decode(query.as_deref())?;
     let Span { start, end } = request.span;
-    let trimmed = api.log.trimmed().await?;
+    let trim_point = || match request.stream {
+        Some(stream) => api.log.stream_trimmed(stream),
+        None => api.log.trimmed(),
+    };
+    let trimmed = trim_point().await?;
     let span = Span::new(start.max(trimmed).min(end), end);
     let mut skipped = span.start;
     let mut entries = match request.stream {
         _ if span.is_empty() => vec![],
-        None => api.log.read_some(span).await?,
+        None => {
+            let (entries, next) = read_log(&api.log, span).await?;
+            skipped = next;
+            entries
+        }
         Some(stream) => {
             let (entries, next) = read_stream(&api.log, stream, span).await?;
             skipped = next;
@@ -49,7 +57,7 @@ pub(super) async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -
     // A trim may have come between the two requests.
     let is_cut = start < trimmed || entries.iter().any(|entry| entry.kind == EntryKind::Trimmed);
     let trimmed = if is_cut {
-        Some(api.log.trimmed().await?)
+        Some(trim_point().await?)
     } else {
         None
     };
@@ -59,6 +67,23 @@ pub(super) async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -
         "next": next,
         "trimmed": trimmed,
     })))
+}
+
+/// The first entries in `span` after any tombstones, and the position of the first of them.
+async fn read_log(log: &Log, mut span: Span) -> Result<(Vec<Entry>, Position), ApiError> {
+    loop {
+        let mut entries = log.read_some(span).await?;
+        let tombstones = entries
+            .iter()
+            .take_while(|it| it.kind == EntryKind::Collected)
+            .count();
+        span.start = span.start.plus(tombstones as u64);
+        entries.drain(..tombstones);
+        if tombstones == 0 || !entries.is_empty() {
+            return Ok((entries, span.start));
+        }
+        span.start = log.skip_trimmed(span).await?;
+    }
 }
 
 /// The first entries of a stream in `span`, and the position from which to go on if there are

@@ -125,12 +125,16 @@ impl ReadArguments {
             .connect_with(|options| options.resolve_holes = !self.no_fill)?;
         let stream = self.stream.as_ref().map(|stream| stream.0);
         let mut printer = EntryPrinter::new(context, self.raw, stream);
+        let trim_point = || match stream {
+            Some(stream) => log.stream_trimmed(stream),
+            None => log.trimmed(),
+        };
         let range = self.range(&log).await?;
         printer.read_names(&log).await;
         if self.since.is_some()
             && matches!(range, ReadRange::Many(from, _) if from > Position::FIRST)
         {
-            let trimmed = log.trimmed().await?;
+            let trimmed = trim_point().await?;
             // Trimmed records may have been appended in that time, too.
             let is_cut = matches!(range, ReadRange::Many(from, _) if from <= trimmed);
             printer.kept_from = is_cut.then_some(trimmed);
@@ -147,7 +151,7 @@ impl ReadArguments {
         }
         if printer.kept_from.is_some() {
             // A stream reader reports only the start of each gap.
-            printer.kept_from = printer.kept_from.max(Some(log.trimmed().await?));
+            printer.kept_from = printer.kept_from.max(Some(trim_point().await?));
         }
         printer.end()
     }
@@ -178,7 +182,13 @@ async fn read_all(log: &Log, span: Span, printer: &mut EntryPrinter) -> Outcome 
     let clock = &log.host().clock;
     let mut entries = log.read_some(span).await?;
     while let Some(last) = entries.last() {
-        let rest = Span::new(last.position.next(), span.end.max(last.position.next()));
+        let mut rest = Span::new(last.position.next(), span.end.max(last.position.next()));
+        if entries.len() as u64 > TRIMMED_MAX && entries.iter().all(Entry::is_trimmed) {
+            printer.all(&entries)?;
+            entries.clear();
+            rest.start = log.skip_trimmed(rest).await?;
+            printer.trimmed.end = rest.start;
+        }
         let mut next = std::pin::pin!(maybe_done(log.read_some(rest)));
         let began = clock.now();
         next.as_mut().now_or_never();
@@ -211,7 +221,9 @@ async fn read_stream(
     }
     let stop = to.unwrap_or(end.position).min(end.position).max(from);
     let known = last.as_ref().filter(|_| stop == end.counter);
-    let mut reader = log.stream_reader(stream, Span::new(from, stop), known);
+    let mut reader = log
+        .stream_reader(stream, Span::new(from, stop), known)
+        .trimmed_to(log.stream_trimmed(stream).await?);
     while let Some(entries) = reader.next().await? {
         printer.all(&entries)?;
     }
@@ -522,10 +534,10 @@ impl EntryPrinter {
         }
         let stream = self.stream;
         for entry in entries.iter().filter(|entry| belongs_to(entry, stream)) {
-            if matches!(entry.kind, EntryKind::Trimmed) && !self.is_one_of_few(entry.position) {
+            if entry.is_trimmed() && !self.is_one_of_few(entry.position) {
                 continue;
             }
-            if !matches!(entry.kind, EntryKind::Trimmed) {
+            if !entry.is_trimmed() {
                 self.print_trimmed_rest()?;
             }
             let out = &mut self.out;
