@@ -71,6 +71,7 @@ pub use read::follow::Follower;
 pub use read::streams::{MergedEntry, MergedReader, StreamReader};
 pub use read::time::{CLOCKS_APART_MAX, agreed_by_machines, agreed_time};
 pub use trim::TrimError;
+pub use trim::table::TrimTable;
 
 pub use milonga_wire::{
     Backpointers, ClusterId, Layout, Position, Role, Span, Stamp, StreamId, StreamTrim, Term,

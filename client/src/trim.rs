@@ -3,6 +3,9 @@
 //! A trim goes no further than the watermark. Every hole below it is resolved first, so no unit has
 //! to remember that a trimmed position was undecided.
 
+pub(crate) mod streams;
+pub(crate) mod table;
+
 use milonga_host::BoxFuture;
 use milonga_wire::{
     ConfirmedEnd, Layout, Position, Refusal, Role, ServerEntry, ServerKind, Span, UnitReply,

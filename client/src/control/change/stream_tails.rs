@@ -14,6 +14,7 @@ use crate::cluster::retry::Unavailable;
 use crate::control::change::error::ChangeError;
 use crate::control::change::plan::is_closed_only;
 use crate::log::Log;
+use crate::trim::table::merge_tails;
 
 /// Pages of stream tails that a bootstrap may take: 64 million streams.
 const PAGES_MAX: u32 = 16_384;
@@ -147,20 +148,6 @@ pub(crate) fn add_tails(
     for (stream, last) in reported {
         let known = tails.entry(stream);
         merge_tails(known.or_insert_with(|| Backpointers::Known(vec![])), last);
-    }
-}
-
-/// Merges two tails into the last K positions of either; unknown if either is.
-fn merge_tails(into: &mut Backpointers, other: Backpointers) {
-    match (&mut *into, other) {
-        (Backpointers::Known(known), Backpointers::Known(more)) => {
-            known.extend(more);
-            known.sort_unstable_by(|a, b| b.cmp(a));
-            known.dedup();
-            known.truncate(BACKPOINTERS);
-        }
-        (Backpointers::Unknown, _) => {}
-        (_, Backpointers::Unknown) => *into = Backpointers::Unknown,
     }
 }
 

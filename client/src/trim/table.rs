@@ -1,0 +1,74 @@
+//! The trim points of many streams, merged from several units. Pure.
+
+use std::collections::BTreeMap;
+
+use milonga_wire::limits::BACKPOINTERS;
+use milonga_wire::{Backpointers, Position, StreamId, StreamLink, StreamTrim};
+
+/// The highest known trim point of each stream, with the stream's last positions. These travel with
+/// it, so that a stream whose records are all collected does not look new (GC-3).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct TrimTable(BTreeMap<StreamId, (Position, Backpointers)>);
+
+impl TrimTable {
+    /// The trim point of `stream`; the first position if it has none.
+    pub fn point_of(&self, stream: StreamId) -> Position {
+        self.0.get(&stream).map_or(Position::FIRST, |(to, _)| *to)
+    }
+
+    /// True if `trim` lies above the trim point that its stream has here.
+    pub fn is_raised_by(&self, trim: StreamTrim) -> bool {
+        trim.to > self.point_of(trim.stream)
+    }
+
+    /// True if all streams of the record at `position` are trimmed past it.
+    pub fn is_dead(&self, position: Position, links: &[StreamLink]) -> bool {
+        !links.is_empty() && links.iter().all(|it| self.point_of(it.stream) > position)
+    }
+
+    /// The trim points, in the order of their streams' ids.
+    pub fn points(&self) -> impl Iterator<Item = StreamTrim> + '_ {
+        self.0
+            .iter()
+            .map(|(&stream, &(to, _))| StreamTrim { stream, to })
+    }
+
+    /// The trim points with the last positions of their streams, as units exchange them.
+    pub fn with_tails(&self) -> impl Iterator<Item = (StreamTrim, Backpointers)> + '_ {
+        self.points()
+            .zip(self.0.values().map(|(_, last)| last.clone()))
+    }
+}
+
+impl Extend<(StreamTrim, Backpointers)> for TrimTable {
+    fn extend<I: IntoIterator<Item = (StreamTrim, Backpointers)>>(&mut self, trims: I) {
+        for (trim, last) in trims {
+            let new = (trim.to, Backpointers::Known(vec![]));
+            let (to, tail) = self.0.entry(trim.stream).or_insert(new);
+            *to = trim.to.max(*to);
+            merge_tails(tail, last);
+        }
+    }
+}
+
+impl FromIterator<(StreamTrim, Backpointers)> for TrimTable {
+    fn from_iter<I: IntoIterator<Item = (StreamTrim, Backpointers)>>(trims: I) -> Self {
+        let mut table = Self::default();
+        table.extend(trims);
+        table
+    }
+}
+
+/// Merges two tails into the last K positions of either; unknown if either is.
+pub(crate) fn merge_tails(into: &mut Backpointers, other: Backpointers) {
+    match (&mut *into, other) {
+        (Backpointers::Known(known), Backpointers::Known(more)) => {
+            known.extend(more);
+            known.sort_unstable_by(|a, b| b.cmp(a));
+            known.dedup();
+            known.truncate(BACKPOINTERS);
+        }
+        (Backpointers::Unknown, _) => {}
+        (_, Backpointers::Unknown) => *into = Backpointers::Unknown,
+    }
+}
