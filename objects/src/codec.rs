@@ -39,7 +39,7 @@ pub(crate) enum ObjectRecord<'a> {
     /// Outcome of a transaction, for replicas that cannot decide it themselves.
     Decision(TransactionDecision),
     /// A part of a snapshot.
-    Chunk(SnapshotChunk, #[serde(skip)] &'a [u8]),
+    Chunk(#[serde(skip)] &'a [u8]),
     /// A complete snapshot.
     Manifest(SnapshotManifest),
     /// Copy of a value that a map refers to.
@@ -139,26 +139,20 @@ pub enum AbortReason {
     Late,
 }
 
-/// Header of a part of a snapshot.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct SnapshotChunk {
-    /// Identifies the snapshot.
-    pub(crate) id: [u8; 16],
-    /// Number of the part, from 0.
-    pub(crate) number: u32,
-}
-
 /// Description of a complete snapshot.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SnapshotManifest {
     pub(crate) object: ObjectId,
-    pub(crate) id: [u8; 16],
     /// The snapshot holds everything of the object's stream below this position.
     pub(crate) as_of: Position,
-    /// Positions of the parts, in order.
+    /// No manifest below this position makes this one void (SNAP-1), so readers need not read them.
+    pub(crate) checked_below: Position,
+    /// Positions of the parts, in the order of their content.
     pub(crate) chunks: Vec<Position>,
+    /// The content of a small snapshot, which has no parts.
+    pub(crate) inline: Bytes,
     pub(crate) bytes: u64,
-    /// CRC-32 of all parts, concatenated.
+    /// CRC-32 of the content.
     pub(crate) crc: u32,
     /// Written for a roll-back. Objects don't start from it.
     pub(crate) is_past: bool,
@@ -167,6 +161,15 @@ pub(crate) struct SnapshotManifest {
 }
 
 impl SnapshotManifest {
+    pub(crate) fn lowest_part(&self) -> Option<Position> {
+        self.chunks.iter().copied().min()
+    }
+
+    /// Lowest position of the object's own stream that a replica needs after a start from here.
+    pub(crate) fn lowest_update(&self) -> Position {
+        self.refers_to.map_or(self.as_of, |it| it.min(self.as_of))
+    }
+
     /// Lowest position that must stay in the log for this snapshot.
     pub(crate) fn needs(&self) -> Position {
         let first = self.chunks.iter().chain(&self.refers_to).copied().min();
@@ -229,7 +232,7 @@ impl ObjectRecord<'_> {
         match &mut record {
             ObjectRecord::Update(bytes)
             | ObjectRecord::Once(_, bytes)
-            | ObjectRecord::Chunk(_, bytes)
+            | ObjectRecord::Chunk(bytes)
             | ObjectRecord::Value(bytes) => *bytes = rest,
             ObjectRecord::Commit(commit) => commit.check().and(check_end(rest))?,
             ObjectRecord::Decision(_) | ObjectRecord::Manifest(_) => check_end(rest)?,
@@ -353,12 +356,8 @@ pub(crate) fn value(value: &[u8]) -> Result<Bytes, TooLarge> {
     with_bytes("a value", &ObjectRecord::Value(b""), value)
 }
 
-pub(crate) fn chunk(chunk: SnapshotChunk, part: &[u8]) -> Result<Bytes, TooLarge> {
-    with_bytes(
-        "a part of a snapshot",
-        &ObjectRecord::Chunk(chunk, b""),
-        part,
-    )
+pub(crate) fn chunk(part: &[u8]) -> Result<Bytes, TooLarge> {
+    with_bytes("a part of a snapshot", &ObjectRecord::Chunk(b""), part)
 }
 
 fn with_update<U: Serialize>(head: &ObjectRecord<'_>, update: &U) -> Result<Bytes, TooLarge> {
@@ -470,14 +469,7 @@ mod tests {
         expected.extend([1, b'm', 1, 1, b'k', 1, 1, 7]);
         assert_eq!(bytes.as_ref(), expected);
 
-        let head = SnapshotChunk {
-            id: [9; 16],
-            number: 2,
-        };
-        let mut expected = vec![1, 4];
-        expected.extend([9; 16]);
-        expected.extend([2, b'p']);
-        assert_eq!(chunk(head, b"p").unwrap().as_ref(), expected);
+        assert_eq!(chunk(b"p").unwrap().as_ref(), [1, 4, b'p']);
         assert_eq!(value(b"v").unwrap().as_ref(), [1, 6, b'v']);
     }
 

@@ -1,31 +1,92 @@
-//! Encoding of a snapshot: items in sequence, cut into parts that fit a record each. Pure.
+//! Encoding of a snapshot: items in sequence, each behind its length. Pure.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
+use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::bytes_of;
-
-/// Bytes of a part.
-pub(crate) const PART_BYTES: usize = 512 << 10;
+/// Bytes of the largest buffer that a writer allocates. Each is freed once it has been written.
+const BUFFER_BYTES_MAX: usize = 512 << 10;
+/// A shorter value is copied, since sharing takes about a hundred bytes itself.
+const SHARED_BYTES_MIN: usize = 192;
 
 /// Writer for the items of a snapshot.
 #[derive(Debug, Default)]
 pub struct ImageWriter {
     parts: Vec<Bytes>,
-    open: Vec<u8>,
+    open: BytesMut,
     bytes: u64,
+    /// Memory for the encoding of one item.
+    scratch: Vec<u8>,
+}
+
+/// Encodes an item without one value, and notes the place of that.
+struct ItemEncoder<'a> {
+    encoded: &'a mut Vec<u8>,
+    shared: &'a [u8],
+    shared_at: Option<usize>,
+}
+
+impl Flavor for ItemEncoder<'_> {
+    type Output = Option<usize>;
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.encoded.push(byte);
+        Ok(())
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        let is_shared = bytes.len() >= SHARED_BYTES_MIN && std::ptr::eq(bytes, self.shared);
+        if is_shared && self.shared_at.is_none() {
+            self.shared_at = Some(self.encoded.len());
+        } else {
+            self.encoded.extend_from_slice(bytes);
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Option<usize>> {
+        Ok(self.shared_at)
+    }
 }
 
 impl ImageWriter {
     /// Adds an item. It must be read back as the same type, in the same order.
     pub fn write<T: Serialize>(&mut self, item: &T) {
-        self.write_bytes(&bytes_of(item));
+        self.write_sharing(item, &Bytes::new());
     }
 
-    pub(crate) fn write_bytes(&mut self, item: &[u8]) {
-        self.push_length(item.len());
-        self.push(item);
+    /// Like [`ImageWriter::write`], for an item that contains `value` or a clone of it. The
+    /// snapshot shares that memory with the object, where it would otherwise hold a copy.
+    ///
+    /// # Panics
+    /// If postcard cannot encode the item: see [`Object`](crate::Object).
+    pub fn write_sharing<T: Serialize>(&mut self, item: &T, value: &Bytes) {
+        let mut encoded = std::mem::take(&mut self.scratch);
+        encoded.clear();
+        let encoder = ItemEncoder {
+            encoded: &mut encoded,
+            shared: value,
+            shared_at: None,
+        };
+        let shared_at = postcard::serialize_with_flavor(item, encoder);
+        if let Some(at) = shared_at.expect("an item is plain data") {
+            self.push_length(encoded.len() + value.len());
+            self.push(&encoded[..at]);
+            self.close();
+            self.parts.push(value.clone());
+            self.bytes += value.len() as u64;
+            self.push(&encoded[at..]);
+        } else {
+            self.push_length(encoded.len());
+            self.push(&encoded);
+        }
+        self.scratch = encoded;
+    }
+
+    /// Size of the items so far, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Writes numbers of four bytes whose sum is `length`; all but the last are `u32::MAX`.
@@ -43,14 +104,21 @@ impl ImageWriter {
     fn push(&mut self, mut bytes: &[u8]) {
         self.bytes += bytes.len() as u64;
         while !bytes.is_empty() {
-            let room = PART_BYTES - self.open.len();
+            if self.open.len() == self.open.capacity() {
+                self.close();
+                let capacity = self.bytes.clamp(256, BUFFER_BYTES_MAX as u64);
+                self.open = BytesMut::with_capacity(capacity as usize);
+            }
+            let room = self.open.capacity() - self.open.len();
             let (now, rest) = bytes.split_at(room.min(bytes.len()));
             self.open.extend_from_slice(now);
             bytes = rest;
-            if self.open.len() == PART_BYTES {
-                let full = std::mem::replace(&mut self.open, Vec::with_capacity(PART_BYTES));
-                self.parts.push(Bytes::from(full));
-            }
+        }
+    }
+
+    fn close(&mut self) {
+        if !self.open.is_empty() {
+            self.parts.push(self.open.split().freeze());
         }
     }
 
@@ -60,16 +128,14 @@ impl ImageWriter {
         (self.bytes <= bytes_max).then(|| ImageReader::new(parts()))
     }
 
-    /// Returns the parts and their total size in bytes.
+    /// Returns the encoding, in buffers of any lengths, and its size in bytes.
     pub fn finish(mut self) -> (Vec<Bytes>, u64) {
-        if !self.open.is_empty() {
-            self.parts.push(Bytes::from(self.open));
-        }
+        self.close();
         (self.parts, self.bytes)
     }
 }
 
-/// Reader for the items of a snapshot.
+/// Reader for the items of a snapshot. It frees what was read, so a state grows in its place.
 #[derive(Debug)]
 pub struct ImageReader {
     parts: std::vec::IntoIter<Bytes>,
@@ -157,7 +223,7 @@ impl ImageReader {
     }
 
     /// Takes the next `count` bytes; `None` at the end.
-    fn take(&mut self, count: usize) -> Result<Option<Bytes>, ImageError> {
+    pub(crate) fn take(&mut self, count: usize) -> Result<Option<Bytes>, ImageError> {
         if self.open.len() >= count {
             return Ok(Some(self.open.split_to(count)));
         }
@@ -191,7 +257,7 @@ mod tests {
             let mut writer = ImageWriter::default();
             items.iter().for_each(|item| writer.write(item));
             let (parts, bytes) = writer.finish();
-            prop_assert!(parts.iter().rev().skip(1).all(|part| part.len() == PART_BYTES));
+            prop_assert!(parts.iter().all(|part| part.len() <= BUFFER_BYTES_MAX));
             prop_assert_eq!(parts.iter().map(|part| part.len() as u64).sum::<u64>(), bytes);
 
             let mut reader = ImageReader::new(parts.clone());
@@ -207,6 +273,22 @@ mod tests {
             let mut reader = ImageReader::new(parts.into_iter().map(Bytes::from).collect());
             while let Ok(Some(_)) = reader.read::<(u64, Vec<u8>)>() {}
         }
+    }
+
+    #[test]
+    fn a_shared_value_is_not_copied_and_changes_no_byte() {
+        let value = Bytes::from(vec![7; SHARED_BYTES_MIN]);
+        let item = ("before", value.clone(), "between", value.clone());
+        let mut copying = ImageWriter::default();
+        let mut sharing = ImageWriter::default();
+
+        copying.write(&item);
+        sharing.write_sharing(&item, &value);
+
+        assert_eq!(sharing.bytes(), copying.bytes());
+        let (parts, _) = sharing.finish();
+        assert_eq!(parts.concat(), copying.finish().0.concat());
+        assert!(parts.iter().any(|part| part.as_ptr() == value.as_ptr()));
     }
 
     /// Regression: the history of one etcd key with 4 GiB ended its front end, after each restart.

@@ -79,7 +79,7 @@ pub use replay::any_object::{UpdateOutcome, UpdateVolume};
 pub use retention::RetentionPolicy;
 pub use roll_back::RollBackError;
 pub use snapshot::Snapshot;
-pub use state_machine::Object;
+pub use state_machine::{Object, SnapshotProgress, SnapshotSteps};
 pub use transaction::commit::{CommitResult, ConflictReport, TransactError, TransactionBuilder};
 pub use transaction::part::{ObjectPart, PartVersion};
 pub use transaction::read_write_set::{Isolation, Transaction, Writes};

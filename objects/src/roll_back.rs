@@ -68,8 +68,8 @@ pub enum RollBackError {
         /// Reason why it could not be replayed.
         why: PlayError,
     },
-    /// Definite: too much time or log growth lay between the snapshots and the reset. Nothing was
-    /// changed. Try again.
+    /// Definite: too much time or log growth lay between the snapshots and the reset, or another
+    /// snapshot overtook them. Nothing was changed. Try again.
     #[error("the roll-back took too long and changed nothing; try again")]
     Late,
 }
@@ -161,6 +161,17 @@ impl Objects {
             let log = self.log();
             let as_of = to.next();
             let written = snapshot::write(log, object, as_of, true, image, refers_to).await?;
+            let listed = snapshot::list(log, view.object()).await?;
+            if let Some(position) = listed.unreadable {
+                return Err(PlayError::Lost(position).into());
+            }
+            if !listed.keeps_past(written.manifest) {
+                // Later records were written for this roll-back, and the next one writes them anew.
+                let old = refers_to.filter(|lowest| *lowest <= to);
+                return Err(
+                    old.map_or(RollBackError::Late, |it| PlayError::ValueTrimmed(it).into())
+                );
+            }
             writes.reset(view.object(), written.manifest);
         }
         // Otherwise the pin may have expired before the snapshots could be found.

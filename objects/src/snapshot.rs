@@ -1,31 +1,37 @@
-//! Snapshots in the log: parts without a stream, and a manifest with their positions, in a stream
-//! of its own.
+//! Snapshots in the log. Beside the stream of its updates, an object has one for the manifests of
+//! its snapshots, and one for their parts.
 //!
 //! ```text
-//!  … part 0 … part 1 … update … part 2 … manifest(as of, parts) … update …
+//!  updates    u u u         u u          u
+//!  parts            a b c       b'
+//!  manifests              (a b c)  (a b' c)
 //! ```
-//! A snapshot is valid once its manifest is in the log. A replica that starts from it replays the
-//! object's stream from `as of` on.
+//! A snapshot exists once its manifest is in the log. A replica that starts from it replays the
+//! updates from its `as_of` on. This file finds and reads snapshots.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+mod manifests;
+mod parts;
+mod writer;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use milonga_client::{Entry, EntryKind, Log, Unavailable};
+use milonga_client::{End, Entry, EntryKind, Log};
 use milonga_host::join_all;
-use milonga_wire::{Position, Refusal, StreamId};
+use milonga_wire::limits::BACKPOINTERS;
+use milonga_wire::{Backpointers, Position, Span, StreamId};
 
-use crate::codec::{self, ObjectId, ObjectRecord, SnapshotChunk, SnapshotManifest};
-use crate::error::{PlayError, UpdateError};
-use crate::image::{ImageReader, ImageWriter, PART_BYTES};
+pub(crate) use self::manifests::ManifestList;
+pub(crate) use self::writer::{ObjectImage, prepare, publish, write};
+use crate::codec::{ObjectId, ObjectRecord, SnapshotManifest};
+use crate::error::PlayError;
+use crate::image::ImageReader;
 use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::replay::record_feed::read_stream;
 use crate::retention::ReadPin;
 
-/// Largest overhead of a part's record, in bytes.
-const CHUNK_HEAD_BYTES: usize = 64;
 /// Parts read with one request.
-const READ_AT_ONCE: usize = 8;
+const READ_AT_ONCE: usize = 32;
 /// Concurrent reads.
 const READS: usize = 2;
 
@@ -46,118 +52,25 @@ pub struct Snapshot {
     pub bytes: u64,
 }
 
+impl Snapshot {
+    pub(crate) fn of(position: Position, manifest: &SnapshotManifest) -> Self {
+        Self {
+            manifest: position,
+            as_of: manifest.as_of,
+            needs: manifest.needs(),
+            bytes: manifest.bytes,
+        }
+    }
+}
+
 /// The stream with an object's manifests.
 pub(crate) fn stream_of(object: &ObjectId) -> StreamId {
     StreamId::of_name(&format!("snapshots/{}/{}", object.kind, object.stream))
 }
 
-/// Writes a snapshot into the log.
-pub(crate) async fn write(
-    log: &Log,
-    object: ObjectId,
-    as_of: Position,
-    is_past: bool,
-    image: ImageWriter,
-    refers_to: Option<Position>,
-) -> Result<Snapshot, UpdateError> {
-    let manifest = prepare(log, object, as_of, is_past, image, refers_to).await?;
-    publish(log, manifest).await
-}
-
-/// Writes the parts of a snapshot. It has no effect until its manifest is published.
-pub(crate) async fn prepare(
-    log: &Log,
-    object: ObjectId,
-    as_of: Position,
-    is_past: bool,
-    image: ImageWriter,
-    refers_to: Option<Position>,
-) -> Result<SnapshotManifest, UpdateError> {
-    let (parts, bytes) = image.finish();
-    let crc = crc_of(&parts);
-    let written = write_parts(log, &parts).await;
-    let (id, chunks) = match written.as_ref().err().and_then(part_bytes_max) {
-        // Units may have a lower limit for records.
-        Some(room) => write_parts(log, &split_parts(&parts, room)).await?,
-        None => written?,
-    };
-    Ok(SnapshotManifest {
-        object,
-        id,
-        as_of,
-        chunks,
-        bytes,
-        crc,
-        is_past,
-        refers_to,
-    })
-}
-
-pub(crate) async fn publish(
-    log: &Log,
-    manifest: SnapshotManifest,
-) -> Result<Snapshot, UpdateError> {
-    let stream = stream_of(&manifest.object);
-    let as_of = manifest.as_of;
-    let needs = manifest.needs();
-    let bytes = manifest.bytes;
-    let record = codec::manifest(manifest)?;
-    let manifest = log.append_to(record, &[stream]).await?;
-    Ok(Snapshot {
-        manifest,
-        as_of,
-        needs,
-        bytes,
-    })
-}
-
-/// Appends the parts in turn and pauses half of the time, since this client's other requests wait
-/// behind each part.
-async fn write_parts(log: &Log, parts: &[Bytes]) -> Result<([u8; 16], Vec<Position>), UpdateError> {
-    let id = log.host().random.id();
-    let clock = &log.host().clock;
-    let mut chunks = vec![];
-    let mut took = Duration::ZERO;
-    for (number, part) in (0..).zip(parts) {
-        if number > 0 {
-            clock.sleep(took).await;
-        }
-        let record = codec::chunk(SnapshotChunk { id, number }, part)?;
-        let begun = clock.now();
-        chunks.push(log.append_to(record, &[]).await?);
-        took = clock.now().since(begun);
-    }
-    Ok((id, chunks))
-}
-
-/// Room for a part in a record, if the units' limit was the reason for the failure.
-fn part_bytes_max(error: &UpdateError) -> Option<usize> {
-    match error {
-        UpdateError::NotAppended(Unavailable::Refused(_, Refusal::TooLarge { limit, .. })) => {
-            let limit = usize::try_from(*limit).ok()?;
-            let room = limit.checked_sub(CHUNK_HEAD_BYTES)?;
-            (1..PART_BYTES).contains(&room).then_some(room)
-        }
-        UpdateError::NotAppended(_)
-        | UpdateError::TooLarge { .. }
-        | UpdateError::TooMany { .. }
-        | UpdateError::Unknown { .. } => None,
-    }
-}
-
-fn split_parts(parts: &[Bytes], room: usize) -> Vec<Bytes> {
-    let cut = |part: &Bytes| {
-        let part = part.clone();
-        let starts = (0..part.len()).step_by(room);
-        starts.map(move |start| part.slice(start..part.len().min(start + room)))
-    };
-    parts.iter().flat_map(cut).collect()
-}
-
-fn crc_of(parts: &[Bytes]) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
-    parts.iter().for_each(|part| crc.update(part));
-    crc.finalize()
+/// The stream with the parts of an object's snapshots.
+pub(crate) fn parts_stream_of(object: &ObjectId) -> StreamId {
+    StreamId::of_name(&format!("snapshot-parts/{}/{}", object.kind, object.stream))
 }
 
 /// Loads an object from its newest snapshot that holds nothing at or above `limit`; `None` if no
@@ -173,27 +86,25 @@ pub(crate) async fn newest(
     limit: Position,
 ) -> Result<Option<Box<dyn AnyObject>>, PlayError> {
     let object = kind.named(stream);
-    let mut last = None;
+    let mut listed = list_recent(log, &object).await?;
+    let mut tried = BTreeSet::new();
     let mut unreadable = None;
     loop {
-        let (manifests, gap) = manifests_and_gap(log, &object).await?;
-        unreadable = unreadable.or(gap);
-        let newest = manifests.last_key_value().map(|(position, _)| *position);
-        if newest == last {
-            break;
-        }
-        // A snapshot written meanwhile may have released the ones found here. Then look again.
-        last = newest;
-        let usable = |it: &SnapshotManifest| it.as_of <= limit && !it.is_past;
-        let mut usable: Vec<_> = manifests.into_iter().filter(|(_, it)| usable(it)).collect();
-        // Prefers the highest `as_of`: the manifest of a slow writer may lie behind those of later
-        // snapshots.
+        unreadable = unreadable.or(listed.unreadable);
+        let is_complete = listed.from == Position::FIRST;
+        // A void snapshot holds a true state, too, but a better one may not be in a partial list.
+        let mut usable: Vec<_> = if is_complete {
+            listed.starts().collect()
+        } else {
+            listed.valid().collect()
+        };
+        usable.retain(|(position, it)| it.as_of <= limit && tried.insert(*position));
         usable.sort_unstable_by_key(|(position, it)| std::cmp::Reverse((it.as_of, *position)));
-        if usable.is_empty() {
+        if usable.is_empty() && is_complete {
             break;
         }
         for (position, manifest) in usable {
-            match read_pinned(log, position, &manifest).await {
+            match read_pinned(log, manifest).await {
                 Ok(Some(image)) => {
                     check_fallback(log, stream, manifest.as_of, unreadable).await?;
                     let restored = (kind.restored)(manifest.as_of, image);
@@ -205,6 +116,8 @@ pub(crate) async fn newest(
                 Err(error) => return Err(error),
             }
         }
+        // A snapshot written meanwhile may have released the ones found here (R2).
+        listed = list(log, &object).await?;
     }
     check_fallback(log, stream, created, unreadable).await?;
     Ok(None)
@@ -227,7 +140,7 @@ async fn check_fallback(
     }
 }
 
-/// All readable manifests of an object, by position.
+/// The readable manifests of an object, by position, except void ones.
 pub(crate) async fn manifests(
     log: &Log,
     object: &ObjectId,
@@ -240,23 +153,88 @@ pub(crate) async fn manifests_and_gap(
     log: &Log,
     object: &ObjectId,
 ) -> Result<(BTreeMap<Position, SnapshotManifest>, Option<Position>), PlayError> {
-    let mut reader = read_stream(log, stream_of(object), Position::FIRST).await?;
-    let mut manifests = BTreeMap::new();
+    let mut listed = list(log, object).await?;
+    let valid: BTreeSet<_> = listed.valid().map(|(position, _)| position).collect();
+    (listed.all).retain(|position, it| it.is_past || valid.contains(position));
+    Ok((listed.all, listed.unreadable))
+}
+
+/// Reads all manifests of an object.
+pub(crate) async fn list(log: &Log, object: &ObjectId) -> Result<ManifestList, PlayError> {
+    list_all(log, object, log.end_of(&[stream_of(object)]).await?).await
+}
+
+/// Reads the last manifests of an object, back to a valid one. Usually that is one record.
+pub(crate) async fn list_recent(log: &Log, object: &ObjectId) -> Result<ManifestList, PlayError> {
+    let end = log.end_of(&[stream_of(object)]).await?;
+    if let Some(Backpointers::Known(last)) = end.streams.first().map(|link| &link.backpointers) {
+        for count in [1, BACKPOINTERS - 1] {
+            let Some(before) = last.get(count) else { break };
+            let (listed, _) = list_from(log, object, before.next(), &end).await?;
+            if listed.unreadable.is_some() {
+                break;
+            }
+            // A later one may be valid, too, if its writer knew less than this list.
+            let last_start = listed.starts().last();
+            if last_start.is_some() && listed.newest() == last_start {
+                return Ok(listed);
+            }
+        }
+    }
+    list_all(log, object, end).await
+}
+
+async fn list_all(log: &Log, object: &ObjectId, mut end: End) -> Result<ManifestList, PlayError> {
+    loop {
+        let (listed, is_trimmed) = list_from(log, object, Position::FIRST, &end).await?;
+        if !is_trimmed || listed.newest().is_some() {
+            return Ok(listed);
+        }
+        // R2: the stream may have been trimmed to a manifest above that end.
+        let later = log.end_of(&[stream_of(object)]).await?;
+        if later.streams == end.streams {
+            return Ok(listed);
+        }
+        end = later;
+    }
+}
+
+/// Reads the manifests between `from` and `end`. Returns true with them if some were trimmed.
+async fn list_from(
+    log: &Log,
+    object: &ObjectId,
+    from: Position,
+    end: &End,
+) -> Result<(ManifestList, bool), PlayError> {
+    let span = Span::new(from.min(end.counter), end.counter);
+    let last = end.streams.first().map(|link| &link.backpointers);
+    let mut reader = log.stream_reader(stream_of(object), span, last);
+    let mut all = BTreeMap::new();
     let mut unreadable = None;
+    let mut is_trimmed = false;
     while let Some(entries) = reader.next().await? {
         for entry in entries {
-            if entry.kind == EntryKind::Unknown {
+            if entry.kind == EntryKind::Unknown && unreadable.is_none() {
                 unreadable = Some(entry.position);
+            }
+            if entry.kind == EntryKind::Trimmed {
+                is_trimmed = true;
+                all.clear();
             }
             if let Some(Ok(ObjectRecord::Manifest(manifest))) =
                 entry.payload().map(|bytes| ObjectRecord::parse(bytes))
                 && manifest.object == *object
             {
-                manifests.insert(entry.position, manifest);
+                all.insert(entry.position, manifest);
             }
         }
     }
-    Ok((manifests, unreadable))
+    let listed = ManifestList {
+        from,
+        all,
+        unreadable,
+    };
+    Ok((listed, is_trimmed))
 }
 
 /// Reads the snapshot whose manifest is at `position`; `None` if any part of it is trimmed.
@@ -264,7 +242,7 @@ pub(crate) async fn image(log: &Log, position: Position) -> Result<Option<ImageR
     let entry = readable(log.read(position).await?)?;
     let record = entry.payload().map(|bytes| ObjectRecord::parse(bytes));
     match record {
-        Some(Ok(ObjectRecord::Manifest(manifest))) => read(log, position, &manifest, None).await,
+        Some(Ok(ObjectRecord::Manifest(manifest))) => read(log, &manifest, None).await,
         Some(_) | None => Ok(None),
     }
 }
@@ -299,14 +277,13 @@ pub(crate) async fn find_junk(
 /// Reads a snapshot. Pins a large one meanwhile.
 async fn read_pinned(
     log: &Log,
-    position: Position,
     manifest: &SnapshotManifest,
 ) -> Result<Option<ImageReader>, PlayError> {
     if manifest.bytes < PINNED_BYTES || !log.caller().may_resolve() {
-        return read(log, position, manifest, None).await;
+        return read(log, manifest, None).await;
     }
     let mut pinned = ReadPin::new(log, manifest.needs()).await;
-    let image = read(log, position, manifest, Some(&mut pinned)).await;
+    let image = read(log, manifest, Some(&mut pinned)).await;
     pinned.release().await;
     image
 }
@@ -314,43 +291,78 @@ async fn read_pinned(
 /// Reads the parts of a snapshot; `None` if some are deleted or don't match the manifest.
 async fn read(
     log: &Log,
-    position: Position,
     manifest: &SnapshotManifest,
-    mut pinned: Option<&mut ReadPin>,
+    pinned: Option<&mut ReadPin>,
 ) -> Result<Option<ImageReader>, PlayError> {
-    let is_sorted = manifest.chunks.windows(2).all(|pair| pair[0] < pair[1]);
-    let batch = if is_sorted { READ_AT_ONCE } else { 1 };
     let mut parts = vec![];
-    for group in manifest.chunks.chunks(batch * READS) {
-        if let Some(pinned) = &mut pinned {
-            pinned.renew_if_due().await;
-        }
-        let reads: Vec<_> = group
-            .chunks(batch)
-            .map(|positions| log.read_each(positions))
-            .collect();
-        let read: Result<Vec<_>, _> = join_all(reads).await.into_iter().collect();
-        for entry in read?.into_iter().flatten() {
-            let entry = readable(entry)?;
-            let Some(bytes) = entry.payload() else {
-                return Ok(None);
-            };
-            match ObjectRecord::parse(bytes) {
-                Ok(ObjectRecord::Chunk(chunk, part))
-                    if chunk.id == manifest.id && chunk.number as usize == parts.len() =>
-                {
-                    parts.push(bytes.slice_ref(part));
-                }
-                Ok(_) | Err(_) => return Ok(None),
-            }
-        }
-    }
-    let is_whole = parts.len() == manifest.chunks.len() && crc_of(&parts) == manifest.crc;
-    if !is_whole {
-        tracing::warn!(%position, "a snapshot does not match its manifest");
-    }
+    let is_whole = visit_parts(log, manifest, pinned, |part| parts.push(part)).await?;
     Ok(is_whole.then(|| ImageReader::new(parts)))
 }
 
+/// Reads a snapshot without keeping it. Returns false if a part is deleted, or is another one.
+///
+/// # Errors
+/// [`PlayError::Lost`] for a part that no unit can read.
+pub(crate) async fn is_intact(log: &Log, manifest: &SnapshotManifest) -> Result<bool, PlayError> {
+    visit_parts(log, manifest, None, drop).await
+}
+
+/// Hands the content of a snapshot to `visit`, in order. Returns true if it matches the manifest.
+async fn visit_parts(
+    log: &Log,
+    manifest: &SnapshotManifest,
+    mut pinned: Option<&mut ReadPin>,
+    mut visit: impl FnMut(Bytes),
+) -> Result<bool, PlayError> {
+    // With repeated parts, a few records could take any amount of memory.
+    if manifest.chunks.iter().collect::<BTreeSet<_>>().len() < manifest.chunks.len() {
+        return Ok(false);
+    }
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&manifest.inline);
+    visit(manifest.inline.clone());
+    for group in manifest.chunks.chunks(READ_AT_ONCE * READS) {
+        if let Some(pinned) = &mut pinned {
+            pinned.renew_if_due().await;
+        }
+        let mut sorted = group.to_vec();
+        sorted.sort_unstable();
+        let reads: Vec<_> = sorted
+            .chunks(READ_AT_ONCE)
+            .map(|positions| log.read_each(positions))
+            .collect();
+        let mut parts = BTreeMap::new();
+        for entries in join_all(reads).await {
+            for entry in entries? {
+                parts.insert(entry.position, part_in(&readable(entry)?));
+            }
+        }
+        for position in group {
+            let Some(part) = parts.remove(position).flatten() else {
+                return Ok(false);
+            };
+            crc.update(&part);
+            visit(part);
+        }
+    }
+    let is_whole = crc.finalize() == manifest.crc;
+    if !is_whole {
+        let SnapshotManifest { object, as_of, .. } = manifest;
+        tracing::warn!(%object, %as_of, "a snapshot does not match its manifest");
+    }
+    Ok(is_whole)
+}
+
+/// The part of a snapshot that an entry holds, if any.
+fn part_in(entry: &Entry) -> Option<Bytes> {
+    let bytes = entry.payload()?;
+    match ObjectRecord::parse(bytes) {
+        Ok(ObjectRecord::Chunk(part)) => Some(bytes.slice_ref(part)),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod reuse_tests;
 #[cfg(test)]
 mod tests;

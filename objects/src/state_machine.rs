@@ -70,7 +70,18 @@ pub trait Object: Default + Send + 'static {
 
     /// Writes the state as items, in an order that depends only on the state. If the type may
     /// change, begin with an enum that has one variant for each version of the items.
+    ///
+    /// A snapshot reuses long unchanged sequences of items from the previous one. Write large
+    /// values with [`ImageWriter::write_sharing`].
     fn snapshot(&self, to: &mut ImageWriter);
+
+    /// Like [`Object::snapshot`], but may leave items to later steps, between which the object is
+    /// read and updated. It is for large objects that keep old versions: together, the steps must
+    /// write the state as it is now.
+    fn begin_snapshot(&self, to: &mut ImageWriter) -> Option<SnapshotSteps<Self>> {
+        self.snapshot(to);
+        None
+    }
 
     /// Reads the state that [`Object::snapshot`] wrote. Replaying from there must give the same
     /// result as replaying from the start.
@@ -103,4 +114,19 @@ pub trait Object: Default + Send + 'static {
     fn reset(&mut self, _position: Position, to: Self) {
         *self = to;
     }
+}
+
+/// Writes the next items of a snapshot at each call: see [`Object::begin_snapshot`].
+pub type SnapshotSteps<O> = Box<dyn FnMut(&O, &mut ImageWriter) -> SnapshotProgress + Send>;
+
+/// The result of one of the [`SnapshotSteps`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum SnapshotProgress {
+    /// More steps follow.
+    Partial,
+    /// All items are written.
+    Complete,
+    /// The object no longer has the state with which the snapshot began. The steps must also notice
+    /// if it was reset or loaded again. The snapshot starts over.
+    Outdated,
 }

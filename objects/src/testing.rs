@@ -6,6 +6,8 @@ use milonga_client::control::{self, LayoutEdit};
 use milonga_client::{Log, Options};
 use milonga_wire::{Layout, Role};
 
+use crate::{IdempotencyKey, ONCE_BYTES_MAX, Object, View};
+
 pub(crate) use miniature::{Fault, Gate, once};
 
 /// A cluster in memory that makes clients.
@@ -47,4 +49,15 @@ impl Cluster {
             control::change(&control, &LayoutEdit::default(), "a test asked for it").await;
         decided.unwrap().layout.clone()
     }
+}
+
+/// Makes the snapshots of an object too large for one record, with the idempotency keys of an
+/// update that changes nothing.
+pub(crate) async fn pad_snapshots<O: Object>(view: &View<O>, update: &O::Update) {
+    let updates = (0..=(32 << 10) / ONCE_BYTES_MAX).map(|number| {
+        let key = format!("{number:ONCE_BYTES_MAX$}").into();
+        let lifetime = 1 << 20;
+        view.update_once(IdempotencyKey { key, lifetime }, update)
+    });
+    futures_util::future::try_join_all(updates).await.unwrap();
 }

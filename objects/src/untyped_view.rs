@@ -2,20 +2,26 @@
 
 use std::sync::Arc;
 
-use milonga_wire::{Position, StreamId};
+use milonga_client::{Log, Unavailable};
+use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::Notify;
 
-use crate::codec::{ObjectId, SnapshotManifest};
+use crate::codec::ObjectId;
 use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::image::ImageWriter;
 use crate::objects::Objects;
 use crate::replay::any_object::{AnyObject, ObjectKind, UpdateVolume};
 use crate::replay::player::append_decision;
-use crate::snapshot::{self, Snapshot};
+use crate::snapshot::{self, ObjectImage, Snapshot};
+use crate::state_machine::{SnapshotProgress, SnapshotSteps};
 
 /// Snapshots up to this size are restored once before they are written. Larger ones would double
 /// the memory.
 const CHECKED_BYTES_MAX: u64 = 4 << 20;
+/// Attempts to write a valid snapshot.
+const ATTEMPTS_MAX: u32 = 8;
+/// The first attempts encode the state in steps. Later ones hold up its readers, so that they end.
+const ATTEMPTS_IN_STEPS: u32 = 3;
 
 /// Keeps an object loaded. It is unloaded when its last view is dropped.
 pub(crate) struct UntypedView {
@@ -82,44 +88,106 @@ impl UntypedView {
 
     /// Writes a snapshot of the current state into the log.
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
-        let log = self.objects.log();
-        loop {
-            let before = log.layout().await.map_err(PlayError::from)?;
-            let (manifest, unsaved) = self.prepare_snapshot().await?;
-            // The image may have an update that all copies have given up since (O12).
-            if log.layout().await.map_err(PlayError::from)?.layout.lost != before.layout.lost {
-                continue;
-            }
-            let written = snapshot::publish(log, manifest).await?;
-            if let Some(object) = self.objects.replay_state().object_mut(&self.object) {
-                object.mark_saved(unsaved);
-            }
-            return Ok(written);
-        }
+        Box::pin(self.snapshot_with(self.objects.log(), Position::FIRST)).await
     }
 
-    /// Writes the parts of a snapshot. Returns its manifest, and the updates that it saves.
-    async fn prepare_snapshot(&self) -> Result<(SnapshotManifest, UpdateVolume), SnapshotError> {
+    /// Writes a snapshot through `log`, with no part below `reuse_from`. Returns a valid one with
+    /// at least the current state, which may be that of a concurrent writer.
+    pub(crate) async fn snapshot_with(
+        &self,
+        log: &Log,
+        reuse_from: Position,
+    ) -> Result<Snapshot, SnapshotError> {
+        let mut wanted = None;
+        let mut listed = snapshot::list_recent(log, &self.object).await?;
+        for attempt in 0..ATTEMPTS_MAX {
+            let lost = declared_losses(log).await?;
+            let taken = self.take_image(log, attempt < ATTEMPTS_IN_STEPS).await?;
+            let Some((mut image, unsaved)) = taken else {
+                continue;
+            };
+            // A process with more objects gives the same state a higher position. This copy was
+            // synced after those manifests were read, so it lacks no update below them.
+            image.as_of = image.as_of.max(listed.floor().as_of);
+            let wanted = *wanted.get_or_insert(image.as_of);
+            let manifest = snapshot::prepare(log, image, &listed, reuse_from).await?;
+            // The image may have an update that all copies have given up since (O12).
+            if declared_losses(log).await? != lost {
+                continue;
+            }
+            snapshot::publish(log, manifest).await?;
+            listed = snapshot::list_recent(log, &self.object).await?;
+            if let Some((position, valid)) = listed.newest()
+                && valid.as_of >= wanted
+                && declared_losses(log).await? == lost
+            {
+                if let Some(object) = self.objects.replay_state().object_mut(&self.object) {
+                    object.mark_saved(unsaved);
+                }
+                return Ok(Snapshot::of(position, valid));
+            }
+        }
+        let why = "other snapshots of the object kept overtaking this one; try again";
+        Err(UpdateError::NotAppended(Unavailable::Protocol(why.to_owned())).into())
+    }
+
+    /// Encodes the current state. Returns it with the updates that it saves; `None` if it became
+    /// outdated between two steps.
+    async fn take_image(
+        &self,
+        log: &Log,
+        in_steps: bool,
+    ) -> Result<Option<(ObjectImage, UpdateVolume)>, SnapshotError> {
         self.sync().await?;
-        let (as_of, image, refers_to, unsaved, unpublished) = {
+        let (mut image, steps, unsaved, unpublished) = {
             let state = self.objects.replay_state();
             let object = state.any_playable(&self.object)?;
             let behind = state.next_position(object);
-            let image = object.snapshot();
-            let refers_to = object.refers_to();
+            let (items, steps) = if in_steps {
+                object.begin_snapshot()
+            } else {
+                (object.snapshot(), None)
+            };
+            let image = ObjectImage {
+                object: self.object.clone(),
+                as_of: behind,
+                is_past: false,
+                items,
+                refers_to: object.refers_to(),
+            };
             let unpublished = state.unpublished(Some(self.object.stream), behind);
-            (behind, image, refers_to, object.unsaved(), unpublished)
+            (image, steps, object.unsaved(), unpublished)
         };
-        let log = self.objects.log();
-        let object = self.object.clone();
-        self.check_image(&image)?;
+        if let Some(steps) = steps
+            && self.run_steps(steps, &mut image.items).await? == SnapshotProgress::Outdated
+        {
+            return Ok(None);
+        }
+        self.check_image(&image.items)?;
         // R5.
         for (streams, decision) in unpublished {
             append_decision(log, &streams, decision).await?;
         }
-        let manifest = snapshot::prepare(log, object, as_of, false, image, refers_to).await?;
-        Ok((manifest, unsaved))
+        Ok(Some((image, unsaved)))
     }
+
+    async fn run_steps(
+        &self,
+        mut step: SnapshotSteps<dyn AnyObject>,
+        to: &mut ImageWriter,
+    ) -> Result<SnapshotProgress, PlayError> {
+        loop {
+            let progress = step(self.objects.replay_state().any_playable(&self.object)?, to);
+            if progress != SnapshotProgress::Partial {
+                return Ok(progress);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+async fn declared_losses(log: &Log) -> Result<Vec<Span>, PlayError> {
+    Ok(log.layout().await?.layout.lost.clone())
 }
 
 impl Drop for UntypedView {

@@ -454,7 +454,8 @@ impl<O: Object> View<O> {
     /// Writes a snapshot of the current state into the log. Later openings start from it, and
     /// earlier records may be trimmed.
     ///
-    /// Copies the state under the lock that readers take, which takes about a second per gigabyte.
+    /// Appends only the parts that differ from the previous snapshot. Readers wait while the items
+    /// are encoded, unless the type has [`Object::begin_snapshot`].
     ///
     /// # Errors
     /// [`SnapshotError`].

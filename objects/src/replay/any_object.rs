@@ -14,6 +14,7 @@ use crate::error::PlayError;
 use crate::idempotency::{KeyTable, KeyedUpdate};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::replay::pending_outcomes::PendingOutcomes;
+use crate::state_machine::{SnapshotProgress, SnapshotSteps};
 use crate::transaction::part::{ObjectPart, PartVersion};
 
 /// Outcome of an update, or of an earlier one with the same idempotency key.
@@ -56,6 +57,8 @@ pub(crate) trait AnyObject: Any + Send {
     /// Notes that a snapshot now covers this many updates.
     fn mark_saved(&mut self, unsaved: UpdateVolume);
     fn snapshot(&self) -> ImageWriter;
+    /// The first items of a snapshot, and the steps for the others, if there are any.
+    fn begin_snapshot(&self) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>);
     fn refers_to(&self) -> Option<Position>;
 }
 
@@ -138,6 +141,17 @@ impl<O: Object> TypedObject<O> {
             once: self.once.clone(),
             ..TypedObject::new(state)
         }
+    }
+
+    /// Begins a snapshot with the runtime's own part.
+    fn write_header(&self) -> ImageWriter {
+        let mut image = ImageWriter::default();
+        image.write(&RuntimeHead::V1 {
+            changed: self.changed,
+            keys: self.once.len() as u64,
+        });
+        self.once.all().for_each(|entry| image.write(&entry));
+        image
     }
 
     fn restored(from: Position, mut image: ImageReader) -> Result<Self, ImageError> {
@@ -307,14 +321,21 @@ impl<O: Object> AnyObject for TypedObject<O> {
     }
 
     fn snapshot(&self) -> ImageWriter {
-        let mut image = ImageWriter::default();
-        image.write(&RuntimeHead::V1 {
-            changed: self.changed,
-            keys: self.once.len() as u64,
-        });
-        self.once.all().for_each(|entry| image.write(&entry));
+        let mut image = self.write_header();
         self.state.snapshot(&mut image);
         image
+    }
+
+    fn begin_snapshot(&self) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>) {
+        let mut image = self.write_header();
+        let Some(mut step) = self.state.begin_snapshot(&mut image) else {
+            return (image, None);
+        };
+        let steps: SnapshotSteps<dyn AnyObject> = Box::new(move |object, to| {
+            let typed = (object as &dyn Any).downcast_ref::<Self>();
+            typed.map_or(SnapshotProgress::Outdated, |typed| step(&typed.state, to))
+        });
+        (image, Some(steps))
     }
 
     fn refers_to(&self) -> Option<Position> {

@@ -130,7 +130,7 @@ impl RetentionPolicy {
                 // A snapshot is as of the last applied record. This one changes nothing, and
                 // lies above all positions that will be trimmed (R6).
                 self.objects().remove("milonga/none").await?;
-                view.snapshot().await?;
+                view.snapshot_with(self.log(), Position(u64::MAX)).await?;
                 needs.retain(|need| need.what != what);
             }
         }
@@ -390,8 +390,10 @@ mod tests {
             let cluster = Cluster::new(1, 1, 1);
             let to = two_counters(&cluster).await;
             let first = policy(&cluster, Role::Control);
-            RetentionTask::new(first.objects()).trim(to).await.unwrap();
             let directory = first.objects().directory();
+            let nothing = crate::directory::DirectoryUpdate::Remove(String::new());
+            crate::testing::pad_snapshots(&directory, &nothing).await;
+            RetentionTask::new(first.objects()).trim(to).await.unwrap();
             let manifests = snapshot::manifests(first.log(), directory.named()).await;
             let damaged: Vec<_> = (manifests.unwrap().into_iter())
                 .map(|(at, manifest)| if is_manifest { at } else { manifest.chunks[0] })

@@ -446,7 +446,7 @@ impl SnapshotWriter {
                 return Ok(SnapshotOutcome::HeldAt(position));
             }
         }
-        let written = view.snapshot().await?;
+        let written = view.snapshot_with(self.log(), to).await?;
         tracing::info!(name = history.name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");
         Ok(SnapshotOutcome::Written { value_bytes })
     }

@@ -800,6 +800,7 @@ async fn open_counter(cluster: &Cluster) -> Counter {
 /// parts.
 async fn counter_with_snapshots(cluster: &Cluster) -> (Position, Vec<Position>) {
     let counter = open_counter(cluster).await;
+    crate::testing::pad_snapshots(&counter, &crate::counter::CounterUpdate::Add(0)).await;
     let to = counter.add(7).await.unwrap().next();
     let policy = RetentionPolicy::of(counter.objects());
     let pin = policy.pin(Position::FIRST, Duration::MAX).await.unwrap();
@@ -896,7 +897,7 @@ async fn an_object_whose_next_snapshot_comes_while_it_is_looked_at_is_not_lost()
     let cluster = Cluster::new(2, 2, 3);
     let objects = Objects::new(&cluster.client(Role::Control));
     let map = Map::open(&objects, "m").await.unwrap();
-    map.put("k", "1").await.unwrap();
+    map.put("k", vec![0; 40_000]).await.unwrap();
     let old = map.snapshot().await.unwrap();
     // The snapshot's only part precedes its manifest.
     let part = Span::one(Position(old.manifest.0 - 1));

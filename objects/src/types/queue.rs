@@ -200,7 +200,9 @@ impl Object for QueueState {
             ready: self.elements.len() as u64,
             tries: self.tries.clone(),
         });
-        self.elements.iter().for_each(|element| to.write(element));
+        for element in &self.elements {
+            to.write_sharing(element, &element.value);
+        }
         self.claims.iter().for_each(|claim| to.write(&claim));
     }
 

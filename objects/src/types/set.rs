@@ -84,7 +84,9 @@ impl Object for SetState {
 
     fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&SnapshotHead::V1);
-        self.elements.iter().for_each(|element| to.write(&element));
+        for element in &self.elements {
+            to.write_sharing(&element, element.0);
+        }
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

@@ -332,20 +332,23 @@ impl Object for MapState {
         }
         for (key, StoredEntry { value, version }) in &self.entries {
             let (key, version, lease) = (key.clone(), *version, self.leases.of(key));
-            to.write(&match value {
-                MapValue::Here(value) => SnapshotItem::Key {
-                    key,
-                    value: value.clone(),
-                    version,
-                    lease,
-                },
-                MapValue::InLog(stored) => SnapshotItem::InLog {
+            match value {
+                MapValue::Here(value) => {
+                    let item = SnapshotItem::Key {
+                        key,
+                        value: value.clone(),
+                        version,
+                        lease,
+                    };
+                    to.write_sharing(&item, value);
+                }
+                MapValue::InLog(stored) => to.write(&SnapshotItem::InLog {
                     key,
                     stored: **stored,
                     version,
                     lease,
-                },
-            });
+                }),
+            }
         }
     }
 

@@ -1,0 +1,124 @@
+//! The parts of a snapshot: where they are cut, and which ones in the log serve again. Pure.
+//!
+//! The content decides where a part ends, so a change moves only the boundaries next to it.
+//!
+//! Source: Xia and others, *The Design of Fast Content-Defined Chunking for Data Deduplication
+//! Based Storage Systems* (TPDS '20).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Buf, Bytes, BytesMut};
+use fastcdc::v2020::FastCDC;
+use milonga_wire::Position;
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+
+/// Bytes of a part, at most.
+pub(super) const PART_BYTES_MAX: usize = 512 << 10;
+/// Usual bytes of a part.
+const PART_BYTES: u64 = 64 << 10;
+/// Beyond this number, parts grow, so that the manifest fits a record.
+const PARTS_ENOUGH: u64 = 1 << 14;
+
+type PartDigest = [u8; SHA256_OUTPUT_LEN];
+
+/// The identity of a part's content.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct PartSummary {
+    pub(super) bytes: usize,
+    digest: PartDigest,
+}
+
+impl PartSummary {
+    pub(super) fn of(part: &[u8]) -> Self {
+        let mut summary = Self {
+            bytes: part.len(),
+            digest: PartDigest::default(),
+        };
+        let found = digest(&SHA256, part);
+        summary.digest.copy_from_slice(found.as_ref());
+        summary
+    }
+}
+
+/// Cuts a snapshot into parts. Holds a copy of only the next few.
+pub(super) struct PartCutter<'a> {
+    rest: std::slice::Iter<'a, Bytes>,
+    open: &'a [u8],
+    window: BytesMut,
+    usual_bytes: u32,
+}
+
+impl<'a> PartCutter<'a> {
+    /// Begins with the output of an image writer.
+    pub(super) fn new(buffers: &'a [Bytes], bytes: u64) -> Self {
+        let usual_bytes = (bytes / PARTS_ENOUGH).next_power_of_two();
+        Self {
+            rest: buffers.iter(),
+            open: &[],
+            window: BytesMut::new(),
+            usual_bytes: usual_bytes.clamp(PART_BYTES, PART_BYTES_MAX as u64) as u32,
+        }
+    }
+
+    /// Cuts the next part off, and adds it to `crc`; `None` at the end.
+    pub(super) fn cut(&mut self, crc: &mut crc32fast::Hasher) -> Option<PartSummary> {
+        while self.window.len() < PART_BYTES_MAX {
+            if self.open.is_empty() {
+                let Some(next) = self.rest.next() else { break };
+                self.open = next;
+            }
+            let (now, later) = self.open.split_at(self.open.len().min(PART_BYTES_MAX));
+            self.window.extend_from_slice(now);
+            self.open = later;
+        }
+        let usual = self.usual_bytes;
+        let mut cuts = FastCDC::new(&self.window, usual / 4, usual, PART_BYTES_MAX as u32);
+        let part = &self.window[..cuts.next()?.length];
+        crc.update(part);
+        let summary = PartSummary::of(part);
+        self.window.advance(summary.bytes);
+        Some(summary)
+    }
+}
+
+/// A search for the parts of a new snapshot among those in the log, from low to high.
+///
+/// A stream has one trim point, so a reused part keeps all later ones. Those that the snapshot does
+/// not use are its garbage.
+pub(super) struct PartSearch {
+    /// Indexes of the parts that were not found yet.
+    wanted: BTreeMap<PartSummary, VecDeque<usize>>,
+    /// Positions of the parts that were found, by index.
+    pub(super) found: BTreeMap<usize, Position>,
+    live_bytes: usize,
+    garbage_bytes: usize,
+}
+
+impl PartSearch {
+    pub(super) fn new(parts: &[PartSummary]) -> Self {
+        let mut wanted = BTreeMap::<_, VecDeque<_>>::new();
+        for (index, part) in parts.iter().enumerate() {
+            wanted.entry(*part).or_default().push_back(index);
+        }
+        Self {
+            wanted,
+            found: BTreeMap::new(),
+            live_bytes: parts.iter().map(|part| part.bytes).sum(),
+            garbage_bytes: 0,
+        }
+    }
+
+    /// Takes note of the next part in the log.
+    pub(super) fn offer(&mut self, position: Position, part: PartSummary) {
+        if let Some(index) = self.wanted.get_mut(&part).and_then(VecDeque::pop_front) {
+            self.found.insert(index, position);
+        } else if !self.found.is_empty() {
+            self.garbage_bytes += part.bytes;
+        }
+    }
+
+    /// True if the found parts would keep more garbage than the snapshot has bytes.
+    pub(super) fn is_wasteful(&self) -> bool {
+        self.garbage_bytes > self.live_bytes
+    }
+}
