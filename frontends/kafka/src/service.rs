@@ -6,6 +6,7 @@
 //! Frontend ─▶ connection ─▶ requests/
 //! Services                  builds the services, and runs their background work
 //! Topics, Cleaner           creation, settings and deletion; retention and compaction
+//! Compactor, Snapshots      rewrites of batches; index pages and snapshots of partitions
 //! Feeds, Transactions       the change feeds that run here; the transactions of producers
 //! Partitions, Groups        the partitions that are open here; the groups coordinated here
 //! Membership                this front end among the others: its id, heartbeats, share of the work
@@ -17,6 +18,7 @@
 mod access;
 pub(crate) mod change_sources;
 mod cleaner;
+mod compactor;
 pub(crate) mod connection;
 mod feeds;
 pub(crate) mod frontend;
@@ -34,5 +36,6 @@ mod partitions;
 mod requests;
 mod response_budget;
 mod services;
+mod snapshots;
 mod topics;
 mod transactions;

@@ -5,14 +5,19 @@
 //! variants at its end. A snapshot begins with an enum whose variant names the form of all that
 //! follows. A stored variant, and the structs within it, never change.
 
+pub(crate) mod cache;
 pub(crate) mod catalog;
 pub(crate) mod classic_group;
 pub(crate) mod compaction;
+pub(crate) mod index;
+pub(crate) mod page;
 pub(crate) mod partition;
 pub(crate) mod partitioner;
 pub(crate) mod producers;
 pub(crate) mod retries;
 pub(crate) mod settings;
+pub(crate) mod snapshot_plan;
 #[cfg(test)]
 mod stored_tests;
+pub(crate) mod time_marks;
 pub(crate) mod transaction_table;

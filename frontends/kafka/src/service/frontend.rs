@@ -17,7 +17,6 @@ use crate::service::metrics;
 use crate::service::options::FrontendOptions;
 use crate::service::services::Services;
 use crate::state::catalog::Catalog;
-use crate::state::partition::Partition;
 use crate::state::transaction_table::TransactionTable;
 
 /// Serves Kafka's protocol. Clones share everything. Any number of front ends serve the same
@@ -83,7 +82,6 @@ impl Frontend {
         RetentionTask::new(self.objects())
             .memory(u64::MAX)
             .only::<Catalog>()
-            .only::<Partition>()
             .only::<TransactionTable>()
             .run()
             .await;

@@ -173,12 +173,12 @@ impl Membership {
     }
 
     /// Ends the listing of stopped front ends that no client waits for any more.
-    pub(crate) async fn forget_stopped(&self, now_ms: u64) {
-        let since_ms = now_ms.saturating_sub(STOPPED_LISTED_MS);
-        if let Ok(since) = self.namespace.log().position_at(since_ms).await {
-            let mut known = self.stopped_since.lock();
-            *known = since.max(*known);
-        }
+    pub(crate) fn forget_stopped(&self, now_ms: u64) {
+        let since = self
+            .namespace
+            .read_stale(|it| it.times.older_than(STOPPED_LISTED_MS, now_ms));
+        let mut known = self.stopped_since.lock();
+        *known = since.max(*known);
     }
 
     /// Sends clients to the other front ends at once, not after a timeout, and finishes the

@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, try_join_all};
+use milonga_client::Unavailable;
 use milonga_objects::cursors::CursorCondition;
 use milonga_objects::{Cursors, Object, Objects, OpenError, PlayError, View};
 use milonga_wire::Position;
 
-use crate::service::cleaner::delete_below;
+use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
+use crate::state::cache::SharedCache;
 use crate::state::catalog::{Catalog, CatalogUpdate, TopicEntry};
-use crate::state::partition::Partition;
+use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::settings;
 use crate::state::transaction_table::TransactionTable;
 
@@ -165,4 +167,27 @@ pub async fn delete_records_below(
         }
     }
     Ok(shortened)
+}
+
+/// Raises the log start offset of a partition above all batches below `position`. Returns that
+/// offset if there were any.
+async fn delete_below(
+    view: &View<Partition>,
+    position: Position,
+) -> Result<Option<u64>, OpenError> {
+    let unreadable = |_| {
+        let why = "the index of a partition cannot be read; try again".to_owned();
+        PlayError::from(Unavailable::Protocol(why))
+    };
+    view.sync().await?;
+    let partition = PartitionHandle::new(view.clone(), "", Position::FIRST, &SharedCache::new(0));
+    let below = partition.look_up(|it, loaded| it.index().end_below(position, loaded));
+    let Some(below) = below.await.map_err(unreadable)? else {
+        return Ok(None);
+    };
+    let (_, start) = view.update(&PartitionUpdate::Trim { below }).await?;
+    if let Some(narrow) = partition.due_narrowing().await.map_err(unreadable)? {
+        let _ = view.update(&narrow).await?;
+    }
+    Ok(start.ok())
 }

@@ -19,6 +19,8 @@ pub struct FrontendOptions {
     pub address: BrokerAddress,
     /// Default number of partitions of a topic.
     pub partitions: u16,
+    /// Memory for all caches together: new batches, pages of the index, and values of maps.
+    pub cache_bytes: u64,
     /// Sources of changes for topics, by the names in their settings.
     pub sources: Vec<(&'static str, OpenSource)>,
     /// Write quota of each client.

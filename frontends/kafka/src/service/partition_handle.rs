@@ -1,6 +1,7 @@
-//! A partition in use at a front end, and the batches that wait to be written to it.
+//! A partition in use at a front end, its index, and the batches that wait to be written to it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,11 +13,14 @@ use milonga_wire::{Position, Span};
 use tokio::sync::oneshot;
 
 use crate::protocol::error::KafkaError;
-use crate::state::partition::{BATCH_BYTES_MAX, BatchEntry, Partition, PartitionUpdate};
+use crate::state::cache::{PartitionCache, SharedCache};
+use crate::state::index::{LoadedPages, Lookup, MissingPage};
+use crate::state::page::{BatchEntry, IndexPage, UpdatePlace};
+use crate::state::partition::{BATCH_BYTES_MAX, Partition, PartitionUpdate};
 use crate::state::producers::SendOrder;
 
 /// Batches that are written together.
-const BATCHES_MAX: usize = 128;
+pub(crate) const BATCHES_MAX: usize = 128;
 /// Bytes that may wait for a partition.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Bounds of the time that a client waits for a write.
@@ -32,6 +36,13 @@ pub(crate) struct PartitionHandle {
     pub(crate) created: Position,
     /// The lost ranges of the log for which its batches were checked.
     pub(crate) checked_losses: Mutex<Vec<Span>>,
+    pub(crate) cache: PartitionCache,
+    /// [`Partition::released_bytes`] at this front end's last snapshot.
+    pub(crate) saved_releases: AtomicU64,
+    /// True if it was used since the last search for partitions to close.
+    pub(crate) is_used: AtomicBool,
+    /// Locked by the cleanup that changes its pages. A second one would make the first start over.
+    pub(crate) cleanup: tokio::sync::Mutex<()>,
     waiting: Mutex<WaitingBatches>,
 }
 
@@ -51,8 +62,17 @@ struct WaitingBatch {
 }
 
 impl PartitionHandle {
-    pub(crate) fn new(view: View<Partition>, topic: &str, created: Position) -> Self {
+    pub(crate) fn new(
+        view: View<Partition>,
+        topic: &str,
+        created: Position,
+        cache: &SharedCache,
+    ) -> Self {
         Self {
+            cache: cache.of(view.stream()),
+            saved_releases: AtomicU64::new(0),
+            is_used: AtomicBool::new(true),
+            cleanup: tokio::sync::Mutex::default(),
             view,
             topic: topic.to_owned(),
             created,
@@ -121,42 +141,117 @@ impl PartitionHandle {
         waiting.is_writing.then_some((records, answers))
     }
 
+    /// Appends an update, and fails unless it takes place.
+    pub(crate) async fn update(&self, update: &PartitionUpdate) -> Result<(), KafkaError> {
+        self.view.update(update).await?.1.map(drop)
+    }
+
+    /// Runs a lookup on this front end's copy, with the pages that it needs.
+    pub(crate) async fn look_up<T>(
+        &self,
+        lookup: impl Fn(&Partition, &LoadedPages) -> Lookup<T>,
+    ) -> Result<T, KafkaError> {
+        let mut loaded = LoadedPages::default();
+        loop {
+            let found = match self.view.read_local(|it| lookup(it, &loaded)) {
+                Ok(found) => found,
+                // The view may have to reload from a snapshot.
+                Err(_) => Box::pin(self.view.read(|it| lookup(it, &loaded))).await?,
+            };
+            match found {
+                Ok(found) => return Ok(found),
+                Err(MissingPage(name)) => {
+                    loaded.insert(&name, Box::pin(self.read_page(name.place)).await?);
+                }
+            }
+        }
+    }
+
+    /// Moves the stable batches of the index into pages, until fewer than `batches_min` are left.
+    pub(crate) async fn write_pages(&self, batches_min: usize) -> Result<(), KafkaError> {
+        let (_, end) = self.view.read_local(Partition::bounds)?;
+        while let Some(page) = self.view.read_local(|it| it.next_page(end, batches_min))? {
+            match self.view.update(&page).await?.1 {
+                // Another page or a trim may have been first.
+                Ok(_) | Err(KafkaError::NotWritten) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// The update that lets go of the deleted batches in the first page, if it has any.
+    pub(crate) async fn due_narrowing(&self) -> Result<Option<PartitionUpdate>, KafkaError> {
+        let rest = self.look_up(|it, loaded| it.index().narrowed_page(it.bounds().0, loaded));
+        Ok(rest.await?.map(PartitionUpdate::Narrow))
+    }
+
     /// The bytes of batches, as their producers sent them. Ends early where one cannot be read now.
     pub(crate) async fn stored_batches(
         &self,
-        found: Vec<(BatchEntry, Option<Bytes>)>,
+        found: Vec<BatchEntry>,
     ) -> Result<Vec<(BatchEntry, Bytes)>, KafkaError> {
-        let missing = found.iter().filter(|(_, recent)| recent.is_none());
-        let positions: BTreeSet<Position> = missing.map(|(batch, _)| batch.position).collect();
-        let positions: Vec<Position> = positions.into_iter().collect();
-        let mut records = BTreeMap::new();
-        if !positions.is_empty() {
-            let read = self.view.log().read_each(&positions).await;
-            for entry in read.map_err(|_| KafkaError::NotReadable)? {
-                let Some(payload) = entry.payload() else {
-                    break;
-                };
-                let updates = self
-                    .view
-                    .updates_in(payload)
-                    .map_err(|_| KafkaError::NotReadable)?;
-                records.insert(entry.position, updates);
-            }
-        }
+        let found: Vec<_> = found
+            .into_iter()
+            .map(|it| (it, self.cache.get(it.place)))
+            .collect();
+        let missing = found.iter().filter(|(_, cached)| cached.is_none());
+        let positions = missing.map(|(batch, _)| batch.place.position).collect();
+        let updates = self.read_updates(positions).await?;
         let stored: Vec<_> = found
             .into_iter()
-            .map_while(|(place, recent)| {
-                let update = || {
-                    let updates = records.get(&place.position)?;
-                    updates.get(usize::from(place.part))
-                };
-                let bytes = recent.or_else(|| update()?.batch(place.latest_ms))?;
-                Some((place, bytes))
+            .map_while(|(entry, cached)| {
+                let place = (entry.place.position, entry.place.part);
+                let bytes = cached.or_else(|| updates.get(&place)?.batch(entry.latest_ms))?;
+                Some((entry, bytes))
             })
             .collect();
         if stored.is_empty() {
             return Err(KafkaError::NotReadable);
         }
         Ok(stored)
+    }
+
+    async fn read_page(&self, place: UpdatePlace) -> Result<IndexPage, KafkaError> {
+        let page = if let Some(cached) = self.cache.get(place) {
+            cached
+        } else {
+            let mut updates = self.read_updates([place.position].into()).await?;
+            let Some(PartitionUpdate::Page { page, .. }) =
+                updates.remove(&(place.position, place.part))
+            else {
+                return Err(KafkaError::NotReadable);
+            };
+            self.cache.insert(place, page.clone());
+            page
+        };
+        IndexPage::decode(&page).ok_or(KafkaError::NotReadable)
+    }
+
+    /// The updates of the readable records at these positions, with their numbers there.
+    async fn read_updates(
+        &self,
+        positions: BTreeSet<Position>,
+    ) -> Result<BTreeMap<(Position, u16), PartitionUpdate>, KafkaError> {
+        let mut all = BTreeMap::new();
+        if positions.is_empty() {
+            return Ok(all);
+        }
+        let read = self.view.log().read_each(&Vec::from_iter(positions)).await;
+        for entry in read.map_err(|_| KafkaError::NotReadable)? {
+            let Some(payload) = entry.payload() else {
+                continue;
+            };
+            let updates = self
+                .view
+                .updates_in(payload)
+                .map_err(|_| KafkaError::NotReadable)?;
+            all.extend(
+                (0..=u16::MAX)
+                    .map(|part| (entry.position, part))
+                    .zip(updates),
+            );
+        }
+        Ok(all)
     }
 }

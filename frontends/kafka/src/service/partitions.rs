@@ -2,21 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
-use milonga_objects::{OpenError, UpdateVolume};
+use milonga_objects::OpenError;
 use milonga_wire::Position;
-use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
 use tokio::sync::oneshot;
 
 use crate::protocol::error::KafkaError;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
+use crate::state::cache::SharedCache;
 use crate::state::catalog::{Catalog, object_of};
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
@@ -25,14 +26,8 @@ use crate::state::producers::SendOrder;
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
 /// Number of neighbouring partitions that a write opens together.
 const BLOCK_PARTITIONS: i32 = 100;
-/// Updates of a partition, and their bytes, after which it gets a snapshot, unless that is large.
-const UNSAVED_MAX: UpdateVolume = UpdateVolume {
-    updates: 1_000,
-    bytes: 8 << 20,
-};
-/// Bytes of a batch in a snapshot, and those that a log unit adds to each record.
-const SAVED_BATCH_BYTES: u64 = 20;
-const RECORD_HEAD_BYTES: u64 = 72;
+/// Number of open partitions from which it does so.
+const MANY_PARTITIONS: usize = 64;
 
 /// The partitions in use at this front end.
 pub(crate) struct Partitions {
@@ -40,14 +35,23 @@ pub(crate) struct Partitions {
     membership: Arc<Membership>,
     /// The handles, by the position that created their topic, and number.
     handles: Mutex<BTreeMap<(Position, i32), Arc<PartitionHandle>>>,
+    cache: SharedCache,
+    /// Bytes of the batches that were queued since [`Partitions::take_produced`] returned true.
+    produced_bytes: AtomicU64,
 }
 
 impl Partitions {
-    pub(crate) fn new(namespace: Arc<Namespace>, membership: Arc<Membership>) -> Self {
+    pub(crate) fn new(
+        namespace: Arc<Namespace>,
+        membership: Arc<Membership>,
+        cache_bytes: u64,
+    ) -> Self {
         Self {
             namespace,
             membership,
             handles: Mutex::default(),
+            cache: SharedCache::new(cache_bytes),
+            produced_bytes: AtomicU64::new(0),
         }
     }
 
@@ -87,7 +91,7 @@ impl Partitions {
                 }
             })?;
         view.sync().await?;
-        let opened = Arc::new(PartitionHandle::new(view, topic, created));
+        let opened = Arc::new(PartitionHandle::new(view, topic, created, &self.cache));
         let mut partitions = self.handles.lock();
         let known = partitions.entry((created, number));
         let known = known.or_insert_with(|| opened.clone());
@@ -103,6 +107,7 @@ impl Partitions {
         let created = self.namespace.topic(topic, |topic| topic.created)?;
         let open = self.handles.lock().get(&(created, number)).cloned();
         open.filter(|open| !open.view.is_removed())
+            .inspect(|open| open.is_used.store(true, Ordering::Relaxed))
     }
 
     /// Opens partitions that a request names, together: each takes a few round trips. Errors show
@@ -136,8 +141,7 @@ impl Partitions {
         let mut all: BTreeSet<_> = names
             .filter(|(topic, number)| self.opened(topic, *number).is_none())
             .collect();
-        // A replay of few streams reads only their records.
-        if all.is_empty() || self.handles.lock().len() < STREAMS_PER_ENTRY_MAX {
+        if all.is_empty() || self.handles.lock().len() < MANY_PARTITIONS {
             return all;
         }
         let blocks = all
@@ -163,16 +167,34 @@ impl Partitions {
             .collect()
     }
 
-    /// Closes the partitions of all topics but those that were created at these positions.
-    pub(crate) fn close_deleted(&self, created: &BTreeSet<Position>) {
-        let mut partitions = self.handles.lock();
-        let all = std::mem::take(&mut *partitions).into_iter();
-        let (kept, removed): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            all.partition(|((topic, _), _)| created.contains(topic));
-        *partitions = kept;
-        drop(partitions);
-        // Closing a view takes the lock of all objects.
-        drop(removed);
+    /// True if clients are sent to this front end for an open partition.
+    pub(crate) fn leads(&self, number: i32, partition: &PartitionHandle) -> bool {
+        self.membership.leads(&partition.topic, number) && !partition.view.is_removed()
+    }
+
+    /// Closes the partitions that were deleted or have another leader, unless they were used since
+    /// the last call. This front end would read all their records.
+    pub(crate) fn close_unused(&self) {
+        for (number, partition) in self.list() {
+            if partition.is_used.swap(false, Ordering::Relaxed) || self.leads(number, &partition) {
+                continue;
+            }
+            let mut handles = self.handles.lock();
+            // A feed or a write may hold it, beside the table and this loop. Its view is closed
+            // after the table is unlocked, since that takes the lock of all objects.
+            if Arc::strong_count(&partition) == 2 {
+                handles.remove(&(partition.created, number));
+            }
+        }
+    }
+
+    /// Returns true, and counts anew, once so many bytes were produced.
+    pub(crate) fn take_produced(&self, bytes: u64) -> bool {
+        let is_reached = self.produced_bytes.load(Ordering::Relaxed) >= bytes;
+        if is_reached {
+            self.produced_bytes.store(0, Ordering::Relaxed);
+        }
+        is_reached
     }
 
     /// Appends a checked batch after this front end's earlier batches for the partition, unless the
@@ -185,6 +207,8 @@ impl Partitions {
         timeout: Duration,
     ) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
         let host = self.namespace.log().host();
+        self.produced_bytes
+            .fetch_add(batch.len() as u64, Ordering::Relaxed);
         let (answered, begins) = partition.enqueue(batch, order, host.clock.now(), timeout)?;
         if begins {
             let namespace = self.namespace.clone();
@@ -193,23 +217,6 @@ impl Partitions {
                 .spawn(async move { write_waiting(&namespace, &partition).await });
         }
         Ok(answered)
-    }
-
-    /// Writes snapshots of the partitions that this front end serves, for the one that takes over.
-    pub(crate) async fn write_snapshots(&self) {
-        for (number, partition) in self.list() {
-            let batches = partition.view.read_stale(Partition::count);
-            if !is_snapshot_due(partition.view.unsaved(), batches) {
-                continue;
-            }
-            // The partition's leader has it open.
-            let topic = &partition.topic;
-            if self.membership.leads(topic, number)
-                && let Err(error) = partition.view.snapshot().await
-            {
-                tracing::info!(%error, topic, number, "a snapshot failed; retrying later");
-            }
-        }
     }
 }
 
@@ -235,30 +242,5 @@ async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
             // The client may have disconnected.
             let _ = answer.send(result);
         }
-    }
-}
-
-/// True if a partition with so many batches should get a snapshot. Pure.
-///
-/// A front end that takes over replays each partition from its last snapshot. Snapshots add at most
-/// half to the bytes written.
-fn is_snapshot_due(unsaved: UpdateVolume, batches: usize) -> bool {
-    let written_bytes = unsaved.bytes + unsaved.updates * RECORD_HEAD_BYTES;
-    (unsaved.updates >= UNSAVED_MAX.updates || unsaved.bytes >= UNSAVED_MAX.bytes)
-        && written_bytes >= 2 * batches as u64 * SAVED_BATCH_BYTES
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshots_are_frequent_and_a_small_part_of_what_is_written() {
-        let after = |updates, bytes| UpdateVolume { updates, bytes };
-        assert!(!is_snapshot_due(after(999, 8 << 10), 0));
-        assert!(is_snapshot_due(after(1_000, 70_000), 1_000));
-        assert!(is_snapshot_due(after(8, 8 << 20), 8));
-        assert!(!is_snapshot_due(after(1_000, 200 << 10), 1_000_000));
-        assert!(is_snapshot_due(after(300_000, 300_000 * 70), 1_000_000));
     }
 }

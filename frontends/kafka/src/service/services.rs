@@ -17,15 +17,20 @@ use crate::service::namespace_admin;
 use crate::service::options::{ChargeClient, FrontendOptions};
 use crate::service::partitions::Partitions;
 use crate::service::response_budget::ResponseBudget;
+use crate::service::snapshots::Snapshots;
 use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
 
 /// Pause between two rounds of frequent background work.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Interval of checks for due snapshots.
-const SNAPSHOT_CHECK: Duration = Duration::from_secs(5);
+const SNAPSHOT_CHECK: Duration = Duration::from_millis(200);
+/// Interval at which the partitions of other front ends are closed.
+const CLOSING: Duration = Duration::from_secs(5);
 /// Interval of retention and compaction.
-const CLEANUP: Duration = Duration::from_secs(60);
+const CLEANUP: Duration = Duration::from_secs(15);
+/// This fraction of the cache is for the values of maps with change feeds.
+const VALUE_CACHE_DIVISOR: u64 = 16;
 
 /// All that the connections of a front end share.
 pub(crate) struct Services {
@@ -38,6 +43,7 @@ pub(crate) struct Services {
     pub(crate) feeds: Arc<Feeds>,
     pub(crate) topics: Topics,
     pub(crate) cleaner: Cleaner,
+    snapshots: Snapshots,
     pub(crate) response_budget: ResponseBudget,
     pub(crate) quota: Option<ChargeClient>,
 }
@@ -50,12 +56,18 @@ impl Services {
     ) -> Result<Arc<Self>, StartError> {
         options.sources.push(("map", open_map));
         let objects = Objects::new(log);
+        let value_bytes = options.cache_bytes / VALUE_CACHE_DIVISOR;
+        objects.hold(value_bytes);
         namespace_admin::register(&objects);
         let namespace = Arc::new(Namespace::open(&objects, options.name).await?);
         let follower = Arc::new(LogFollower::new(namespace.clone(), options.address.clone()));
         let membership =
             Arc::new(Membership::join(namespace.clone(), follower.clone(), options.address).await?);
-        let partitions = Arc::new(Partitions::new(namespace.clone(), membership.clone()));
+        let partitions = Arc::new(Partitions::new(
+            namespace.clone(),
+            membership.clone(),
+            options.cache_bytes - value_bytes,
+        ));
         let groups = Arc::new(Groups::new(namespace.clone(), membership.clone()));
         let transactions = Arc::new(Transactions::new(
             namespace.clone(),
@@ -79,6 +91,7 @@ impl Services {
             feeds.clone(),
         );
         let services = Arc::new(Self {
+            snapshots: Snapshots::new(namespace.clone(), partitions.clone()),
             namespace,
             follower,
             membership,
@@ -110,10 +123,16 @@ impl Services {
             services.namespace.reload_transactions().await;
         });
         self.repeat(SNAPSHOT_CHECK, |services| async move {
-            services.partitions.write_snapshots().await;
+            services.snapshots.write_due().await;
+        });
+        self.repeat(CLOSING, |services| async move {
+            services.partitions.close_unused();
         });
         self.repeat(CLEANUP, |services| async move {
-            services.cleaner.clean_up().await;
+            services.cleaner.expire().await;
+        });
+        self.repeat(CLEANUP, |services| async move {
+            services.cleaner.compact().await;
         });
     }
 

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::state::settings::CHANGES;
+use crate::state::time_marks::{TimeMark, TimeMarks};
 
 /// Partitions of one topic.
 pub(crate) const PARTITIONS_MAX: i32 = 10_000;
@@ -230,6 +231,8 @@ pub(crate) enum CatalogUpdate {
     /// groups: in a restored backup or a promoted mirror they are those of another cluster, and
     /// clients would go on to write there, or commit its offsets here (KAFKA-9).
     Adopt { cluster: ClusterId },
+    /// Notes the time, by which groups and transactional ids expire.
+    MarkTime(TimeMark),
 }
 
 /// Outcome of an update that was not refused.
@@ -260,6 +263,7 @@ enum CatalogSnapshot {
         brokers: Vec<BrokerEntry>,
         topics: u64,
         refused: u64,
+        times: TimeMarks,
     },
 }
 
@@ -273,6 +277,7 @@ pub(crate) struct Catalog {
     /// All front ends ever registered: an address keeps its broker id.
     brokers: Vec<BrokerEntry>,
     pub(crate) groups: BTreeMap<String, SavedGroup>,
+    pub(crate) times: TimeMarks,
 }
 
 impl Catalog {
@@ -513,6 +518,7 @@ impl Object for Catalog {
                 settings,
             } => self.create(at, name, partitions, settings)?,
             CatalogUpdate::Adopt { cluster } => self.adopt(at, cluster),
+            CatalogUpdate::MarkTime(mark) => self.times.add(mark),
             CatalogUpdate::RefuseTopic { name } => self.refuse(at, name),
             CatalogUpdate::CreateOnUse { name, partitions } => {
                 self.check_not_refused(&name)?;
@@ -584,6 +590,7 @@ impl Object for Catalog {
     fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&CatalogSnapshot::V1 {
             owner: self.owner,
+            times: self.times.clone(),
             brokers: self.brokers.clone(),
             topics: self.topics.len() as u64,
             refused: self.refused.len() as u64,
@@ -604,12 +611,14 @@ impl Object for Catalog {
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
         let CatalogSnapshot::V1 {
             owner,
+            times,
             brokers,
             topics,
             refused,
         } = from.read_required()?;
         let mut restored = Self {
             owner,
+            times,
             brokers,
             topics: read_entries(from, topics)?,
             refused: read_entries(from, refused)?,

@@ -5,30 +5,33 @@
 //!
 //! - KAFKA-2 Offsets are dense: a batch starts where the previous one ends. Only a compaction
 //!   leaves gaps.
+//! - KAFKA-22 Unchanged batches are copied only to free at least as many bytes that compactions of
+//!   the same partition have discarded.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_wire::Position;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
-use milonga_wire::{Position, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::batch;
 use crate::protocol::batch::BatchHeader;
 use crate::protocol::error::KafkaError;
+use crate::state::cache::PartitionCache;
+use crate::state::index::{BatchIndex, LoadedPages, Lookup, MissingPage, PageRef};
+use crate::state::page::{AbortedTransaction, BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use crate::state::producers::{ProducerTable, SendOrder};
 
-/// Bytes of the largest batch. A copy of it needs 32 more, and one that cannot be copied forward
-/// would block all trims.
+/// Bytes of the largest batch. Its update has to fit into a record.
 pub(crate) const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX - 32;
-/// Bytes of the newest batches that stay in memory, for readers at the end.
-const RECENT_BYTES: usize = 256 << 10;
-/// Batches, and their bytes, that are copied forward at a time.
-const COPIED_MAX: usize = 256;
-const COPIED_BYTES_MAX: usize = 6 << 20;
-/// Batches in one item of a snapshot.
-const BATCHES_PER_ITEM: usize = 4_096;
+/// Usual bytes of an empty partition's snapshot in the log, and of each producer in it.
+const SNAPSHOT_BYTES_MIN: usize = 256;
+const SAVED_PRODUCER_BYTES: usize = 48;
+/// Pages that one search for expired batches reads.
+const SEARCHED_PAGES_MAX: usize = 16;
 
 /// Id of a change, in the order of its source: its position or revision, and its number there,
 /// from 1.
@@ -71,64 +74,66 @@ pub(crate) enum PartitionUpdate {
         upto: ChangeId,
         batch: Option<Bytes>,
     },
-    /// Replaces the batch at this offset, if it is still at `from`: by a copy, so that the log can
-    /// be trimmed, or by its compacted form.
-    Replace {
-        offset: u64,
-        from: Position,
-        batch: Bytes,
+    /// Holds a rewritten batch, which counts once a page lists it. An urgent one is written even
+    /// if the disks refuse producers.
+    Store { batch: Bytes, is_urgent: bool },
+    /// Puts an encoded [`IndexPage`] in the place of the `old` batches, unless those have changed.
+    Page {
+        old: BatchSummary,
+        page: Bytes,
+        discarded: StreamGarbage,
     },
-    /// Removes batches, with their positions.
-    Remove { batches: Vec<(u64, Position)> },
+    /// Drops the batches of the first page that a trim has deleted.
+    Narrow(PageRef),
     /// A compaction has ended.
     Compacted(CompactionProgress),
 }
 
 impl PartitionUpdate {
+    /// The update that replaces the `old` batches, of which a compaction has `discarded` some.
+    pub(crate) fn page(old: BatchSummary, page: &IndexPage, discarded: &[BatchEntry]) -> Self {
+        let discarded = BatchSummary::of(discarded).map(|it| StreamGarbage {
+            bytes: it.bytes,
+            end: it.highest.next(),
+        });
+        Self::Page {
+            old,
+            page: page.encode(),
+            discarded: discarded.unwrap_or_default(),
+        }
+    }
+
+    /// The update that stores a page of unchanged batches; `None` if it is empty.
+    pub(crate) fn unchanged(page: &IndexPage) -> Option<Self> {
+        Some(Self::page(BatchSummary::of(&page.batches)?, page, &[]))
+    }
+
     /// The batch that it stores, if any. `time_ms` is for the marker of a transaction.
     pub(crate) fn batch(&self, time_ms: i64) -> Option<Bytes> {
         match self {
-            Self::Append { batch, .. } | Self::Replace { batch, .. } => Some(batch.clone()),
+            Self::Append { batch, .. } | Self::Store { batch, .. } => Some(batch.clone()),
             Self::Feed { batch, .. } => batch.clone(),
             Self::End {
                 producer,
                 epoch,
                 committed,
             } => Some(batch::marker(*producer, *epoch, *committed, time_ms)),
-            Self::Trim { .. } | Self::Begin { .. } | Self::Remove { .. } | Self::Compacted(_) => {
-                None
-            }
+            Self::Trim { .. }
+            | Self::Begin { .. }
+            | Self::Page { .. }
+            | Self::Narrow(_)
+            | Self::Compacted(_) => None,
         }
     }
 }
 
-/// A batch, and its place in the log.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct BatchEntry {
-    /// Offset of its first record.
-    pub(crate) offset: u64,
-    pub(crate) position: Position,
-    /// Number among the updates of this partition in the record.
-    pub(crate) part: u16,
-    pub(crate) bytes: u32,
-    pub(crate) records: u32,
-    pub(crate) latest_ms: i64,
-}
-
-impl BatchEntry {
-    /// The offset after its last record.
-    fn end(&self) -> u64 {
-        self.offset + u64::from(self.records)
-    }
-
-    /// The update that replaces this batch.
-    pub(crate) fn replaced_by(&self, batch: Bytes) -> PartitionUpdate {
-        PartitionUpdate::Replace {
-            offset: self.offset,
-            from: self.position,
-            batch,
-        }
-    }
+/// Batches that compactions have discarded. A stream is trimmed only from its beginning, so they
+/// take space as long as a live batch lies below them.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StreamGarbage {
+    bytes: u64,
+    /// They all lie below this position.
+    end: Position,
 }
 
 /// Retention of a topic. Without limits, it keeps everything.
@@ -136,23 +141,6 @@ impl BatchEntry {
 pub(crate) struct RetentionLimits {
     pub(crate) age_ms: Option<i64>,
     pub(crate) bytes: Option<u64>,
-}
-
-/// A transaction that was aborted: its records, and the marker at its end.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct AbortedTransaction {
-    producer: i64,
-    first: u64,
-    marker: u64,
-}
-
-impl AbortedTransaction {
-    /// True if a batch belongs to it, or is its marker.
-    pub(crate) fn has(&self, offset: u64, batch: &[u8]) -> bool {
-        let header = BatchHeader::parse(batch).filter(BatchHeader::is_transactional);
-        (self.first..=self.marker).contains(&offset)
-            && header.is_some_and(|header| header.producer == self.producer)
-    }
 }
 
 /// The settings of a compacted topic. Ages are counted from the times of records.
@@ -215,43 +203,47 @@ impl DueCompaction {
     }
 }
 
-/// Batches, with their bytes if they are in memory, and aborted transactions.
-pub(crate) type BatchesBelow = (Vec<(BatchEntry, Option<Bytes>)>, Vec<AbortedTransaction>);
-
 /// The first item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum PartitionSnapshot {
-    /// Followed by one item with the producers and the open and aborted transactions, then by lists
-    /// of batches. The fields are those of [`Partition`].
+    /// Followed by one item with the producers and the open transactions, then by the index. The
+    /// fields are those of [`Partition`].
     V1 {
         start: u64,
         next: u64,
         last: Option<(Position, u16)>,
         fed: Option<ChangeId>,
         compacted: CompactionProgress,
+        latest_ms: i64,
+        garbage: StreamGarbage,
+        released_bytes: u64,
     },
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Partition {
     /// The log start offset.
     start: u64,
     /// The offset of the next record.
     next: u64,
-    batches: VecDeque<BatchEntry>,
+    index: BatchIndex,
     producers: ProducerTable,
     /// Producers with a transaction, and the offset of its first record.
     open: BTreeMap<i64, Option<u64>>,
-    /// In the order of their markers.
-    aborted: VecDeque<AbortedTransaction>,
     /// The last change of its source, if it has one.
     fed: Option<ChangeId>,
     compacted: CompactionProgress,
     /// The last update: its position, and its number there.
     last: Option<(Position, u16)>,
-    /// Bytes of the last batches. Not in snapshots.
-    recent: VecDeque<Bytes>,
-    recent_bytes: usize,
+    /// The time of the last batch, which a marker takes.
+    latest_ms: i64,
+    garbage: StreamGarbage,
+    /// Rises by the bytes that the log may be able to free after the next snapshot.
+    released_bytes: u64,
+    /// That number in the snapshot from which this copy began.
+    restored_releases: u64,
+    /// Gets the batches and pages that are applied. It is no part of the state.
+    cache: OnceCell<PartitionCache>,
 }
 
 impl Partition {
@@ -260,12 +252,29 @@ impl Partition {
         (self.start, self.next)
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.batches.len()
+    pub(crate) fn index(&self) -> &BatchIndex {
+        &self.index
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.batches.iter().map(|it| u64::from(it.bytes)).sum()
+    /// Puts later batches into the cache, before a waiting consumer can ask for them.
+    pub(crate) fn attach_cache(&self, cache: &PartitionCache) {
+        self.cache.get_or_init(|| cache.clone());
+    }
+
+    /// An estimate of the size of a snapshot.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let producers = self.producers.states().len() * SAVED_PRODUCER_BYTES;
+        (SNAPSHOT_BYTES_MIN + producers + self.index.snapshot_bytes()) as u64
+    }
+
+    pub(crate) fn released_bytes(&self) -> u64 {
+        self.released_bytes
+    }
+
+    /// The bytes that a snapshot may free, if one was written at `saved` released bytes.
+    pub(crate) fn released_since(&self, saved: u64) -> u64 {
+        self.released_bytes
+            .saturating_sub(saved.max(self.restored_releases))
     }
 
     pub(crate) fn fed(&self) -> Option<ChangeId> {
@@ -278,10 +287,15 @@ impl Partition {
     }
 
     /// The position in the log of the batch with `offset`, unless that was deleted.
-    pub(crate) fn position_of(&self, offset: u64) -> Option<Position> {
-        let index = self.batches.partition_point(|it| it.end() <= offset);
-        let batch = self.batches.get(index).filter(|it| it.offset <= offset)?;
-        Some(batch.position)
+    pub(crate) fn position_of(
+        &self,
+        offset: u64,
+        loaded: &LoadedPages,
+    ) -> Lookup<Option<Position>> {
+        let next = self.index.find(offset.max(self.start), |_| true, loaded)?;
+        Ok(next
+            .filter(|it| it.offset <= offset)
+            .map(|it| it.place.position))
     }
 
     /// Producers whose transactions include this partition, and have not ended.
@@ -296,43 +310,32 @@ impl Partition {
         open.copied().unwrap_or(self.next).max(self.start)
     }
 
-    /// Producers and first offsets of the aborted transactions with records in a range.
-    pub(crate) fn aborted(&self, from: u64, to: u64) -> Vec<(i64, u64)> {
-        let above = self.aborted.partition_point(|txn| txn.marker < from);
-        let ended = self
-            .aborted
-            .range(above..)
-            .filter(|aborted| aborted.first < to);
-        ended
-            .map(|aborted| (aborted.producer, aborted.first))
-            .collect()
-    }
-
-    /// Batches from the one with `offset` on and below `end`, with their bytes if they are in
-    /// memory: at least one if there is any, then as many as have at most `bytes_max` together.
+    /// Batches of one page from the one with `offset` on and below `end`: at least one if there is
+    /// any, then as many as have at most `bytes_max` together.
     pub(crate) fn batches_from(
         &self,
         offset: u64,
         end: u64,
         bytes_max: usize,
-    ) -> Result<Vec<(BatchEntry, Option<Bytes>)>, KafkaError> {
+        loaded: &LoadedPages,
+    ) -> Lookup<Result<IndexPage, KafkaError>> {
         if offset < self.start || offset > self.next {
-            return Err(KafkaError::OffsetOutOfRange);
+            return Ok(Err(KafkaError::OffsetOutOfRange));
         }
         if offset >= end.min(self.next) {
-            return Ok(vec![]);
+            return Ok(Ok(IndexPage::default()));
         }
-        let first = self.batches.partition_point(|batch| batch.end() <= offset);
+        let page = self.index.page_from(offset, loaded)?;
         let mut found = vec![];
         let mut bytes = 0;
-        for (index, batch) in self.batches.iter().enumerate().skip(first) {
+        for batch in page.batches_from(offset) {
             bytes += batch.bytes as usize;
             if batch.offset >= end || bytes > bytes_max && !found.is_empty() {
                 break;
             }
-            found.push((*batch, self.recent(index)));
+            found.push(*batch);
         }
-        Ok(found)
+        Ok(Ok(IndexPage::new(found, &page.aborted)))
     }
 
     /// The first batch that ends above the offset `from`, and has a record at or after a time.
@@ -340,75 +343,55 @@ impl Partition {
         &self,
         time_ms: i64,
         from: u64,
-    ) -> Option<(BatchEntry, Option<Bytes>)> {
-        let is_found = |batch: &BatchEntry| batch.latest_ms >= time_ms && batch.end() > from;
-        let found = self.batches.iter().position(is_found)?;
-        Some((self.batches[found], self.recent(found)))
+        loaded: &LoadedPages,
+    ) -> Lookup<Option<BatchEntry>> {
+        self.index.find(from, |it| it.latest_ms >= time_ms, loaded)
     }
 
     /// The offset below which all records exceed the retention time or size; `None` if none do.
-    pub(crate) fn old_below(&self, limits: RetentionLimits, now_ms: i64) -> Option<u64> {
+    pub(crate) fn old_below(
+        &self,
+        limits: RetentionLimits,
+        now_ms: i64,
+        loaded: &LoadedPages,
+    ) -> Lookup<Option<u64>> {
         /// Times further ahead are mistakes, such as microseconds.
         const AHEAD_MAX_MS: i64 = 365 * 24 * 60 * 60 * 1_000;
-        let mut kept = self.bytes();
-        let mut below = self.start;
-        for (index, batch) in self.batches.iter().enumerate() {
-            kept -= u64::from(batch.bytes);
-            let is_old = limits
-                .age_ms
-                .is_some_and(|age| batch.latest_ms < now_ms - age);
-            let is_surplus = limits.bytes.is_some_and(|bytes| kept >= bytes);
-            // A batch without a valid time goes with the next one that is old.
-            if !(0..=now_ms + AHEAD_MAX_MS).contains(&batch.latest_ms) && !is_surplus {
-                continue;
-            }
-            if !is_old && !is_surplus {
-                break;
-            }
-            let next = self.batches.get(index + 1);
-            below = next.map_or(self.next, |next| next.offset);
+        let Some(all) = self.index.summary() else {
+            return Ok(None);
+        };
+        let surplus = limits.bytes.map_or(0, |it| all.bytes.saturating_sub(it));
+        let mut below = self.index.end_within(surplus, loaded)?.max(self.start);
+        let young_ms = limits.age_ms.map_or(0, |age| now_ms.saturating_sub(age));
+        // A batch without a valid time is neither, and goes with the next one that is old.
+        let is_old = |it: &BatchSummary| it.may_have_time(0, young_ms);
+        let is_young = |it: &BatchSummary| it.may_have_time(young_ms, now_ms + AHEAD_MAX_MS + 1);
+        if is_old(&all) {
+            let young = match self.index.find(below, is_young, loaded) {
+                Err(MissingPage(page)) if loaded.len() >= SEARCHED_PAGES_MAX => page.batches.first,
+                found => found?.map_or(self.next, |it| it.offset),
+            };
+            let old = self.index.find_last(young, is_old, loaded)?;
+            below = below.max(old.map_or(0, |it| it.end()));
         }
-        (below > self.start).then_some(below)
+        Ok((below > self.start).then_some(below))
     }
 
-    /// The lowest offset from which all batches lie at or above a position of the log; `None` if no
-    /// batch lies below it.
-    pub(crate) fn offset_above(&self, position: Position) -> Option<u64> {
-        let last = self
-            .batches
-            .iter()
-            .rposition(|batch| batch.position < position)?;
-        let next = self.batches.get(last + 1);
-        Some(next.map_or(self.next, |next| next.offset))
+    /// The update that moves at least so many batches below an offset into a page (KAFKA-21).
+    pub(crate) fn next_page(&self, below: u64, batches_min: usize) -> Option<PartitionUpdate> {
+        let stable = below.min(self.last_stable_offset());
+        PartitionUpdate::unchanged(&self.index.next_page(stable, batches_min)?)
     }
 
-    /// Some of the batches that lie below a position of the log.
-    pub(crate) fn stored_below(&self, position: Position) -> Vec<(BatchEntry, Option<Bytes>)> {
-        let mut fits = is_copied_together();
-        let all = (0..).zip(&self.batches);
-        let below = all
-            .filter(|(_, batch)| batch.position < position)
-            .take_while(|(_, batch)| fits(batch));
-        below
-            .map(|(index, batch)| (*batch, self.recent(index)))
-            .collect()
-    }
-
-    /// The batches at these positions of the log.
-    pub(crate) fn stored_in(&self, spans: &[Span]) -> Vec<BatchEntry> {
-        let is_within = |it: &BatchEntry| spans.iter().any(|span| span.contains(it.position));
-        self.batches.iter().copied().filter(is_within).collect()
-    }
-
-    /// The update that gives up a batch. Its offsets stay, so that consumers get to the end. The
-    /// marker of an abort is written again: without it, they would discard the producer's later
-    /// transactions, too.
-    pub(crate) fn giving_up(&self, lost: &BatchEntry) -> PartitionUpdate {
-        let aborted = self.aborted.iter().find(|it| it.marker == lost.offset);
-        lost.replaced_by(match aborted {
-            Some(aborted) => batch::marker(aborted.producer, 0, false, lost.latest_ms),
-            None => batch::placeholder(lost.records, lost.latest_ms),
-        })
+    /// The position below which batches should be copied, to free the garbage there (KAFKA-22).
+    pub(crate) fn due_relocation(&self) -> Option<Position> {
+        let StreamGarbage { bytes, end } = self.garbage;
+        let pages = self.index.pages().iter().map(|it| it.batches);
+        let below = pages
+            .chain(self.index.tail_summary())
+            .filter(|it| it.lowest < end);
+        let copied: u64 = below.map(|it| it.bytes).sum();
+        (1..=bytes).contains(&copied).then_some(end)
     }
 
     /// The next compaction, if enough bytes are dirty, a dirty batch is overdue, or the time of
@@ -417,28 +400,31 @@ impl Partition {
         &self,
         rules: CompactionRules,
         now_ms: i64,
-    ) -> Option<DueCompaction> {
-        let stable_end = self.last_stable_offset();
-        let stable = self.batches.partition_point(|it| it.end() <= stable_end);
-        let last_batch = self.batches.range(..stable).next_back()?.offset;
-        let has_age = |batch: &BatchEntry, age_ms| now_ms.saturating_sub(batch.latest_ms) >= age_ms;
-        let end = if rules.lag_min_ms == 0 {
-            stable_end
-        } else {
-            // A batch without a time goes with the next one that is old enough.
-            let timed = self.batches.range(..stable).filter(|it| it.latest_ms >= 0);
-            timed
-                .take_while(|it| has_age(it, rules.lag_min_ms))
-                .last()?
-                .end()
+        loaded: &LoadedPages,
+    ) -> Lookup<Option<DueCompaction>> {
+        let index = &self.index;
+        let mut end = self.last_stable_offset();
+        let Some(last_batch) = index.summarize(0..end, loaded)?.map(|it| it.last) else {
+            return Ok(None);
         };
+        if rules.lag_min_ms > 0 {
+            // A batch without a time goes with the next one that is old enough.
+            let young_ms = (now_ms.saturating_sub(rules.lag_min_ms) + 1).max(0);
+            let young = self.first_since(young_ms, self.start, loaded)?;
+            let below = young.map_or(end, |it| it.offset.min(end));
+            let Some(old) = index.find_last(below, |it| it.latest_ms >= 0, loaded)? else {
+                return Ok(None);
+            };
+            end = old.end();
+        }
 
-        let cleanable = || self.batches.iter().take_while(|it| it.offset < end);
-        let dirty = || cleanable().filter(|it| it.offset >= self.compacted.upto);
-        let all_bytes: f64 = cleanable().map(|it| f64::from(it.bytes)).sum();
-        let dirty_bytes: f64 = dirty().map(|it| f64::from(it.bytes)).sum();
-        let is_dirty = dirty_bytes > 0.0 && dirty_bytes >= all_bytes * rules.dirty_ratio_min;
-        let is_overdue = dirty().any(|it| has_age(it, rules.lag_max_ms));
+        let all_bytes = index.summarize(0..end, loaded)?.map_or(0, |it| it.bytes);
+        let dirty = index.summarize(self.compacted.upto..end, loaded)?;
+        #[allow(clippy::cast_precision_loss, reason = "exact up to 2^53")]
+        let is_dirty =
+            dirty.is_some_and(|it| it.bytes as f64 >= all_bytes as f64 * rules.dirty_ratio_min);
+        let is_overdue =
+            dirty.is_some_and(|it| now_ms.saturating_sub(it.earliest_ms) >= rules.lag_max_ms);
 
         let CompactionProgress {
             unique,
@@ -449,7 +435,7 @@ impl Partition {
             .filter(|(_, since_ms)| now_ms.saturating_sub(*since_ms) >= rules.tombstones_kept_ms);
         let has_tombstones = first_tombstone.is_some_and(|first| first < end.min(last_batch));
         let is_due = is_dirty || is_overdue || expired.is_some() && has_tombstones;
-        is_due.then_some(DueCompaction {
+        Ok(is_due.then_some(DueCompaction {
             end,
             last_batch,
             tombstones_below: expired.map_or(0, |(offset, _)| offset.min(last_batch)),
@@ -457,88 +443,48 @@ impl Partition {
             unique_after: unique
                 .filter(|_| expired.is_none())
                 .unwrap_or((end, now_ms)),
-        })
+        }))
     }
 
-    /// The last batches below an offset, and the aborted transactions among them.
-    pub(crate) fn batches_below(&self, offset: u64) -> BatchesBelow {
-        let end = self.batches.partition_point(|batch| batch.offset < offset);
-        let count = self
-            .batches
-            .range(..end)
-            .rev()
-            .take_while(is_copied_together())
-            .count();
-        let some = end - count..end;
-        let first = self.batches.get(some.start).map_or(0, |first| first.offset);
-        let aborted = self
-            .aborted
-            .iter()
-            .filter(|it| it.marker >= first)
-            .copied()
-            .collect();
-        let some = some.map(|index| (self.batches[index], self.recent(index)));
-        (some.collect(), aborted)
-    }
-
-    /// Fails if the batch was moved meanwhile, since the new one may be outdated.
+    /// Fails if a batch was changed meanwhile, since the page may bring it back.
     fn replace(
         &mut self,
-        (at, part): (Position, u16),
-        (offset, from): (u64, Position),
-        batch: Bytes,
+        place: UpdatePlace,
+        old: BatchSummary,
+        page: Bytes,
+        discarded: StreamGarbage,
     ) -> Result<(), KafkaError> {
-        let found = self
-            .batches
-            .binary_search_by_key(&offset, |batch| batch.offset);
-        let Ok(index) = found else {
-            return Ok(());
-        };
-        if self.batches[index].position != from {
+        let decoded = IndexPage::decode(&page).ok_or(KafkaError::CorruptBatch)?;
+        let new = BatchSummary::of(&decoded.batches).map(|batches| PageRef { place, batches });
+        if !self.index.replace(old, new) {
             return Err(KafkaError::NotWritten);
         }
-        let header = BatchHeader::parse(&batch).ok_or(KafkaError::CorruptBatch)?;
-        let known = &mut self.batches[index];
-        (known.position, known.part) = (at, part);
-        (known.bytes, known.records) = (batch.len() as u32, header.records);
-        known.latest_ms = header.latest_ms;
-        let recent = (index + self.recent.len()).checked_sub(self.batches.len());
-        if let Some(recent) = recent {
-            self.recent_bytes += batch.len();
-            let before = std::mem::replace(&mut self.recent[recent], batch);
-            self.recent_bytes -= before.len();
-        }
+        self.garbage.bytes += discarded.bytes;
+        self.garbage.end = self.garbage.end.max(discarded.end);
+        // The page may have only batches that were deleted meanwhile.
+        let deleted = self.index.trim(self.start);
+        self.release(discarded.bytes + deleted);
+        self.offer_to_cache(place, page);
         Ok(())
     }
 
-    fn remove(&mut self, removed: &BTreeMap<u64, Position>) -> Result<(), KafkaError> {
-        let is_moved = |batch: &BatchEntry| {
-            let from = removed.get(&batch.offset);
-            from.is_some_and(|from| *from != batch.position)
-        };
-        if self.batches.iter().any(is_moved) {
-            return Err(KafkaError::NotWritten);
+    /// Notes that batches have left the index.
+    fn release(&mut self, bytes: u64) {
+        self.released_bytes += bytes;
+        if self.garbage.bytes > 0 && self.refers_to().is_none_or(|it| it >= self.garbage.end) {
+            self.released_bytes += std::mem::take(&mut self.garbage).bytes;
         }
-        let first = self.batches.len() - self.recent.len();
-        let recent = std::mem::take(&mut self.recent)
-            .into_iter()
-            .zip(self.batches.range(first..))
-            .filter(|(_, batch)| !removed.contains_key(&batch.offset));
-        self.recent = recent.map(|(bytes, _)| bytes).collect();
-        self.recent_bytes = self.recent.iter().map(Bytes::len).sum();
-        self.batches
-            .retain(|batch| !removed.contains_key(&batch.offset));
-        Ok(())
     }
 
-    fn recent(&self, index: usize) -> Option<Bytes> {
-        let first = self.batches.len() - self.recent.len();
-        self.recent.get(index.checked_sub(first)?).cloned()
+    fn offer_to_cache(&self, place: UpdatePlace, content: Bytes) {
+        if let Some(cache) = self.cache.get() {
+            cache.insert(place, content);
+        }
     }
 
     fn append(
         &mut self,
-        (at, part): (Position, u16),
+        place: UpdatePlace,
         batch: Bytes,
         order: SendOrder,
     ) -> Result<u64, KafkaError> {
@@ -549,7 +495,9 @@ impl Partition {
             return Err(KafkaError::InvalidTransactionState);
         }
         if header.producer >= 0
-            && let Some(offset) = self.producers.check_batch(at, &header, order, self.next)?
+            && let Some(offset) =
+                self.producers
+                    .check_batch(place.position, &header, order, self.next)?
         {
             return Ok(offset);
         }
@@ -558,46 +506,29 @@ impl Partition {
         {
             first.get_or_insert(self.next);
         }
-        Ok(self.push((at, part), &header, batch))
+        Ok(self.push(place, &header, batch))
     }
 
-    fn push(&mut self, (at, part): (Position, u16), header: &BatchHeader, batch: Bytes) -> u64 {
+    fn push(&mut self, place: UpdatePlace, header: &BatchHeader, batch: Bytes) -> u64 {
         let offset = self.next;
         self.next += u64::from(header.records);
-        self.batches.push_back(BatchEntry {
-            offset,
-            position: at,
-            part,
-            bytes: batch.len() as u32,
-            records: header.records,
-            latest_ms: header.latest_ms,
-        });
-        self.recent_bytes += batch.len();
-        self.recent.push_back(batch);
-        while self.recent_bytes > RECENT_BYTES
-            && let Some(oldest) = self.recent.pop_front()
-        {
-            self.recent_bytes -= oldest.len();
-        }
+        self.latest_ms = header.latest_ms;
+        self.index
+            .push(BatchEntry::new(offset, place, header, batch.len()));
+        self.offer_to_cache(place, batch);
         offset
     }
 
-    fn end(
-        &mut self,
-        place: (Position, u16),
-        (producer, epoch): (i64, i16),
-        committed: bool,
-    ) -> u64 {
-        self.producers.touch(place.0, producer, epoch);
+    fn end(&mut self, place: UpdatePlace, (producer, epoch): (i64, i16), committed: bool) -> u64 {
+        self.producers.touch(place.position, producer, epoch);
         let Some(Some(first)) = self.open.remove(&producer) else {
             return self.next;
         };
-        let latest_ms = self.batches.back().map_or(0, |last| last.latest_ms);
-        let marker = batch::marker(producer, epoch, committed, latest_ms);
+        let marker = batch::marker(producer, epoch, committed, self.latest_ms);
         let header = BatchHeader::parse(&marker).expect("it was just encoded");
         let offset = self.push(place, &header, marker);
         if !committed {
-            self.aborted.push_back(AbortedTransaction {
+            self.index.push_abort(AbortedTransaction {
                 producer,
                 first,
                 marker: offset,
@@ -608,33 +539,9 @@ impl Partition {
 
     fn trim(&mut self, below: u64) -> u64 {
         self.start = self.start.max(below.min(self.next));
-        while !self.batches.is_empty() {
-            let end = self.batches.get(1).map_or(self.next, |next| next.offset);
-            if end > self.start {
-                break;
-            }
-            self.batches.pop_front();
-            if self.recent.len() > self.batches.len()
-                && let Some(oldest) = self.recent.pop_front()
-            {
-                self.recent_bytes -= oldest.len();
-            }
-        }
-        let start = self.start;
-        let removed = self.aborted.partition_point(|txn| txn.marker < start);
-        self.aborted.drain(..removed);
-        start
-    }
-}
-
-/// True for batches, one after the other, as long as they may be copied together.
-fn is_copied_together() -> impl FnMut(&&BatchEntry) -> bool {
-    let mut count = 0;
-    let mut bytes = 0;
-    move |batch| {
-        count += 1;
-        bytes += batch.bytes as usize;
-        count <= COPIED_MAX && bytes <= COPIED_BYTES_MAX
+        let bytes = self.index.trim(self.start);
+        self.release(bytes);
+        self.start
     }
 }
 
@@ -650,9 +557,10 @@ impl Object for Partition {
             Some(_) | None => 0,
         };
         self.last = Some((at, part));
+        let place = UpdatePlace { position: at, part };
         match update {
             PartitionUpdate::Append { batch, order } => {
-                return self.append((at, part), batch, order);
+                return self.append(place, batch, order);
             }
             PartitionUpdate::Trim { below } => return Ok(self.trim(below)),
             PartitionUpdate::Begin { producer, epoch } => {
@@ -663,32 +571,25 @@ impl Object for Partition {
                 producer,
                 epoch,
                 committed,
-            } => return Ok(self.end((at, part), (producer, epoch), committed)),
+            } => return Ok(self.end(place, (producer, epoch), committed)),
             // Unless another front end was first.
             PartitionUpdate::Feed { after, upto, batch } if after == self.fed => {
                 self.fed = Some(upto);
                 if let Some(batch) = batch {
-                    return self.append((at, part), batch, SendOrder::Unknown);
+                    return self.append(place, batch, SendOrder::Unknown);
                 }
             }
-            PartitionUpdate::Feed { .. } => {}
-            PartitionUpdate::Replace {
-                offset,
-                from,
-                batch,
-            } => self.replace((at, part), (offset, from), batch)?,
-            PartitionUpdate::Remove { batches } => self.remove(&batches.into_iter().collect())?,
-            PartitionUpdate::Compacted(progress) => {
-                self.compacted = progress;
-                let batches = &self.batches;
-                self.aborted.retain(|aborted| {
-                    let next = batches.partition_point(|batch| batch.offset < aborted.first);
-                    // Consumers need no entry once its records are removed.
-                    batches
-                        .get(next)
-                        .is_some_and(|next| next.offset < aborted.marker)
-                });
+            PartitionUpdate::Feed { .. } | PartitionUpdate::Store { .. } => {}
+            PartitionUpdate::Page {
+                old,
+                page,
+                discarded,
+            } => self.replace(place, old, page, discarded)?,
+            PartitionUpdate::Narrow(rest) => {
+                let bytes = self.index.narrow(rest);
+                self.release(bytes);
             }
+            PartitionUpdate::Compacted(progress) => self.compacted = progress,
         }
         Ok(self.next)
     }
@@ -700,12 +601,12 @@ impl Object for Partition {
             last: self.last,
             fed: self.fed,
             compacted: self.compacted,
+            latest_ms: self.latest_ms,
+            garbage: self.garbage,
+            released_bytes: self.released_bytes,
         });
-        to.write(&(self.producers.states(), &self.open, &self.aborted));
-        let batches: Vec<BatchEntry> = self.batches.iter().copied().collect();
-        batches
-            .chunks(BATCHES_PER_ITEM)
-            .for_each(|some| to.write(&some));
+        to.write(&(self.producers.states(), &self.open));
+        self.index.snapshot(to);
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
@@ -715,36 +616,42 @@ impl Object for Partition {
             last,
             fed,
             compacted,
+            latest_ms,
+            garbage,
+            released_bytes,
         } = from.read_required()?;
-        let (producers, open, aborted) = from.read_required()?;
+        let (producers, open) = from.read_required()?;
         let mut restored = Self {
             start,
             next,
             open,
-            aborted,
+            index: BatchIndex::restore(from)?,
+            latest_ms,
+            garbage,
+            released_bytes,
+            restored_releases: released_bytes,
             fed,
             compacted,
             last,
             ..Self::default()
         };
         restored.producers.restore_states(producers);
-        while let Some(some) = from.read::<Vec<BatchEntry>>()? {
-            restored.batches.extend(some);
-        }
         Ok(restored)
     }
 
     fn refers_to(&self) -> Option<Position> {
-        self.batches.iter().map(|batch| batch.position).min()
+        self.index.summary().map(|it| it.lowest)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use milonga_host::Random;
+    use milonga_wire::StreamId;
+
     use super::*;
     use crate::protocol::batch::tests::{batch, transactional};
-    use crate::protocol::batch::{TopicRecord, of_records};
-    use crate::state::compaction::{CompactedBatch, Compaction};
+    use crate::state::cache::SharedCache;
     use crate::state::producers::PRODUCERS_MAX;
 
     const PLAIN: (i64, i16, i32) = (-1, -1, -1);
@@ -760,9 +667,15 @@ mod tests {
         partition.apply(Position(at), appending(batch))
     }
 
+    fn fetch(partition: &Partition, from: u64, bytes_max: usize) -> Result<IndexPage, KafkaError> {
+        partition
+            .batches_from(from, u64::MAX, bytes_max, &LoadedPages::default())
+            .unwrap()
+    }
+
     fn offsets(partition: &Partition, from: u64, bytes_max: usize) -> Vec<u64> {
-        let found = partition.batches_from(from, u64::MAX, bytes_max).unwrap();
-        found.iter().map(|(batch, _)| batch.offset).collect()
+        let found = fetch(partition, from, bytes_max).unwrap();
+        found.batches.iter().map(|batch| batch.offset).collect()
     }
 
     /// KAFKA-2.
@@ -785,13 +698,15 @@ mod tests {
         assert_eq!(offsets(&partition, 1, 1), [0]);
         assert_eq!(offsets(&partition, 1, 1_000), [0, 2, 3]);
         assert_eq!(offsets(&partition, 4, 1_000), [0; 0]);
-        assert!(partition.batches_from(5, 5, 1).is_err());
-        let (last, bytes) = partition.first_since(6_000, 0).unwrap();
+        assert!(fetch(&partition, 5, 1).is_err());
+        let last = partition
+            .first_since(6_000, 0, &LoadedPages::default())
+            .unwrap()
+            .unwrap();
         assert_eq!(
-            (last.position, last.part, last.offset),
+            (last.place.position, last.place.part, last.offset),
             (Position(90), 1, 3)
         );
-        assert!(bytes.is_some());
     }
 
     /// KAFKA-3.
@@ -857,15 +772,11 @@ mod tests {
         assert_eq!(trim(1), Ok(3));
         assert_eq!(partition.refers_to(), Some(Position(1)));
         assert_eq!(offsets(&partition, 3, 1), [2]);
-        assert_eq!(
-            partition.batches_from(2, 5, 1),
-            Err(KafkaError::OffsetOutOfRange)
-        );
+        assert_eq!(fetch(&partition, 2, 1), Err(KafkaError::OffsetOutOfRange));
         partition
             .apply(Position(9), PartitionUpdate::Trim { below: 100 })
             .unwrap();
         assert_eq!((partition.bounds(), partition.refers_to()), ((6, 6), None));
-        assert_eq!(partition.recent_bytes, 0);
     }
 
     /// KAFKA-5: records count once their transaction is committed, and never if it was aborted.
@@ -892,8 +803,15 @@ mod tests {
 
         assert_eq!(partition.apply(Position(2), end(1, false)), Ok(2));
         assert_eq!(partition.last_stable_offset(), 3);
-        assert_eq!(partition.aborted(1, 3), [(7, 0)]);
-        assert_eq!(partition.aborted(3, 9), []);
+        assert_eq!(
+            fetch(&partition, 1, 1_000).unwrap().aborted,
+            [AbortedTransaction {
+                producer: 7,
+                first: 0,
+                marker: 2
+            }]
+        );
+        assert_eq!(fetch(&partition, 3, 1_000).unwrap().aborted, []);
         let fenced = Err(KafkaError::InvalidProducerEpoch);
         assert_eq!(append(&mut partition, 3, sent(0, 1)), fenced);
         assert_eq!(append(&mut partition, 3, sent(1, 0)), late);
@@ -924,104 +842,105 @@ mod tests {
         );
     }
 
-    /// A quiet topic must not keep the log of all others.
+    /// KAFKA-20: the later one would bring back a batch that the first has removed.
     #[test]
-    fn a_copied_batch_keeps_its_offset_and_frees_the_log() {
+    fn a_page_of_batches_that_have_changed_is_refused() {
         let mut partition = Partition::default();
-        for at in 1..4 {
+        for at in 1..5 {
             append(&mut partition, at, batch(PLAIN, 0, &["a"])).unwrap();
         }
-        let old = partition.stored_below(Position(3));
-        assert_eq!(old.len(), 2);
-        // Another front end copies the same ones, and is later.
-        for at in [9, 10] {
-            for (old, bytes) in &old {
-                let copy = old.replaced_by(bytes.clone().unwrap());
-                let copied = partition.apply(Position(at), copy);
-                assert_eq!(copied.is_ok(), at == 9);
+        let all = fetch(&partition, 0, 1_000).unwrap();
+        let without = |index| {
+            let mut page = all.clone();
+            page.batches.remove(index);
+            PartitionUpdate::page(BatchSummary::of(&all.batches).unwrap(), &page, &[])
+        };
+
+        assert_eq!(partition.apply(Position(9), without(1)), Ok(4));
+        assert_eq!(
+            partition.apply(Position(10), without(2)),
+            Err(KafkaError::NotWritten)
+        );
+    }
+
+    /// Runs a lookup with the pages that it asks for.
+    fn look_up<T>(cache: &PartitionCache, lookup: impl Fn(&LoadedPages) -> Lookup<T>) -> T {
+        let mut loaded = LoadedPages::default();
+        loop {
+            match lookup(&loaded) {
+                Ok(found) => return found,
+                Err(MissingPage(name)) => {
+                    loaded.insert(
+                        &name,
+                        IndexPage::decode(&cache.get(name.place).unwrap()).unwrap(),
+                    );
+                }
             }
         }
-        assert_eq!(partition.refers_to(), Some(Position(3)));
-        assert_eq!(offsets(&partition, 0, 1_000), [0, 1, 2]);
-        assert_eq!(
-            (partition.batches[1].position, partition.batches[1].part),
-            (Position(9), 1)
-        );
     }
 
-    /// Appends records with these keys and values.
-    fn put(partition: &mut Partition, at: u64, all: &[(&str, Option<&str>)]) {
-        let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        let records = all.iter().map(|(key, value)| TopicRecord {
-            key: Some(bytes(key)),
-            value: value.map(bytes),
-            time_ms: 100,
-            ..TopicRecord::default()
-        });
-        let batch = of_records(&records.collect::<Vec<_>>());
-        append(partition, at, batch).unwrap();
-    }
-
-    /// Compacts at a time. Returns the offsets, and their numbers, of the batches that are left.
-    fn compact(partition: &mut Partition, now_ms: i64) -> Option<Vec<(u64, u32)>> {
-        let rules = CompactionRules {
-            lag_min_ms: 0,
-            lag_max_ms: i64::MAX,
-            dirty_ratio_min: 0.5,
-            tombstones_kept_ms: 1_000,
-        };
-        let due = partition.due_compaction(rules, now_ms)?;
-        let mut compaction = Compaction::new(due.tombstones_below, due.last_batch);
-        for (place, batch) in partition.batches_below(due.end).0.into_iter().rev() {
-            let update = match compaction.compact(place.offset, &batch?, false) {
-                CompactedBatch::Same => continue,
-                CompactedBatch::Smaller(batch) => place.replaced_by(batch),
-                CompactedBatch::Empty => PartitionUpdate::Remove {
-                    batches: vec![(place.offset, place.position)],
-                },
-            };
-            partition.apply(Position(9), update).unwrap();
-        }
-        assert!(compaction.is_complete());
-        let done = due.finish(compaction.is_complete(), compaction.first_tombstone());
-        partition.apply(Position(9), done).unwrap();
-        let kept = partition.batches.iter();
-        Some(kept.map(|batch| (batch.offset, batch.records)).collect())
-    }
-
-    /// KAFKA-8.
+    /// Both partitions get the same batches and trims, with times that are out of order or invalid.
     #[test]
-    fn a_compacted_partition_has_the_newest_record_of_each_key() {
-        let mut partition = Partition::default();
-        let one = Some("1");
-        let two = Some("2");
-        put(&mut partition, 1, &[("a", one), ("a", two), ("b", one)]);
-        put(&mut partition, 2, &[("a", one), ("c", None)]);
-        put(&mut partition, 3, &[("b", two)]);
-        put(&mut partition, 4, &[("d", None)]);
-        // Deletions stay for a while, so that consumers learn of them.
-        let kept = Some(vec![(3, 2), (5, 1), (6, 1)]);
-        assert_eq!(compact(&mut partition, 5_000), kept);
-        assert_eq!(compact(&mut partition, 5_999), None);
-        assert_eq!(offsets(&partition, 0, 1_000), [3, 5, 6]);
+    fn pages_change_no_answer() {
+        let random = Random::seeded(1);
+        let cache = SharedCache::new(u64::MAX).of(StreamId([1; 16]));
+        let mut plain = Partition::default();
+        let mut paged = Partition::default();
+        paged.attach_cache(&cache);
+        for step in 0..600_u64 {
+            let at = Position(step);
+            let time_ms = [-1, 1 << 50].get(random.below(20) as usize).copied();
+            let time_ms = time_ms.unwrap_or((step + random.below(30)).cast_signed());
+            let update = match random.below(10) {
+                0 => PartitionUpdate::Trim {
+                    below: plain.start + random.below(25),
+                },
+                _ => appending(batch(
+                    PLAIN,
+                    time_ms,
+                    &["a", "b"][random.below(2) as usize..],
+                )),
+            };
+            assert_eq!(plain.apply(at, update.clone()), paged.apply(at, update));
+            if let Some(rest) = look_up(&cache, |it| paged.index.narrowed_page(paged.start, it)) {
+                paged.apply(at, PartitionUpdate::Narrow(rest)).unwrap();
+            }
+            let merged = look_up(&cache, |it| paged.index.merged_page(it));
+            let merge = merged.as_ref().and_then(PartitionUpdate::unchanged);
+            for update in merge.into_iter().chain(paged.next_page(u64::MAX, 5)) {
+                paged.apply(at, update).unwrap();
+            }
 
-        put(
-            &mut partition,
-            10,
-            &[("a", two), ("e", Some(&"x".repeat(500)))],
-        );
-        let kept = Some(vec![(3, 2), (5, 1), (6, 1), (7, 2)]);
-        assert_eq!(compact(&mut partition, 5_999), kept);
-        put(&mut partition, 11, &[("e", None)]);
-        let kept = Some(vec![(5, 1), (7, 1), (9, 1)]);
-        assert_eq!(compact(&mut partition, 6_000), kept);
-        // The last record stays, even if it is a tombstone.
-        assert_eq!(compact(&mut partition, 9_000), None);
-        put(&mut partition, 12, &[("f", one)]);
-        let kept = Some(vec![(5, 1), (7, 1), (10, 1)]);
-        assert_eq!(compact(&mut partition, 9_000), kept);
-        assert_eq!(compact(&mut partition, 90_000), None);
-        assert_eq!(partition.bounds(), (0, 11));
+            let offset = plain.start + random.below(plain.next - plain.start + 1);
+            let now_ms = step.cast_signed();
+            let age_ms = random.below(150).cast_signed();
+            let limits = RetentionLimits {
+                age_ms: Some(age_ms),
+                bytes: Some(random.below(9_000)),
+            };
+            let rules = CompactionRules {
+                lag_min_ms: age_ms,
+                lag_max_ms: 0,
+                dirty_ratio_min: 0.5,
+                tombstones_kept_ms: 0,
+            };
+            let answers = |it: &Partition| {
+                look_up(&cache, |loaded| {
+                    Ok((
+                        it.index.summary(),
+                        it.index.summarize(offset..offset + 20, loaded)?,
+                        it.index
+                            .end_below(Position(step.saturating_sub(20)), loaded)?,
+                        it.batches_from(offset, u64::MAX, 1, loaded)?,
+                        it.first_since(now_ms - age_ms, offset, loaded)?,
+                        it.old_below(limits, now_ms, loaded)?,
+                        it.due_compaction(rules, now_ms, loaded)?
+                            .map(|it| (it.end, it.last_batch)),
+                    ))
+                })
+            };
+            assert_eq!(answers(&plain), answers(&paged), "{step}");
+        }
     }
 
     /// KAFKA-7.
@@ -1055,12 +974,20 @@ mod tests {
             )
             .unwrap();
         }
-        let below = |age_ms, bytes| partition.old_below(RetentionLimits { age_ms, bytes }, 100);
+        let below = |age_ms, bytes| {
+            partition
+                .old_below(
+                    RetentionLimits { age_ms, bytes },
+                    100,
+                    &LoadedPages::default(),
+                )
+                .unwrap()
+        };
         assert_eq!(below(None, None), None);
         assert_eq!(below(Some(100), None), None);
         assert_eq!(below(Some(85), None), Some(2));
         assert_eq!(below(Some(0), None), Some(4));
-        let one = u64::from(partition.batches[0].bytes);
+        let one = partition.index.bytes() / 4;
         assert_eq!(below(None, Some(2 * one)), Some(2));
         assert_eq!(below(None, Some(4 * one)), None);
     }
@@ -1074,7 +1001,13 @@ mod tests {
         }
         let age_ms = Some(1_000);
         let bytes = None;
-        let below = partition.old_below(RetentionLimits { age_ms, bytes }, 5_000);
+        let below = partition
+            .old_below(
+                RetentionLimits { age_ms, bytes },
+                5_000,
+                &LoadedPages::default(),
+            )
+            .unwrap();
         assert_eq!(below, Some(3));
     }
 

@@ -11,9 +11,13 @@ use super::catalog::{
     BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
     SavedMember,
 };
+use super::index::{LoadedPages, PageRef};
+use super::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use super::partition::{ChangeId, CompactionRules, Partition, PartitionUpdate};
 use super::producers::SendOrder;
+use super::time_marks::TimeMark;
 use super::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
+use crate::protocol::batch::BatchHeader;
 use crate::protocol::batch::tests::{batch, transactional};
 
 const FIRST: Position = Position(100);
@@ -101,6 +105,10 @@ fn the_catalogue_keeps_its_bytes() {
             group: "f".into(),
             unchanged_since: Some(Position(200)),
         },
+        CatalogUpdate::MarkTime(TimeMark {
+            time_ms: 9,
+            end: FIRST,
+        }),
     ];
 
     check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));
@@ -110,6 +118,17 @@ fn the_catalogue_keeps_its_bytes() {
 fn a_partition_keeps_its_bytes() {
     let plain = |values| batch((-1, -1, -1), 5_000, values);
     let append = |batch, order| PartitionUpdate::Append { batch, order };
+    let entry = |offset, step, batch: Bytes| {
+        let header = BatchHeader::parse(&batch).unwrap();
+        BatchEntry::new(
+            offset,
+            UpdatePlace::at(FIRST.plus(step)),
+            &header,
+            batch.len(),
+        )
+    };
+    let old = [entry(0, 0, plain(&["a", "b"])), entry(2, 1, plain(&["c"]))];
+    let page = IndexPage::new(vec![old[0], entry(2, 8, plain(&["g"]))], &[]);
     let change = ChangeId::after(None, 40);
     let updates = vec![
         append(plain(&["a", "b"]), SendOrder::Unknown),
@@ -138,15 +157,16 @@ fn a_partition_keeps_its_bytes() {
             epoch: 3,
         },
         append(transactional((8, 3, 0), &["f"]), SendOrder::Unknown),
-        PartitionUpdate::Replace {
-            offset: 0,
-            from: FIRST,
-            batch: plain(&["g", "h"]),
+        PartitionUpdate::Store {
+            batch: plain(&["g"]),
+            is_urgent: true,
         },
-        PartitionUpdate::Remove {
-            batches: vec![(2, Position(FIRST.0 + 1))],
-        },
-        PartitionUpdate::Trim { below: 1 },
+        PartitionUpdate::page(BatchSummary::of(&old).unwrap(), &page, &old[1..]),
+        PartitionUpdate::Trim { below: 2 },
+        PartitionUpdate::Narrow(PageRef {
+            place: UpdatePlace::at(FIRST.plus(9)),
+            batches: page.batches[1].summary(),
+        }),
         compaction_after(append(plain(&["a", "b"]), SendOrder::Unknown)),
     ];
 
@@ -204,7 +224,10 @@ fn compaction_after(append: PartitionUpdate) -> PartitionUpdate {
     };
     let mut partition = Partition::default();
     partition.apply(FIRST, append).unwrap();
-    let due = partition.due_compaction(rules, 9_000).unwrap();
+    let due = partition
+        .due_compaction(rules, 9_000, &LoadedPages::default())
+        .unwrap()
+        .unwrap();
     due.finish(true, Some(1))
 }
 

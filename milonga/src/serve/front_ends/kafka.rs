@@ -12,6 +12,7 @@ use milonga_kafka::{ChargeClient, FrontendOptions, KafkaServer, StartError};
 use super::port::{EncryptionOptions, listen};
 use super::topics::TOPICS;
 use crate::failure::{Failure, Outcome};
+use crate::serve::size::parse_size;
 
 /// Options of `milonga kafka`, and of `milonga dev --kafka`.
 #[derive(Clone, Debug, clap::Parser)]
@@ -31,6 +32,9 @@ pub(crate) struct KafkaOptions {
     /// Partitions of auto-created topics.
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     partitions: u16,
+    /// Memory for the caches of all partitions together.
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_size)]
+    cache_size: u64,
     /// Maximum bytes written per second and client; further requests are throttled.
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     client_bytes_per_second: Option<u64>,
@@ -57,6 +61,7 @@ impl KafkaOptions {
             name: self.name,
             address: address.parse().map_err(Failure::usage)?,
             partitions: self.partitions,
+            cache_bytes: self.cache_size,
             sources: vec![
                 #[cfg(feature = "etcd")]
                 ("etcd", super::key_feed::open_keys),

@@ -40,12 +40,15 @@ use crate::service::transactions::Transactions;
 use crate::state::catalog::{BrokerAddress, CatalogUpdate};
 use crate::state::catalog::{CommittedOffset, SavedMember, name_of, object_of};
 use crate::state::classic_group::GroupState;
+use crate::state::page::{AbortedTransaction, BatchEntry, IndexPage};
+use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
 mod histories;
 mod interrupted;
 mod offsets;
 mod producers;
+mod resources;
 mod settings;
 
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);
@@ -123,6 +126,7 @@ fn options(port: u16, quota: Option<ChargeClient>) -> FrontendOptions {
             port,
         },
         partitions: 1,
+        cache_bytes: 1 << 20,
         sources: vec![],
         quota,
     }
@@ -144,6 +148,26 @@ async fn write(front: &Frontend, topic: &str, batch: Bytes) -> Result<u64, Kafka
 async fn bounds(front: &Frontend, topic: &str) -> (u64, u64) {
     let partition = front.partitions().open(topic, 0).await.unwrap();
     partition.view.read(Partition::bounds).await.unwrap()
+}
+
+/// All batches of a partition, and the aborted transactions among them.
+async fn read_all(
+    front: &Frontend,
+    topic: &str,
+    number: i32,
+) -> (Vec<(BatchEntry, Bytes)>, Vec<AbortedTransaction>) {
+    let partition = front.partitions().open(topic, number).await.unwrap();
+    let (mut from, end) = partition.view.read(Partition::bounds).await.unwrap();
+    let mut all = IndexPage::default();
+    let mut stored = vec![];
+    while from < end {
+        let page = partition.look_up(|it, loaded| it.batches_from(from, end, usize::MAX, loaded));
+        let page = page.await.unwrap().unwrap();
+        all.extend(&page);
+        stored.extend(partition.stored_batches(page.batches).await.unwrap());
+        from = stored.last().unwrap().0.end();
+    }
+    (stored, all.aborted)
 }
 
 /// Sends a request. Returns the response behind its throttle time.
@@ -350,14 +374,14 @@ async fn consumers_skip_batches_that_were_declared_lost() {
     for values in [&["kept"][..], &["lost", "too"]] {
         write(&front, "t", batch(PLAIN, 0, values)).await.unwrap();
     }
-    let all = |partition: &Partition| partition.batches_from(0, u64::MAX, usize::MAX).unwrap();
     let view = front.partitions().open("t", 0).await.unwrap().view.clone();
     view.snapshot().await.unwrap();
     front.namespace().transactions.snapshot().await.unwrap();
-    let positions: Vec<_> = view
-        .read_stale(all)
+    let positions: Vec<_> = read_all(&front, "t", 0)
+        .await
+        .0
         .iter()
-        .map(|it| it.0.position)
+        .map(|it| it.0.place.position)
         .collect();
     drop((view, front));
     for lost in [&positions[1], &positions[3]] {
@@ -370,11 +394,9 @@ async fn consumers_skip_batches_that_were_declared_lost() {
     let front = front_end(&cluster, 1).await;
     front.cleaner().clean_up_at(0).await.unwrap();
 
-    let partition = front.partitions().open("t", 0).await.unwrap();
-    let headers = partition
-        .stored_batches(partition.view.read_stale(all))
+    let headers = read_all(&front, "t", 0)
         .await
-        .unwrap()
+        .0
         .into_iter()
         .map(|(place, batch)| {
             let header = BatchHeader::parse(&batch).unwrap();
@@ -398,7 +420,7 @@ async fn a_new_front_end_replays_only_what_no_snapshot_has() {
         let leads = one.membership().owner_of(&name_of(topic, 0)).0 == one.membership().broker_id();
         let leader = if leads { &one } else { &other };
         let partition = leader.partitions().open(topic, 0).await.unwrap();
-        let batch = batch(PLAIN, 0, &["a"]);
+        let batch = batch(PLAIN, clock.wall_ms().cast_signed(), &["a"]);
         let send = |_| {
             leader
                 .partitions()
@@ -635,15 +657,9 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     }
     front.cleaner().clean_up_at(1 << 60).await.unwrap();
     assert_eq!(bounds(&front, "t").await, (0, 25));
-    let partition = front.partitions().open("t", 0).await.unwrap();
-    let found = partition
-        .view
-        .read_stale(|partition| partition.batches_from(0, u64::MAX, usize::MAX));
-    // As they are in the log, not in memory.
-    let found = found.unwrap().into_iter().map(|(place, _)| (place, None));
-    let stored = partition.stored_batches(found.collect()).await;
-    let left: Vec<_> = stored
-        .unwrap()
+    let left: Vec<_> = read_all(&front, "t", 0)
+        .await
+        .0
         .into_iter()
         .map(|(place, batch)| (place.offset, values(&batch)))
         .collect();
@@ -698,12 +714,7 @@ async fn programs_write_to_topics_in_their_transactions() {
         assert_eq!(sold.await.is_ok(), is_sold);
     }
     assert_eq!(bounds(&front, "sales").await, (0, 1));
-    let partition = front.partitions().open("sales", 0).await.unwrap();
-    let found = partition
-        .view
-        .read_stale(|sales| sales.stored_below(Position(u64::MAX)));
-    let forgotten = found.into_iter().map(|(place, _)| (place, None)).collect();
-    let stored = partition.stored_batches(forgotten).await.unwrap();
+    let (stored, _) = read_all(&front, "sales", 0).await;
     assert!(stored[0].1.ends_with(b"\x08sold\x00"));
     // Otherwise the next clean-up would remove it.
     assert!(stored[0].0.latest_ms > 0);
@@ -870,10 +881,7 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     }
     let front = front_end(&cluster, 2).await;
     clock.sleep(SECOND * 30).await;
-    let partition = front.partitions().open("changes", 0).await.unwrap();
-    let found = |changes: &Partition| changes.stored_below(Position(u64::MAX));
-    let found = partition.view.read(found).await.unwrap();
-    let stored = partition.stored_batches(found).await.unwrap();
+    let (stored, _) = read_all(&front, "changes", 0).await;
     let told: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
     assert_eq!(told, ["0", "1", "2", "3", "4", "5", "6"]);
 
@@ -883,7 +891,7 @@ async fn changes_of_a_map_wait_for_a_front_end() {
     let cursors = Cursors::of(&objects);
     let (_, cursor) = cursors.all().await.unwrap().remove(0);
     assert!(cursor.position > last, "{cursor:?}");
-    drop((front, partition));
+    drop(front);
     trim(&cluster).await;
     stock.delete("shoes").await.unwrap();
     let front = front_end(&cluster, 3).await;
@@ -919,14 +927,7 @@ async fn a_feed_of_a_trimmed_map_begins_with_its_values() {
     let second = front_end(&cluster, 2).await;
     clock.sleep(SECOND * 30).await;
 
-    let partition = second.partitions().open("t", 0).await.unwrap();
-    let found = partition
-        .view
-        .read(|it| it.stored_below(Position(u64::MAX)));
-    let stored = partition
-        .stored_batches(found.await.unwrap())
-        .await
-        .unwrap();
+    let (stored, _) = read_all(&second, "t", 0).await;
     let fed: Vec<_> = stored.iter().flat_map(|(_, batch)| values(batch)).collect();
     assert_eq!(fed, ["a", "b", "c"]);
 }

@@ -1,6 +1,11 @@
 //! Walks over the partitions of a request. Responses list them in the same order.
 
+use futures_util::{StreamExt, stream};
+
 use crate::protocol::schema::{ByTopic, TopicPartitions};
+
+/// Answers that [`answer_together`] awaits at a time.
+const CONCURRENT_ANSWERS_MAX: usize = 16;
 
 /// All entries, each with the name of its topic.
 pub(super) fn entries_in<P>(topics: &[TopicPartitions<P>]) -> impl Iterator<Item = (&str, &P)> {
@@ -39,6 +44,20 @@ pub(super) async fn answer_each<P, F: Future>(
             name: topic.name,
             partitions,
         });
+    }
+    answers
+}
+
+/// Like [`answer_each`], with several entries of a topic at a time.
+pub(super) async fn answer_together<P, F: Future>(
+    topics: ByTopic<P>,
+    mut answer: impl FnMut(&str, P) -> F,
+) -> ByTopic<F::Output> {
+    let mut answers = Vec::with_capacity(topics.len());
+    for TopicPartitions { name, partitions } in topics {
+        let pending = stream::iter(partitions).map(|entry| answer(&name, entry));
+        let partitions = pending.buffered(CONCURRENT_ANSWERS_MAX).collect().await;
+        answers.push(TopicPartitions { name, partitions });
     }
     answers
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::OwnedSemaphorePermit;
@@ -15,10 +14,12 @@ use crate::protocol::messages::records::{
 };
 use crate::protocol::schema::{ByTopic, ByteParts, TopicPartitions};
 use crate::service::partition_handle::PartitionHandle;
-use crate::service::requests::by_topic::{answer_each, entries_in};
+use crate::service::requests::by_topic::{answer_together, entries_in};
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
-use crate::state::partition::{BatchEntry, Partition};
+use crate::state::index::{LoadedPages, Lookup};
+use crate::state::page::BatchEntry;
+use crate::state::partition::Partition;
 
 /// Longest time that a fetch waits for records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -33,7 +34,7 @@ type FetchOffsets = [i64; 3];
 /// Batches of a partition that a consumer can get.
 struct FoundPartition {
     handle: Option<Arc<PartitionHandle>>,
-    batches: Result<Vec<(BatchEntry, Option<Bytes>)>, KafkaError>,
+    batches: Result<Vec<BatchEntry>, KafkaError>,
     /// -1 if unknown.
     bounds: FetchOffsets,
     /// Producers and first offsets of aborted transactions.
@@ -58,7 +59,7 @@ impl FoundPartition {
         batches
             .unwrap_or_default()
             .iter()
-            .map(|(batch, _)| batch.bytes as usize)
+            .map(|batch| batch.bytes as usize)
             .sum()
     }
 }
@@ -103,7 +104,7 @@ pub(super) async fn fetch(
     let read_committed = request.isolation_level == READ_COMMITTED;
     let read = |_: &str, (number, found)| read_batches(number, found, read_committed);
     FetchResponse {
-        topics: answer_each(found, read).await,
+        topics: answer_together(found, read).await,
         ..Default::default()
     }
 }
@@ -195,12 +196,16 @@ async fn find_in(
     let bytes_max = usize::try_from(wanted.partition_max_bytes)
         .unwrap_or_default()
         .min(bytes_max);
-    let look = |partition: &Partition| find(partition, wanted, bytes_max, read_committed);
-    let found = match partition.view.read_local(look) {
-        Ok(found) if found.batches.is_ok() => found,
-        // The client may know more than this copy, from another front end.
-        Ok(_) | Err(_) => partition.view.read(look).await?,
+    let look = |state: &Partition, loaded: &LoadedPages| {
+        state.attach_cache(&partition.cache);
+        find(state, wanted, bytes_max, read_committed, loaded)
     };
+    let mut found = partition.look_up(look).await?;
+    if found.batches.is_err() {
+        // The client may know more than this copy, from another front end.
+        partition.view.sync().await?;
+        found = partition.look_up(look).await?;
+    }
     let handle = Some(partition);
     Ok(FoundPartition { handle, ..found })
 }
@@ -211,32 +216,25 @@ fn find(
     wanted: &FetchPartition,
     bytes_max: usize,
     read_committed: bool,
-) -> FoundPartition {
+    loaded: &LoadedPages,
+) -> Lookup<FoundPartition> {
     let bounds @ [next, committed, _] = offsets_of(partition);
     let end = if read_committed { committed } else { next }.cast_unsigned();
-    let offset = u64::try_from(wanted.fetch_offset).map_err(|_| KafkaError::OffsetOutOfRange);
-    let mut batches = offset.and_then(|offset| partition.batches_from(offset, end, bytes_max));
-    if let Ok(found) = &mut batches
-        && bytes_max == 0
-    {
-        // Earlier partitions have filled the response.
-        found.clear();
-    }
-    let mut aborted = vec![];
-    if let (Ok(found), true) = (&batches, read_committed)
-        && let (Some((first, _)), Some((last, _))) = (found.first(), found.last())
-    {
-        aborted = partition.aborted(first.offset, last.offset + u64::from(last.records));
-    }
-    let last = batches.as_ref().ok().and_then(|found| found.last());
-    let has_more = last.is_some_and(|(last, _)| last.offset + u64::from(last.records) < end);
-    FoundPartition {
+    // Earlier partitions may have filled the response.
+    let wanted_end = if bytes_max == 0 { 0 } else { end };
+    let page = match u64::try_from(wanted.fetch_offset) {
+        Ok(offset) => partition.batches_from(offset, wanted_end, bytes_max, loaded)?,
+        Err(_) => Err(KafkaError::OffsetOutOfRange),
+    };
+    let aborted = page.iter().flat_map(|it| &it.aborted);
+    let last = page.as_ref().ok().and_then(|it| it.batches.last());
+    Ok(FoundPartition {
         handle: None,
-        has_more,
-        batches,
+        has_more: last.is_some_and(|last| last.end() < end),
+        aborted: aborted.map(|it| (it.producer, it.first)).collect(),
+        batches: page.map(|it| it.batches),
         bounds,
-        aborted,
-    }
+    })
 }
 
 fn offsets_of(partition: &Partition) -> FetchOffsets {

@@ -19,7 +19,6 @@ use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
 use crate::state::catalog::{PartitionName, TopicEntry};
-use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 use crate::state::retries::ConnectionSequences;
 use crate::state::settings::{CHANGES, batch_limits, replicas_min};
@@ -171,11 +170,11 @@ async fn refuse_unless_stored(
         .filter(|_| refusal != KafkaError::CorruptBatch)
         .filter(|it| it.producer >= 0)
         .ok_or(refusal)?;
-    let original = |it: &Partition| {
-        let offset = it.offset_of(&header)?;
-        Some((offset, it.position_of(offset)))
-    };
-    let (offset, position) = partition.view.read(original).await?.ok_or(refusal)?;
+    let original = partition.view.read(|it| it.offset_of(&header));
+    let offset = original.await?.ok_or(refusal)?;
+    let position = partition
+        .look_up(|it, loaded| it.position_of(offset, loaded))
+        .await?;
     if let Some(position) = position {
         // The retry is not stored, so this acknowledges the copies of the original.
         let replicated = partition.view.log().await_replicas(position).await;

@@ -91,8 +91,8 @@ async fn find_offset(
     }
     let mut from = start;
     while let Some(found) = partition
-        .view
-        .read_stale(|it| it.first_since(time_ms, from))
+        .look_up(|it, loaded| it.first_since(time_ms, from, loaded))
+        .await?
     {
         let (place, batch) = partition.stored_batches(vec![found]).await?.remove(0);
         let deleted = from.saturating_sub(place.offset) as u32;

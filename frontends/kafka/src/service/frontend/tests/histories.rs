@@ -10,7 +10,7 @@ use milonga_host::{Clock, Moment, Random};
 use milonga_wire::Role;
 use miniature::{Cluster, Fault};
 
-use super::ANYONE;
+use super::{ANYONE, read_all};
 use crate::protocol::batch::tests::{batch, transactional, values};
 use crate::protocol::error::KafkaError;
 use crate::state::catalog::BrokerAddress;
@@ -52,6 +52,7 @@ impl Run {
                 port: port as u16,
             },
             partitions: PARTITIONS as u16,
+            cache_bytes: 1 << 20,
             sources: vec![],
             quota: None,
         };
@@ -188,29 +189,28 @@ impl Run {
         number: i32,
     ) -> (BTreeMap<u64, String>, BTreeSet<String>) {
         let partition = front.partitions().open("t", number).await.unwrap();
-        let found = partition.view.read(|partition: &Partition| {
+        let checked = partition.view.read(|partition: &Partition| {
             let (start, end) = partition.bounds();
             assert_eq!(
                 (start, partition.last_stable_offset()),
                 (0, end),
                 "all have ended"
             );
-            let found = partition.batches_from(0, end, usize::MAX).unwrap();
-            (found, partition.aborted(0, end))
         });
-        let (found, mut aborted) = found.await.unwrap();
+        checked.await.unwrap();
+        let (stored, mut aborted) = read_all(front, "t", number).await;
         let mut all = BTreeMap::new();
         let mut counting = BTreeSet::new();
         let mut next = 0;
         // As clients do: an abort counts from its first offset up to the marker.
         let mut ignored = BTreeSet::new();
-        aborted.sort_by_key(|(_, first)| *first);
+        aborted.sort_by_key(|it| it.first);
         let mut aborted = aborted.into_iter().peekable();
-        for (place, batch) in partition.stored_batches(found).await.unwrap() {
+        for (place, batch) in stored {
             assert_eq!(place.offset, next, "KAFKA-2");
             next += u64::from(place.records);
-            while let Some((producer, _)) = aborted.next_if(|(_, first)| *first <= place.offset) {
-                ignored.insert(producer);
+            while let Some(abort) = aborted.next_if(|it| it.first <= place.offset) {
+                ignored.insert(abort.producer);
             }
             let header = crate::protocol::batch::BatchHeader::parse(&batch).unwrap();
             if header.is_control() {

@@ -519,12 +519,11 @@ async fn a_group_of_an_old_copy_is_kept_for_another_week() {
         .groups()
         .commit_offsets(member("", -1), vec![offset_of(0)]);
     committed.await.unwrap();
+    theirs.cleaner().clean_up_at(0).await.unwrap();
     promote_copy(&original, &copy).await;
     let own = front_end(&copy, 2).await;
-    let adopted = own.membership().adopted().unwrap();
-    let adopted_ms = copy.time_ms("u-00", adopted.0);
 
-    for (since_ms, groups) in [(adopted_ms, 1), (adopted_ms + 1, 0)] {
+    for (since_ms, groups) in [(0, 1), (WEEK_MS - 1, 1), (WEEK_MS, 0)] {
         own.cleaner().clean_up_at(WEEK_MS + since_ms).await.unwrap();
         assert_eq!(own.namespace().read(|it| it.groups.len()).await, Ok(groups));
     }

@@ -174,9 +174,7 @@ async fn put(front: &Frontend, time_ms: i64, key: &str, value: Option<&str>) {
 /// The offsets of the batches that a cleanup at this time leaves.
 async fn kept_at(front: &Frontend, now_ms: u64) -> Vec<u64> {
     front.cleaner().clean_up_at(now_ms).await.unwrap();
-    let partition = front.partitions().open("t", 0).await.unwrap();
-    let all = |it: &Partition| it.batches_from(it.bounds().0, u64::MAX, usize::MAX);
-    let all = partition.view.read_stale(all).unwrap();
+    let (all, _) = read_all(front, "t", 0).await;
     all.iter().map(|(batch, _)| batch.offset).collect()
 }
 
@@ -395,4 +393,49 @@ async fn a_refused_topic_is_not_created_on_first_use_at_any_front_end() {
     request_topic(&front, &unsupported).await.unwrap_err();
     other.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
     assert!(exists_after_use(&front).await, "its creation ended the ban");
+}
+
+/// KAFKA-8.
+#[tokio::test(start_paused = true)]
+async fn a_compacted_partition_has_the_newest_record_of_each_key() {
+    let front = with_settings(&[COMPACT, ("delete.retention.ms", "1000")]).await;
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    let put = async |all: &[(&str, Option<&str>)]| {
+        let records: Vec<_> = all
+            .iter()
+            .map(|(key, value)| record_at(100, key, *value))
+            .collect();
+        write(&front, "t", of_records(&records)).await.unwrap();
+    };
+    // The offsets, and their numbers, of the batches that are left; `None` if nothing was due.
+    let compact = async |now_ms| {
+        let before = partition.view.applied();
+        front.cleaner().clean_up_at(now_ms).await.unwrap();
+        let (kept, _) = read_all(&front, "t", 0).await;
+        let kept: Vec<_> = kept.iter().map(|(it, _)| (it.offset, it.records)).collect();
+        (partition.view.applied() != before).then_some(kept)
+    };
+    let one = Some("1");
+    let two = Some("2");
+    put(&[("a", one), ("a", two), ("b", one)]).await;
+    put(&[("a", one), ("c", None)]).await;
+    put(&[("b", two)]).await;
+    put(&[("d", None)]).await;
+    // Deletions stay for a while, so that consumers learn of them.
+    assert_eq!(compact(5_000).await, Some(vec![(3, 2), (5, 1), (6, 1)]));
+    assert_eq!(compact(5_999).await, None);
+
+    put(&[("a", two), ("e", Some(&"x".repeat(500)))]).await;
+    assert_eq!(
+        compact(5_999).await,
+        Some(vec![(3, 2), (5, 1), (6, 1), (7, 2)])
+    );
+    put(&[("e", None)]).await;
+    assert_eq!(compact(6_000).await, Some(vec![(5, 1), (7, 1), (9, 1)]));
+    // The last record stays, even if it is a tombstone.
+    assert_eq!(compact(9_000).await, None);
+    put(&[("f", one)]).await;
+    assert_eq!(compact(9_000).await, Some(vec![(5, 1), (7, 1), (10, 1)]));
+    assert_eq!(compact(90_000).await, None);
+    assert_eq!(bounds(&front, "t").await, (0, 11));
 }

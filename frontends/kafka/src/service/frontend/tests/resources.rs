@@ -1,0 +1,249 @@
+//! The bytes that front ends read, write, keep in memory, and hold in the log.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::future::join_all;
+use milonga_host::net::{NetworkRequest, NetworkResponse};
+use milonga_host::{CallError, Network, Peer};
+use milonga_objects::ImageWriter;
+
+use super::*;
+
+const FOREVER: (&str, &str) = ("retention.ms", "-1");
+const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+
+/// Counts the bytes of the records that one client reads and writes.
+struct MeteredNetwork {
+    inner: Arc<dyn Network>,
+    read: AtomicUsize,
+    written: AtomicUsize,
+}
+
+impl Network for MeteredNetwork {
+    fn call<'a>(
+        &'a self,
+        peer: &'a Peer,
+        request: NetworkRequest,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<NetworkResponse, CallError>> {
+        Box::pin(async move {
+            self.written
+                .fetch_add(request.payload.len(), Ordering::Relaxed);
+            let response = self.inner.call(peer, request, within).await?;
+            self.read
+                .fetch_add(response.payload.len(), Ordering::Relaxed);
+            Ok(response)
+        })
+    }
+
+    fn round_trip(&self, peer: &Peer) -> Option<Duration> {
+        self.inner.round_trip(peer)
+    }
+}
+
+async fn metered(cluster: &Cluster, port: u16) -> (Frontend, Arc<MeteredNetwork>) {
+    let (mut host, caller) = cluster.connect(Role::Writer);
+    let meter = Arc::new(MeteredNetwork {
+        inner: host.net,
+        read: 0.into(),
+        written: 0.into(),
+    });
+    host.net = meter.clone();
+    let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+    (
+        Frontend::open(&log, options(port, None)).await.unwrap(),
+        meter,
+    )
+}
+
+fn take(counter: &AtomicUsize) -> usize {
+    counter.swap(0, Ordering::Relaxed)
+}
+
+async fn create_with(front: &Frontend, topic: &str, partitions: i32, (name, value): (&str, &str)) {
+    let settings = [(name.to_owned(), value.to_owned())].into();
+    front
+        .topics()
+        .create(topic, Some(partitions), settings)
+        .await
+        .unwrap();
+}
+
+fn sized(key: impl ToString, bytes: usize) -> Bytes {
+    of_records(&[TopicRecord::new(key.to_string(), vec![b'v'; bytes])])
+}
+
+/// Writes batches without waiting for each. Returns their bytes.
+async fn fill(front: &Frontend, topic: &str, number: i32, batches: Vec<Bytes>) -> usize {
+    let partitions = front.partitions();
+    let partition = partitions.open(topic, number).await.unwrap();
+    let send = |batch: &Bytes| {
+        partitions
+            .append(&partition, batch.clone(), SendOrder::Unknown, SECOND * 30)
+            .unwrap()
+    };
+    for answer in join_all(batches.iter().map(send)).await {
+        answer.unwrap().unwrap();
+    }
+    batches.iter().map(Bytes::len).sum()
+}
+
+async fn pause(front: &Frontend, seconds: u32) {
+    front.namespace().clock().sleep(SECOND * seconds).await;
+}
+
+/// The offsets of the batches that a consumer gets.
+async fn consumed(front: &Frontend, topic: &str) -> Vec<u64> {
+    let (stored, _) = read_all(front, topic, 0).await;
+    stored.iter().map(|(entry, _)| entry.offset).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_state_of_a_partition_does_not_list_its_batches() {
+    let cluster = Cluster::new(1, 1, 64, 1);
+    let front = front_end(&cluster, 1).await;
+    create_with(&front, "t", 1, FOREVER).await;
+    for _ in 0..8 {
+        fill(&front, "t", 0, vec![sized("k", 1); 130]).await;
+        pause(&front, 6).await;
+    }
+    pause(&front, 15).await;
+
+    let mut image = ImageWriter::default();
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    partition.view.read_stale(|it| it.snapshot(&mut image));
+    assert!(image.finish().1 < 100);
+    assert_eq!(
+        consumed(&front_end(&cluster, 2).await, "t").await,
+        (0..1_040).collect::<Vec<_>>()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_consumer_is_served_from_memory() {
+    let (front, meter) = metered(&Cluster::new(1, 1, 8, 1), 1).await;
+    create(&front, "t").await;
+    let mut client = consumer(&front, 1).await;
+    pause(&front, 1).await;
+
+    write(&front, "t", sized("k", 50_000)).await.unwrap();
+
+    assert!(answer(&mut client).await.unwrap().len() > 50_000);
+    assert!(take(&meter.read) < 50_000);
+}
+
+/// KAFKA-21: an abort counts in each page that has records of it, until a compaction removes them.
+#[tokio::test(start_paused = true)]
+async fn an_abort_is_known_in_all_its_pages() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+    create_with(&front, "t", 1, COMPACT).await;
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    let transactions = front.transactions();
+    let mut producers = vec![];
+    for id in ["p", "q"] {
+        let producer = transactions
+            .begin_producer(ANYONE, id, 60_000, None)
+            .await
+            .unwrap();
+        transactions
+            .add_partitions(ANYONE, id, producer, vec![("t".to_owned(), 0)])
+            .await
+            .unwrap();
+        write(
+            &front,
+            "t",
+            transactional((producer.id, producer.epoch, 0), &["a"]),
+        )
+        .await
+        .unwrap();
+        producers.push((id, producer));
+    }
+    for (id, producer) in &producers {
+        partition.write_pages(1).await.unwrap();
+        transactions
+            .end(ANYONE, id, *producer, false)
+            .await
+            .unwrap();
+    }
+    partition.write_pages(1).await.unwrap();
+
+    for (offset, (_, producer)) in (0..).zip(producers) {
+        let page = partition.look_up(|it, loaded| it.batches_from(offset, 9, 1, loaded));
+        let aborted = page.await.unwrap().unwrap().aborted;
+        assert!(
+            aborted
+                .iter()
+                .any(|it| (it.producer, it.first) == (producer.id, offset))
+        );
+    }
+    for expected in [&[2, 3, 4][..], &[3, 5], &[6]] {
+        write(&front, "t", sized("k", 1_000 / expected.len()))
+            .await
+            .unwrap();
+        front.cleaner().clean_up_at(0).await.unwrap();
+        assert_eq!(consumed(&front, "t").await, expected);
+    }
+    assert_eq!(read_all(&front, "t", 0).await.1, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumers_skip_the_batches_of_a_lost_page() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    for _ in 0..2 {
+        fill(&front, "t", 0, vec![sized("k", 1); 3]).await;
+        partition.write_pages(1).await.unwrap();
+    }
+    partition.view.snapshot().await.unwrap();
+    let lost = partition
+        .view
+        .read_stale(|it| it.index().pages()[0].place.position);
+    drop((partition, front));
+    cluster.damage("u-00", lost.0);
+    let request = ChangeRequest::DeclareLost(Span::one(lost));
+    apply_request(&connect_as(&cluster, Role::Admin), &request, "test")
+        .await
+        .unwrap();
+
+    let front = front_end(&cluster, 1).await;
+    front.cleaner().clean_up_at(0).await.unwrap();
+
+    assert_eq!(consumed(&front, "t").await, [2, 3, 4, 5]);
+}
+
+/// KAFKA-22: an old key that never changes must not keep all later garbage.
+#[tokio::test(start_paused = true)]
+async fn a_compacted_topic_is_copied_only_as_its_garbage_grows() {
+    let (front, meter) = metered(&Cluster::new(1, 1, 8, 1), 1).await;
+    let settings = [COMPACT, ("min.cleanable.dirty.ratio", "0")]
+        .map(|(name, value)| (name.into(), value.into()));
+    front
+        .topics()
+        .create("t", None, settings.into())
+        .await
+        .unwrap();
+    fill(
+        &front,
+        "t",
+        0,
+        (0..10).map(|key| sized(key, 10_000)).collect(),
+    )
+    .await;
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    let cold_end = partition.view.played();
+
+    for (hot, copied) in [(5, 0), (0, 0), (20, 10), (0, 0)] {
+        fill(&front, "t", 0, vec![sized("hot", 10_000); hot]).await;
+        take(&meter.written);
+        front.cleaner().clean_up_at(0).await.unwrap();
+        assert_eq!(take(&meter.written) / 10_000, copied);
+    }
+
+    assert!(partition.view.read_stale(Partition::refers_to) >= Some(cold_end.plus(24)));
+    assert_eq!(
+        consumed(&front, "t").await,
+        (0..10).chain([34]).collect::<Vec<_>>()
+    );
+}
