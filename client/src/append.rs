@@ -83,8 +83,7 @@ impl Log {
         streams: &[StreamId],
     ) -> Result<(Appended, Option<Box<SharedBatch>>), AppendError> {
         check_records(records, streams)?;
-        if batcher::is_batchable(records) && self.calls.trace.is_none() && !self.calls.uses_reserve
-        {
+        if batcher::is_batchable(records) && self.calls.trace.is_none() {
             return batcher::append_batched(self, records, streams).await;
         }
         let appended = append_alone(self, records, streams, RecordOrder::None);

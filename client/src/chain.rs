@@ -33,7 +33,8 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{
     BatchSlice, Chain, ConfirmedEnd, EntryHead, FillRequest, Layout, Payload, Position, ReadAnswer,
-    Refusal, ServerEntry, Span, Stripes, Term, UnitReply, UnitRequest, WriteKind, WriteOutcome,
+    Refusal, ServerEntry, SpaceClass, Span, Stripes, Term, UnitReply, UnitRequest, WriteKind,
+    WriteOutcome,
 };
 
 use crate::chain::full::FullUnits;
@@ -112,12 +113,20 @@ impl WriteFailure {
     }
 }
 
-/// Checks whether the answer to a write shows a full disk.
-fn shows_full(answer: &Result<Vec<WriteOutcome>, Interruption>) -> bool {
+/// The highest class that a unit refuses, as far as its answer to a write shows.
+fn refused_space(
+    kind: WriteKind,
+    answer: &Result<Vec<WriteOutcome>, Interruption>,
+) -> Option<SpaceClass> {
     match answer {
-        Ok(outcomes) => outcomes.contains(&WriteOutcome::InReserve),
-        Err(Interruption::Server(failure)) => failure.refusal() == Some(&Refusal::DiskFull),
-        Err(_) => false,
+        Ok(outcomes) => outcomes.iter().find_map(|outcome| match outcome {
+            WriteOutcome::InReserve(refused) => Some(*refused),
+            WriteOutcome::Stored | WriteOutcome::Taken { .. } => None,
+        }),
+        Err(Interruption::Server(failure)) => {
+            (failure.refusal() == Some(&Refusal::DiskFull)).then(|| kind.space())
+        }
+        Err(_) => None,
     }
 }
 
@@ -178,9 +187,8 @@ impl<'a> ChainClient<'a> {
             return self.write_to_all(slice, payload).await;
         }
         for (index, unit) in self.units().enumerate() {
-            // Writes below the head may use the reserve. So may writes that must precede a trim.
-            let kind = if index == 0 && !self.calls.uses_reserve {
-                WriteKind::Decide
+            let kind = if index == 0 {
+                WriteKind::deciding(self.calls.space)
             } else {
                 WriteKind::Follow
             };
@@ -192,7 +200,7 @@ impl<'a> ChainClient<'a> {
                     error,
                 })?;
             let error = match outcomes.first() {
-                Some(WriteOutcome::Stored | WriteOutcome::InReserve) => continue,
+                Some(WriteOutcome::Stored | WriteOutcome::InReserve(_)) => continue,
                 Some(WriteOutcome::Taken { position, .. }) if index == 0 => {
                     return Ok(WriteResult::Taken {
                         position: *position,
@@ -454,7 +462,7 @@ impl<'a> ChainClient<'a> {
         }
         for outcome in self.put(unit, kind, slices, payload).await? {
             match outcome {
-                WriteOutcome::Stored | WriteOutcome::InReserve => {}
+                WriteOutcome::Stored | WriteOutcome::InReserve(_) => {}
                 WriteOutcome::Taken { position, .. } => return Err(self.diverged(unit, position)),
             }
         }
@@ -475,8 +483,8 @@ impl<'a> ChainClient<'a> {
             Ok(_) => Err(unexpected(&unit.name).into()),
             Err(error) => Err(error),
         };
-        if shows_full(&put) {
-            self.full.set(unit, true);
+        if let Some(refused) = refused_space(kind, &put) {
+            self.full.raise(unit, refused);
         }
         put
     }
@@ -507,7 +515,11 @@ impl<'a> ChainClient<'a> {
             metrics::counter!("milonga_client_holes_filled_total")
                 .increment(positions.saturating_sub(outcome.taken.len() as u64));
             match (kind, outcome.taken.first()) {
-                (WriteKind::Decide | WriteKind::DecideInReserve, _) | (_, None) => {}
+                (
+                    WriteKind::Decide | WriteKind::DecideEssential | WriteKind::DecideInReserve,
+                    _,
+                )
+                | (_, None) => {}
                 (WriteKind::Follow | WriteKind::Copy, Some((position, _))) => {
                     return Err(self.diverged(unit, *position));
                 }

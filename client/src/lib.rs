@@ -74,6 +74,6 @@ pub use trim::TrimError;
 pub use trim::table::TrimTable;
 
 pub use milonga_wire::{
-    Backpointers, ClusterId, Layout, Position, Role, Span, Stamp, StreamId, StreamTrim, Term,
-    WriteMode,
+    Backpointers, ClusterId, Layout, Position, Role, SpaceClass, Span, Stamp, StreamId, StreamTrim,
+    Term, WriteMode,
 };

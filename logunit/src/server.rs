@@ -43,7 +43,7 @@ use milonga_host::{
 use milonga_wire::{
     Address, Caller, ClusterId, Identity, Incarnation, Position, Refusal, Reply,
     Request as WireRequest, RequestHead, RequiredRole, Role, ServerDescription, ServerKind,
-    ServerState, Term, UnitProgress, UnitReply, UnitRequest, WriteKind, admit,
+    ServerState, SpaceClass, Term, UnitProgress, UnitReply, UnitRequest, WriteKind, admit,
 };
 
 use crate::config::UnitConfig;
@@ -133,6 +133,7 @@ struct UnitStatus {
     end: Position,
     trimmed: Position,
     condition: ServerState,
+    refused_space: Option<SpaceClass>,
     has_failed: bool,
     damaged: u64,
     free_bytes: Option<u64>,
@@ -145,13 +146,15 @@ struct UnitStatus {
 impl UnitStatus {
     fn of(core: &UnitCore) -> Self {
         let UnitCore { unit, storage } = core;
+        let room = storage.room();
         Self {
             recipient: RequestRecipient::of(unit),
             term: unit.term(),
             blank: unit.is_blank(),
             end: unit.end(),
             trimmed: unit.trimmed(),
-            condition: unit.condition(storage.room()),
+            condition: unit.condition(room),
+            refused_space: room.refused(),
             has_failed: unit.failure().is_some(),
             damaged: storage.damaged(),
             free_bytes: storage.free_bytes(),
@@ -377,6 +380,7 @@ impl UnitService {
             bytes: self.disk_bytes(),
             reads: self.reads.load(Ordering::Relaxed),
             state: status.condition,
+            refused_space: status.refused_space,
             version: self.config.version.clone(),
             damaged: status.damaged,
             busy_per_mille: self.load.lock().per_mille(self.clock.now()),

@@ -14,8 +14,8 @@
 
 pub use milonga_host::disk::CommitError;
 use milonga_wire::{
-    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId, Stripes,
-    Term,
+    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, SpaceClass, Span,
+    StreamId, Stripes, Term,
 };
 
 /// One durable change. The changes of a batch are applied in order.
@@ -89,13 +89,27 @@ pub struct DurableState {
 pub enum FreeSpace {
     /// Nothing more can be written.
     None,
-    /// The end of the reserve, for fills, seals and trims. A hole that could not be filled would
-    /// block readers.
+    /// Only for collection, fills, seals and trims. A hole that could not be filled would block
+    /// readers.
     Little,
-    /// Only the reserve, which also takes records that are decided already.
+    /// Also for [`SpaceClass::Reserve`], and records that are decided already.
     Reserve,
-    /// Enough.
+    /// Also for [`SpaceClass::Essential`].
+    Essential,
+    /// Enough for all.
     Plenty,
+}
+
+impl FreeSpace {
+    /// The highest class of records that is refused.
+    pub fn refused(self) -> Option<SpaceClass> {
+        match self {
+            Self::None | Self::Little => Some(SpaceClass::Reserve),
+            Self::Reserve => Some(SpaceClass::Essential),
+            Self::Essential => Some(SpaceClass::Bulk),
+            Self::Plenty => None,
+        }
+    }
 }
 
 /// An entry that cannot be read.

@@ -33,8 +33,8 @@
 //!   reported as unwritten.
 //! - U10 A read in an older term returns only trimmed positions, and entries decided in that term
 //!   or earlier.
-//! - U11 A full disk refuses deciding writes first, then following ones, then fills. Reads, trims
-//!   and seals continue.
+//! - U11 A full disk refuses deciding writes class by class, following ones with the last class,
+//!   then fills. Reads, trims and seals continue.
 //! - U12 A reset replaces the identity that it names, unless a layout of the request's term was
 //!   announced to it. The new identity serves no request for the old one.
 //! - U13 A unit whose store holds less than it once did reports that when it is sealed: files may

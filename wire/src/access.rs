@@ -99,9 +99,10 @@ impl RequiredRole {
                 | UnitRequest::StreamPositions { .. } => Self::AtLeastOrServer(Role::Reader),
                 UnitRequest::Write { kind, .. } | UnitRequest::Fill(FillRequest { kind, .. }) => {
                     match kind {
-                        WriteKind::Decide | WriteKind::DecideInReserve | WriteKind::Follow => {
-                            Self::AtLeast(Role::Writer)
-                        }
+                        WriteKind::Decide
+                        | WriteKind::DecideEssential
+                        | WriteKind::DecideInReserve
+                        | WriteKind::Follow => Self::AtLeast(Role::Writer),
                         WriteKind::Copy => Self::AtLeast(Role::Control),
                     }
                 }

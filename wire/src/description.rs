@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Identity, Incarnation, Position, ServerName, Term};
+use crate::{Identity, Incarnation, Position, ServerName, SpaceClass, Term};
 
 /// Kind of a server.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
@@ -94,6 +94,8 @@ pub struct ServerDescription {
     pub reads: u64,
     /// Its state.
     pub state: ServerState,
+    /// The highest class of new records for which its disk has no room (log unit).
+    pub refused_space: Option<SpaceClass>,
     /// The version of its program, for display.
     pub version: String,
     /// Positions with damaged records and no other copy on this unit (log unit).
@@ -136,6 +138,7 @@ impl ServerDescription {
             bytes: 0,
             reads: 0,
             state: ServerState::Blank,
+            refused_space: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             damaged: 0,
             busy_per_mille: 0,

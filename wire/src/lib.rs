@@ -41,8 +41,8 @@ pub use message::sequencer::{
     BootstrapPage, SequencerReply, SequencerRequest, StreamTail, Token, TokenHolder,
 };
 pub use message::unit::{
-    ConfirmedEnd, FillOutcome, FillRequest, ReadAnswer, SealReply, UnitReply, UnitRequest,
-    WriteKind, WriteOutcome,
+    ConfirmedEnd, FillOutcome, FillRequest, ReadAnswer, SealReply, SpaceClass, UnitReply,
+    UnitRequest, WriteKind, WriteOutcome,
 };
 pub use message::{
     Reply, ReplyHead, Request, RequestHead, RequestTarget, TraceableRequest, TracedRequest,

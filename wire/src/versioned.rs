@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{
     CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, Identity, Incarnation, Layout,
     LayoutOrigin, Position, Segment, ServerDescription, ServerEntry, ServerKind, ServerName,
-    ServerState, Span, Spread, Term, TokenRequests,
+    ServerState, SpaceClass, Span, Spread, Term, TokenRequests,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -139,6 +139,7 @@ struct DescriptionV1 {
     bytes: u64,
     reads: u64,
     state: ServerState,
+    refused_space: Option<SpaceClass>,
     version: String,
     damaged: u64,
     busy_per_mille: u32,

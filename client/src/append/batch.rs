@@ -415,8 +415,7 @@ impl<'a> BatchAppend<'a> {
                 return Ok(IssuedPositions::Earlier(earlier));
             }
             self.posted = self.posted.take().filter(|it| it.term == layout.term);
-            if self.log.shared.full.any()
-                && !self.log.calls.uses_reserve
+            if self.log.shared.full.any(self.log.calls.space)
                 && let Some(why) = Box::pin(full_everywhere(self.log, layout)).await
             {
                 return Err(why);
@@ -590,8 +589,7 @@ async fn write_slice(
     let chain = log.chain(layout, chain);
     // Boxed, like all rare cases.
     if !is_sent
-        && log.shared.full.any()
-        && !log.calls.uses_reserve
+        && log.shared.full.any(log.calls.space)
         && let Some(why) = Box::pin(full_unit_of(log, &chain)).await
     {
         return SliceOutcome::all(slice, RecordOutcome::NotAppended, Some(why));

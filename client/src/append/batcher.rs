@@ -10,7 +10,7 @@
 //! well. A single append thus costs as much as without batching, and concurrent ones share the
 //! calls. Each keeps its own records, deadline and outcome.
 //!
-//! - G1 A batch holds whole appends to the same streams, in the order of their arrival.
+//! - G1 A batch holds whole appends of one class to the same streams, in the order of their arrival.
 //! - G2 The outcome of an append depends on its own records alone.
 
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub(crate) async fn append_batched(
     records: &[Bytes],
     streams: &[StreamId],
 ) -> SharedOutcome {
-    let key = (streams.into(), log.options.deadline);
+    let key = (streams.into(), log.options.deadline, log.calls.space);
     let (reply, outcome) = oneshot::channel();
     let append = PendingAppend {
         records: records.into(),
@@ -70,7 +70,7 @@ fn start_worker(log: &Log, key: BatchKey) {
 
 /// Writes one batch after the other until none is due.
 async fn run_batches(log: Log, key: BatchKey) {
-    let (streams, deadline) = &key;
+    let (streams, deadline, _) = &key;
     let queue = &log.shared.append_queue;
     let mut taken = 0;
     loop {

@@ -12,7 +12,8 @@ use std::time::Duration;
 use milonga_host::sync::Mutex;
 use milonga_host::{Moment, join_all};
 use milonga_wire::{
-    Payload, Position, ServerEntry, ServerKind, Stamp, Term, UnitReply, UnitRequest, WriteOutcome,
+    Payload, Position, ServerEntry, ServerKind, SpaceClass, Stamp, Term, UnitReply, UnitRequest,
+    WriteOutcome,
 };
 use tokio::sync::oneshot;
 
@@ -85,7 +86,8 @@ pub(crate) fn post(
         (term == layout.term && !state.paused.is_some_and(is_paused)).then_some(above)?
     };
     let is_far = calls.is_far(&layout.sequencer);
-    let is_special = log.shared.full.any() || calls.uses_reserve || calls.trace.is_some();
+    // Units take posted records as bulk. The ordinary write after a refusal has the right class.
+    let is_special = log.shared.full.any(SpaceClass::Bulk) || calls.trace.is_some();
     if !is_far || !chain.is_parallel() || is_special {
         return None;
     }

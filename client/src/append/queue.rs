@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
-use milonga_wire::StreamId;
+use milonga_wire::{SpaceClass, StreamId};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -30,8 +30,9 @@ pub(crate) const BYTES_MAX: usize = 256 << 10;
 /// other. A runtime with several threads would start the next batch right after the first of them.
 const YIELDS_MAX: usize = 8;
 
-/// The streams and the deadline of an append. Appends with equal keys may share a batch (G1).
-pub(crate) type BatchKey = (SmallVec<[StreamId; 1]>, Duration);
+/// The streams, the deadline and the class of an append. Appends with equal keys may share a batch
+/// (G1).
+pub(crate) type BatchKey = (SmallVec<[StreamId; 1]>, Duration, SpaceClass);
 
 /// The queued appends of one process.
 #[derive(Debug, Default)]

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use milonga_wire::limits::WINDOW_POSITIONS;
 use milonga_wire::{
-    ConfirmedEnd, FillRequest, Payload, Role, SequencerRequest, Span, Term, UnitRequest, WriteKind,
+    ConfirmedEnd, FillRequest, Payload, Role, SequencerRequest, SpaceClass, Span, Term,
+    UnitRequest, WriteKind,
 };
 
 use super::*;
@@ -436,6 +437,30 @@ async fn a_unit_that_has_its_reserve_left_takes_what_is_under_way_and_is_asked_b
         "{next:?}"
     );
     assert_eq!(cluster.slot("u-00", 1), None);
+}
+
+/// 3.8: a refused class leaves no holes, costs the others no call, and resumes by itself.
+#[tokio::test(start_paused = true)]
+async fn each_class_of_space_is_refused_by_itself() {
+    let cluster = Cluster::new(1, 2, 1);
+    let bulk = cluster.client(Role::Writer);
+    let essential = bulk.with_space(SpaceClass::Essential);
+    let reserve = bulk.with_space(SpaceClass::Reserve);
+    cluster.refuse_bulk("u-00");
+
+    assert_eq!(essential.append("a").await.unwrap(), Position(0));
+    let (refused, taken) = tokio::join!(bulk.append("b"), essential.append("c"));
+    assert!(matches!(refused, Err(AppendError::NotAppended { .. })));
+    assert_eq!(taken.unwrap(), Position(1));
+    let asked = cluster.seen("u-00", "describe");
+    essential.append("d").await.unwrap();
+    assert_eq!(cluster.seen("u-00", "describe"), asked);
+
+    cluster.in_reserve("u-00");
+    assert_eq!(reserve.append("e").await.unwrap(), Position(3));
+    essential.append("f").await.unwrap_err();
+    cluster.full("u-00", false);
+    assert_eq!(bulk.append("g").await.unwrap(), Position(4));
 }
 
 /// C2: a unit below the head holds another entry. Nothing is acknowledged, and the append ends with

@@ -6,40 +6,47 @@
 //!
 //! After either answer the client asks the unit for room before each write, until it has some: a
 //! record refused then is proved to be on no unit. While every chain has a full unit, the client
-//! takes no tokens, because repeated attempts would leave millions of holes.
+//! takes no tokens, because repeated attempts would leave millions of holes. All this holds
+//! for each class of space by itself: writers of a class that is not refused ask nothing.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
-use milonga_wire::{Identity, ServerEntry};
+use milonga_wire::{Identity, ServerEntry, SpaceClass};
 
-/// The full units that one client knows of.
+/// The full units that one client knows of, each with the highest class that it refuses.
 #[derive(Debug, Default)]
 pub(crate) struct FullUnits {
     any: AtomicBool,
-    units: Mutex<BTreeSet<Identity>>,
+    units: Mutex<BTreeMap<Identity, SpaceClass>>,
 }
 
 impl FullUnits {
-    /// Records whether `unit` is full.
-    pub(crate) fn set(&self, unit: &ServerEntry, is_full: bool) {
-        let mut units = self.units.lock();
-        if is_full {
-            units.insert(unit.identity);
-        } else {
-            units.remove(&unit.identity);
+    /// Records that `unit` refuses at least this class.
+    pub(crate) fn raise(&self, unit: &ServerEntry, refused: SpaceClass) {
+        if !self.has(unit, refused) {
+            self.set(unit, Some(refused));
         }
+    }
+
+    /// Records the highest class that `unit` refuses.
+    pub(crate) fn set(&self, unit: &ServerEntry, refused: Option<SpaceClass>) {
+        let mut units = self.units.lock();
+        match refused {
+            Some(refused) => units.insert(unit.identity, refused),
+            None => units.remove(&unit.identity),
+        };
         self.any.store(!units.is_empty(), Ordering::Relaxed);
     }
 
-    /// Checks whether any unit is full.
-    pub(crate) fn any(&self) -> bool {
-        self.any.load(Ordering::Relaxed)
+    /// Checks whether any unit refuses `space`.
+    pub(crate) fn any(&self, space: SpaceClass) -> bool {
+        self.any.load(Ordering::Relaxed) && self.units.lock().values().any(|it| *it >= space)
     }
 
-    /// Checks whether `unit` was full when it last answered.
-    pub(crate) fn has(&self, unit: &ServerEntry) -> bool {
-        self.units.lock().contains(&unit.identity)
+    /// Checks whether `unit` refused `space` when it last answered.
+    pub(crate) fn has(&self, unit: &ServerEntry, space: SpaceClass) -> bool {
+        self.units.lock().get(&unit.identity) >= Some(&space)
     }
 }

@@ -29,11 +29,7 @@ impl ChainClient<'_> {
         slice: &BatchSlice,
         payload: &Payload,
     ) -> Result<WriteResult, WriteFailure> {
-        let kind = if self.calls.uses_reserve {
-            WriteKind::DecideInReserve
-        } else {
-            WriteKind::Decide
-        };
+        let kind = WriteKind::deciding(self.calls.space);
         let answers = self.units().map(|unit| async move {
             let slices = vec![slice.clone()];
             let put = self.put(unit, kind, slices, payload.clone()).await;
@@ -54,7 +50,7 @@ impl ChainClient<'_> {
         let mut is_absent = true;
         for (unit, answer) in answers {
             match answer {
-                Ok(WriteOutcome::Stored | WriteOutcome::InReserve) => {
+                Ok(WriteOutcome::Stored | WriteOutcome::InReserve(_)) => {
                     stored.get_or_insert(unit);
                 }
                 Ok(WriteOutcome::Taken { position, holder }) => {

@@ -9,7 +9,7 @@ use milonga_host::{CallError, Host, Peer};
 use milonga_wire::{
     Address, ClusterId, LayoutReply, LayoutRequest, Payload, Refusal, Reply, Request, RequestHead,
     RequestTarget, SequencerReply, SequencerRequest, ServerDescription, ServerEntry, ServerKind,
-    ServerName, Span, Term, TraceId, UnitReply, UnitRequest,
+    ServerName, SpaceClass, Span, Term, TraceId, UnitReply, UnitRequest,
 };
 use tracing::Instrument;
 
@@ -83,8 +83,8 @@ pub(crate) struct Calls {
     read_sizes: Arc<ReadSizes>,
     /// Set if the calls are traced.
     pub(crate) trace: Option<TraceId>,
-    /// True if records may use the reserved space of full units (3.8).
-    pub(crate) uses_reserve: bool,
+    /// The class of space for new records (3.8).
+    pub(crate) space: SpaceClass,
 }
 
 impl Calls {
@@ -95,7 +95,7 @@ impl Calls {
             within,
             read_sizes: Arc::default(),
             trace: None,
-            uses_reserve: false,
+            space: SpaceClass::Bulk,
         }
     }
 

@@ -171,7 +171,9 @@ impl UnitMetrics {
             Ok(UnitReply::Written(outcomes)) => {
                 for outcome in outcomes {
                     match outcome {
-                        WriteOutcome::Stored | WriteOutcome::InReserve => self.stored.increment(1),
+                        WriteOutcome::Stored | WriteOutcome::InReserve(_) => {
+                            self.stored.increment(1);
+                        }
                         WriteOutcome::Taken { .. } => self.taken.increment(1),
                     }
                 }

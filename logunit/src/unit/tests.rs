@@ -7,8 +7,8 @@ use milonga_wire::limits::{
 use milonga_wire::{
     Backpointers, BatchSlice, ConfirmedEnd, EntryHead, FillOutcome, FillRequest, Identity,
     Incarnation, Payload, Position, PositionHolder, ReadAnswer, Refusal, ServerState, Session,
-    Span, Stamp, StreamId, StreamLink, Stripes, Term, UnitProgress, UnitReply, UnitRequest,
-    WriteKind, WriteMode, WriteOutcome,
+    SpaceClass, Span, Stamp, StreamId, StreamLink, Stripes, Term, UnitProgress, UnitReply,
+    UnitRequest, WriteKind, WriteMode, WriteOutcome,
 };
 use proptest::prelude::*;
 
@@ -911,7 +911,7 @@ fn a_full_disk_refuses_what_decides_first_and_never_reads_trims_and_seals() {
     rig.store.set_room(FreeSpace::Reserve);
     assert_eq!(rig.put(0, 2), Err(Refusal::DiskFull));
     assert_eq!(rig.put(0, 1), written(&[STORED]), "a retry stores nothing");
-    let scarce = written(&[WriteOutcome::InReserve]);
+    let scarce = written(&[WriteOutcome::InReserve(SpaceClass::Essential)]);
     assert_eq!(rig.write(0, Follow, slice(0, 2, 1)), scarce);
     assert_eq!(
         rig.one(0, fill(0, Decide, 0, vec![span(3, 4)], 9)),
@@ -1324,8 +1324,11 @@ enum Step {
 }
 
 fn kind() -> impl Strategy<Value = WriteKind> {
-    let urgent = WriteKind::DecideInReserve;
-    prop_oneof![4 => Just(Decide), 1 => Just(urgent), 3 => Just(Follow), 2 => Just(Copy)]
+    let urgent = prop_oneof![
+        Just(WriteKind::DecideEssential),
+        Just(WriteKind::DecideInReserve)
+    ];
+    prop_oneof![4 => Just(Decide), 2 => urgent, 3 => Just(Follow), 2 => Just(Copy)]
 }
 
 /// Distance from the unit's term, mostly 0.
@@ -1345,6 +1348,7 @@ fn step() -> impl Strategy<Value = Step> {
     let spans = prop::collection::vec((at.clone(), 1_u64..6), 1..3);
     let room = prop_oneof![
         4 => Just(FreeSpace::Plenty),
+        1 => Just(FreeSpace::Essential),
         1 => Just(FreeSpace::Reserve),
         1 => Just(FreeSpace::Little),
         1 => Just(FreeSpace::None),

@@ -84,17 +84,13 @@ impl Unit {
             }
         };
         let mut outcome = WriteOutcome::Stored;
-        if !lacking.is_empty() {
-            let is_deciding = kind == WriteKind::Decide;
-            let least = if is_deciding {
-                FreeSpace::Plenty
-            } else {
-                FreeSpace::Reserve
-            };
-            check_room(batch, least)?;
-            if batch.storage.room() < FreeSpace::Plenty {
-                outcome = WriteOutcome::InReserve;
+        if !lacking.is_empty()
+            && let Some(refused) = batch.storage.room().refused()
+        {
+            if kind.space() <= refused {
+                return Err(Refusal::DiskFull);
             }
+            outcome = WriteOutcome::InReserve(refused);
         }
         let mut lacking = lacking.into_iter().peekable();
         for (index, len) in slice.lengths.iter().enumerate() {
@@ -333,9 +329,10 @@ struct WriteBounds {
 impl WriteBounds {
     fn of(kind: WriteKind, state: &UnitState, start: Position) -> Self {
         let limit = match kind {
-            WriteKind::Decide | WriteKind::DecideInReserve | WriteKind::Follow => {
-                state.end.max(start).plus(WINDOW_POSITIONS)
-            }
+            WriteKind::Decide
+            | WriteKind::DecideEssential
+            | WriteKind::DecideInReserve
+            | WriteKind::Follow => state.end.max(start).plus(WINDOW_POSITIONS),
             WriteKind::Copy => start,
         };
         Self {
@@ -373,9 +370,10 @@ enum EntryKind {
 fn allow_unknown(kind: WriteKind, span: Span) -> Result<Span, Refusal> {
     match kind {
         WriteKind::Copy => Ok(span),
-        WriteKind::Decide | WriteKind::DecideInReserve | WriteKind::Follow => {
-            Err(Refusal::Unknown { span })
-        }
+        WriteKind::Decide
+        | WriteKind::DecideEssential
+        | WriteKind::DecideInReserve
+        | WriteKind::Follow => Err(Refusal::Unknown { span }),
     }
 }
 
@@ -389,7 +387,9 @@ fn check_decided(
     term: Term,
 ) -> Result<(), Refusal> {
     let fits = match (kind, what) {
-        (WriteKind::Decide | WriteKind::DecideInReserve, _) => decided == term,
+        (WriteKind::Decide | WriteKind::DecideEssential | WriteKind::DecideInReserve, _) => {
+            decided == term
+        }
         (WriteKind::Follow, _) | (WriteKind::Copy, EntryKind::Junk) => decided <= term,
         (WriteKind::Copy, EntryKind::Record) => decided < term,
     };

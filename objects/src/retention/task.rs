@@ -224,7 +224,9 @@ impl RetentionTask {
         if !is_wanted || !std::mem::take(&mut self.may_use_reserve) {
             return;
         }
-        let mut task = Self::new(&Objects::new(&self.log().with_reserve()));
+        let mut task = Self::new(&Objects::new(
+            &self.log().with_space(milonga_client::SpaceClass::Reserve),
+        ));
         task.snapshots.memory = RESERVE_BYTES_MAX;
         task.snapshots.budget_bytes = Some(RESERVE_BYTES_MAX.into());
         let save = async {

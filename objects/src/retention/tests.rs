@@ -681,7 +681,7 @@ async fn a_full_disk_is_trimmed_though_objects_need_what_lies_there() {
     assert!(full.contains("is full"), "{full}");
 
     let end = log.end().await.unwrap().counter;
-    let objects = Objects::new(&log.with_reserve());
+    let objects = Objects::new(&log.with_space(milonga_client::SpaceClass::Reserve));
     let kept = RetentionTask::new(&objects).trim(end).await.unwrap();
     assert_eq!((kept.trimmed, kept.held_by), (end, None));
     assert_eq!(value(&map, "k").await, 1);

@@ -174,6 +174,11 @@ impl Cluster {
         );
     }
 
+    /// Bulk writers have filled the disk of `unit`. It takes records of the other classes.
+    pub fn refuse_bulk(&self, unit: &str) {
+        self.set_room(unit, FreeSpace::Essential);
+    }
+
     /// `unit` has only its reserve left.
     pub fn in_reserve(&self, unit: &str) {
         self.set_room(unit, FreeSpace::Reserve);

@@ -7,6 +7,19 @@ use crate::{
     ServerName, Span, Stamp, StreamId, StreamTrim, Stripes, Term, WriteMode,
 };
 
+/// The class of space that a new record may use. A disk that fills up refuses the classes in this
+/// order.
+#[derive(Copy, Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
+pub enum SpaceClass {
+    /// Ordinary appends, such as the messages of producers.
+    #[default]
+    Bulk,
+    /// Small records that keep services running, such as leases, locks and offsets.
+    Essential,
+    /// Records that lead to free space, such as deletions and the snapshots that a trim needs.
+    Reserve,
+}
+
 /// Role of a write in its chain.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum WriteKind {
@@ -18,14 +31,38 @@ pub enum WriteKind {
     /// Below the open segment of the unit's term: restores an entry from a replica. Control only;
     /// allowed on unknown positions.
     Copy,
-    /// Like [`WriteKind::Decide`], for records that may use the reserve of a full disk.
+    /// Like [`WriteKind::Decide`], in [`SpaceClass::Reserve`].
     DecideInReserve,
+    /// Like [`WriteKind::Decide`], in [`SpaceClass::Essential`].
+    DecideEssential,
 }
 
 impl WriteKind {
+    /// The write of a new record of that class.
+    pub fn deciding(space: SpaceClass) -> Self {
+        match space {
+            SpaceClass::Bulk => Self::Decide,
+            SpaceClass::Essential => Self::DecideEssential,
+            SpaceClass::Reserve => Self::DecideInReserve,
+        }
+    }
+
+    /// The class of space that its records may use. Those that another unit holds may use any,
+    /// since readers wait for them.
+    pub fn space(self) -> SpaceClass {
+        match self {
+            Self::Decide => SpaceClass::Bulk,
+            Self::DecideEssential => SpaceClass::Essential,
+            Self::DecideInReserve | Self::Follow | Self::Copy => SpaceClass::Reserve,
+        }
+    }
+
     /// True for the write of a token's holder, which a fence refuses.
     pub fn is_deciding(self) -> bool {
-        matches!(self, Self::Decide | Self::DecideInReserve)
+        matches!(
+            self,
+            Self::Decide | Self::DecideEssential | Self::DecideInReserve
+        )
     }
 }
 
@@ -246,9 +283,9 @@ pub enum WriteOutcome {
         /// The entry there.
         holder: PositionHolder,
     },
-    /// Like [`WriteOutcome::Stored`], on a disk that has only its reserve left: ask this unit for
-    /// space before deciding more.
-    InReserve,
+    /// Like [`WriteOutcome::Stored`], on a disk that refuses new records up to this class: ask the
+    /// unit for space before deciding more of those.
+    InReserve(SpaceClass),
 }
 
 /// Outcome of a fill.

@@ -366,7 +366,7 @@ impl MirrorCopier {
                 .advance(layout, Span::new(stripe.start, stripe.start), vec![])
                 .await;
         }
-        if log.shared.full.any()
+        if log.shared.full.any(log.space())
             && let Some(why) = full_unit_of(log, &chain).await
         {
             return Err(why.into());

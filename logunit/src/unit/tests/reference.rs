@@ -259,7 +259,11 @@ impl Reference {
     ) -> Result<(), Refusal> {
         match kind {
             WriteKind::Copy if junk && decided == term => Ok(()),
-            WriteKind::Decide | WriteKind::DecideInReserve if decided == term => Ok(()),
+            WriteKind::Decide | WriteKind::DecideEssential | WriteKind::DecideInReserve
+                if decided == term =>
+            {
+                Ok(())
+            }
             WriteKind::Follow if decided <= term => Ok(()),
             WriteKind::Copy if decided < term => Ok(()),
             _ => Err(Refusal::malformed("")),
@@ -269,9 +273,10 @@ impl Reference {
     fn limit(&self, kind: WriteKind, start: Position) -> Position {
         match kind {
             WriteKind::Copy => start,
-            WriteKind::Decide | WriteKind::DecideInReserve | WriteKind::Follow => {
-                Position(self.end.0.max(start.0) + WINDOW_POSITIONS)
-            }
+            WriteKind::Decide
+            | WriteKind::DecideEssential
+            | WriteKind::DecideInReserve
+            | WriteKind::Follow => Position(self.end.0.max(start.0) + WINDOW_POSITIONS),
         }
     }
 
@@ -285,7 +290,9 @@ impl Reference {
         let start = self.start(term)?;
         for slice in slices {
             slice.check(match kind {
-                WriteKind::Decide | WriteKind::DecideInReserve => self.entry_bytes_max,
+                WriteKind::Decide | WriteKind::DecideEssential | WriteKind::DecideInReserve => {
+                    self.entry_bytes_max
+                }
                 WriteKind::Follow | WriteKind::Copy => milonga_wire::limits::ENTRY_BYTES_MAX as u32,
             })?;
             Self::check_decided(kind, false, slice.term, term)?;
@@ -345,19 +352,16 @@ impl Reference {
             }
         }
         let refuses = self.room < FreeSpace::Reserve
-            || self.room == FreeSpace::Reserve && kind == WriteKind::Decide;
+            || self.room < FreeSpace::Essential && kind == WriteKind::DecideEssential
+            || self.room < FreeSpace::Plenty && kind == WriteKind::Decide;
         if !puts.is_empty() && refuses {
             return Err(Refusal::DiskFull);
         }
-        let is_scarce = !puts.is_empty() && self.room == FreeSpace::Reserve;
+        let refused = self.room.refused().filter(|_| !puts.is_empty());
         for (position, thing) in puts {
             self.put(position, thing);
         }
-        Ok(if is_scarce {
-            WriteOutcome::InReserve
-        } else {
-            WriteOutcome::Stored
-        })
+        Ok(refused.map_or(WriteOutcome::Stored, WriteOutcome::InReserve))
     }
 
     fn put(&mut self, position: Position, thing: Thing) {

@@ -134,7 +134,12 @@ fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
 /// Opens objects with a client that may write to full disks, since its snapshots let the log be
 /// trimmed.
 fn open_on_full_disks(context: &CommandContext) -> Outcome<Objects> {
-    let objects = with_keyspaces(&context.cluster.connect()?.with_reserve());
+    let objects = with_keyspaces(
+        &context
+            .cluster
+            .connect()?
+            .with_space(milonga_client::SpaceClass::Reserve),
+    );
     namespace_admin::register(&objects);
     Ok(objects)
 }
