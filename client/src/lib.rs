@@ -53,6 +53,7 @@ mod read;
 #[cfg(test)]
 mod testing;
 mod trim;
+mod usage;
 pub mod verify;
 
 pub use append::outcome::{AppendError, Appended, SharedBatch, StreamsBefore};
@@ -75,5 +76,5 @@ pub use trim::table::TrimTable;
 
 pub use milonga_wire::{
     Backpointers, ClusterId, Layout, Position, Role, SpaceClass, Span, Stamp, StreamId, StreamTrim,
-    Term, WriteMode,
+    StreamUsage, Term, WriteMode,
 };

@@ -531,6 +531,7 @@ impl Unit {
             | UnitRequest::CopyTombstones { .. }
             | UnitRequest::ForgetStreams { .. }
             | UnitRequest::StreamTrims { .. }
+            | UnitRequest::StreamUsage { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => Err(Refusal::malformed("not a command")),

@@ -96,6 +96,7 @@ impl RequiredRole {
                 | UnitRequest::Missing { .. }
                 | UnitRequest::StreamTails { .. }
                 | UnitRequest::StreamTrims { .. }
+                | UnitRequest::StreamUsage { .. }
                 | UnitRequest::StreamPositions { .. } => Self::AtLeastOrServer(Role::Reader),
                 UnitRequest::Write { kind, .. } | UnitRequest::Fill(FillRequest { kind, .. }) => {
                     match kind {

@@ -96,6 +96,8 @@ pub struct ServerDescription {
     pub state: ServerState,
     /// The highest class of new records for which its disk has no room (log unit).
     pub refused_space: Option<SpaceClass>,
+    /// Bytes that records of [`SpaceClass::Reserve`] may still take (log unit).
+    pub free_bytes: u64,
     /// The version of its program, for display.
     pub version: String,
     /// Positions with damaged records and no other copy on this unit (log unit).
@@ -139,6 +141,7 @@ impl ServerDescription {
             reads: 0,
             state: ServerState::Blank,
             refused_space: None,
+            free_bytes: 0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             damaged: 0,
             busy_per_mille: 0,

@@ -205,6 +205,11 @@ impl BatchSlice {
             {
                 return Err(Refusal::malformed("a record names a stream twice"));
             }
+            if link.stream == crate::StreamId::NONE {
+                return Err(Refusal::malformed(
+                    "a record names the id that stands for no stream",
+                ));
+            }
             if let Backpointers::Known(positions) = &link.backpointers {
                 let falling = positions.windows(2).all(|pair| pair[0] > pair[1]);
                 let below = positions.first().is_none_or(|newest| *newest < self.run);

@@ -51,6 +51,6 @@ pub use place::{Place, Spread};
 pub use position::{Position, Span, Stripes, Term};
 pub use refusal::{Refusal, truncate};
 pub use role::Role;
-pub use stream::{Backpointers, StreamId, StreamLink, StreamTrim};
+pub use stream::{Backpointers, StreamId, StreamLink, StreamTrim, StreamUsage};
 pub use testing::Frame;
 pub use versioned::UnreadableFormat;

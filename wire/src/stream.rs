@@ -17,6 +17,10 @@ hex_id!(
 );
 
 impl StreamId {
+    /// Stands for the records without a stream, in trims and in [`StreamUsage`]. No record may name
+    /// it, and it has no tail.
+    pub const NONE: Self = Self(*b"milonga:nostream");
+
     /// Stream of this name. The id is a hash, so no look-up is needed.
     pub fn of_name(name: &str) -> Self {
         Self(fnv128(name.as_bytes().iter()))
@@ -54,4 +58,45 @@ pub struct StreamTrim {
     pub stream: StreamId,
     /// First position of the log at which the stream keeps its records.
     pub to: Position,
+}
+
+/// The records that a stream keeps: those at or above its own trim point and that of the log. A
+/// record of several streams counts for each.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct StreamUsage {
+    /// The stream.
+    pub stream: StreamId,
+    /// Number of records.
+    pub records: u64,
+    /// Payload bytes of the records, on one replica.
+    pub bytes: u64,
+    /// The stream's own trim point.
+    pub trimmed: Position,
+    /// Position of the lowest record.
+    pub first: Option<Position>,
+    /// Position of the highest record.
+    pub last: Option<Position>,
+}
+
+impl StreamUsage {
+    /// The usage of a stream that has no records and was never trimmed.
+    pub fn empty(stream: StreamId) -> Self {
+        Self {
+            stream,
+            records: 0,
+            bytes: 0,
+            trimmed: Position::FIRST,
+            first: None,
+            last: None,
+        }
+    }
+
+    /// Adds other records of the same stream.
+    pub fn add(&mut self, other: &Self) {
+        self.records = self.records.saturating_add(other.records);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.trimmed = self.trimmed.max(other.trimmed);
+        self.first = self.first.into_iter().chain(other.first).min();
+        self.last = self.last.max(other.last);
+    }
 }

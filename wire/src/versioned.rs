@@ -140,6 +140,7 @@ struct DescriptionV1 {
     reads: u64,
     state: ServerState,
     refused_space: Option<SpaceClass>,
+    free_bytes: u64,
     version: String,
     damaged: u64,
     busy_per_mille: u32,

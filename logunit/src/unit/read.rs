@@ -81,6 +81,7 @@ impl Unit {
             | UnitRequest::CopyTombstones { .. }
             | UnitRequest::ForgetStreams { .. }
             | UnitRequest::StreamTrims { .. }
+            | UnitRequest::StreamUsage { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => {

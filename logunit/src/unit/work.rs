@@ -21,6 +21,7 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::CopyTombstones { .. }
         | UnitRequest::ForgetStreams { .. }
         | UnitRequest::StreamTrims { .. }
+        | UnitRequest::StreamUsage { .. }
         | UnitRequest::StreamPositions { .. }
         | UnitRequest::Lacking { .. }
         | UnitRequest::Missing { .. }

@@ -4,8 +4,8 @@ use crate::layout::tests::{layout, server};
 use crate::{
     Backpointers, BatchSlice, BootstrapPage, ConfirmedEnd, DecidedLayout, FillRequest, Frame,
     HealthReport, Identity, LayoutRequest, Payload, Position, Rank, Request, SequencerRequest,
-    ServerKind, Session, Span, Stamp, StreamId, StreamTail, Term, TraceId, UnitRequest, WriteKind,
-    WriteMode,
+    ServerKind, Session, Span, Stamp, StreamId, StreamTail, StreamTrim, Term, TraceId, UnitRequest,
+    WriteKind, WriteMode,
 };
 
 const POSITION: Position = Position(7);
@@ -21,7 +21,10 @@ const SPAN: Span = Span {
 
 /// One request of each kind, for any server.
 pub(crate) fn every_request() -> Vec<Request> {
-    let units = to_a_unit().into_iter().map(Request::Unit);
+    let units = to_a_unit()
+        .into_iter()
+        .chain(about_streams())
+        .map(Request::Unit);
     let sequencers = to_a_sequencer().into_iter().map(Request::Sequencer);
     let layouts = to_a_layout_server().into_iter().map(Request::Layout);
     let seal = Request::Unit(UnitRequest::Seal);
@@ -49,6 +52,7 @@ fn to_a_unit() -> Vec<UnitRequest> {
         write(WriteKind::Decide),
         write(WriteKind::Follow),
         write(WriteKind::Copy),
+        write(WriteKind::DecideEssential),
         write(WriteKind::DecideInReserve),
         UnitRequest::Fill(FillRequest {
             kind: WriteKind::Copy,
@@ -109,6 +113,37 @@ fn to_a_unit() -> Vec<UnitRequest> {
                 streams: vec![],
                 lengths: vec![1],
             },
+        },
+    ]
+}
+
+fn about_streams() -> [UnitRequest; 6] {
+    let stream = StreamId::of_name("s");
+    let trim = StreamTrim {
+        stream,
+        to: POSITION,
+    };
+    [
+        UnitRequest::TrimStreams {
+            trims: vec![trim],
+            watermark: POSITION,
+        },
+        UnitRequest::StreamTrims {
+            from: 1,
+            count_max: 2,
+        },
+        UnitRequest::LearnTrims {
+            trims: vec![(trim, Backpointers::Unknown)],
+        },
+        UnitRequest::CopyTombstones { spans: vec![SPAN] },
+        UnitRequest::ForgetStreams {
+            trims: vec![trim],
+            check_only: true,
+        },
+        UnitRequest::StreamUsage {
+            from: stream,
+            count_max: 2,
+            span: SPAN,
         },
     ]
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Backpointers, BatchSlice, EntryHead, Identity, Incarnation, Position, PositionHolder,
-    ServerName, Span, Stamp, StreamId, StreamTrim, Stripes, Term, WriteMode,
+    ServerName, Span, Stamp, StreamId, StreamTrim, StreamUsage, Stripes, Term, WriteMode,
 };
 
 /// The class of space that a new record may use. A disk that fills up refuses the classes in this
@@ -233,6 +233,17 @@ pub enum UnitRequest {
     ForgetStreams {
         /// The streams, with the trim points at which they were found empty.
         trims: Vec<StreamTrim>,
+        /// True to get the reply without dropping anything.
+        check_only: bool,
+    },
+    /// Counts the records of streams on this unit, in the order of stream ids.
+    StreamUsage {
+        /// The lowest stream.
+        from: StreamId,
+        /// Maximum number of streams.
+        count_max: u32,
+        /// Range in which records count.
+        span: Span,
     },
 }
 
@@ -266,6 +277,7 @@ impl UnitRequest {
             Self::LearnTrims { .. } => "learn-trims",
             Self::CopyTombstones { .. } => "copy-tombstones",
             Self::ForgetStreams { .. } => "forget-streams",
+            Self::StreamUsage { .. } => "stream-usage",
         }
     }
 }
@@ -435,6 +447,14 @@ pub enum UnitReply {
     },
     /// Reply to [`UnitRequest::CopyTombstones`].
     TombstonesCopied,
-    /// Reply to [`UnitRequest::ForgetStreams`].
-    StreamsForgotten,
+    /// Reply to [`UnitRequest::ForgetStreams`]: the streams of which the unit holds no record, and
+    /// whose trim point was the named one or absent.
+    StreamsForgotten(Vec<StreamId>),
+    /// Reply to [`UnitRequest::StreamUsage`].
+    StreamUsage {
+        /// Streams that have a record or a trim point, or once had a record.
+        streams: Vec<StreamUsage>,
+        /// Start of the next page; `None` at the end.
+        next: Option<StreamId>,
+    },
 }

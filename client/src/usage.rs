@@ -1,0 +1,122 @@
+//! Records and bytes of each stream, from the indexes of the units. No record is read.
+//!
+//! One unit of each chain counts the range of its segment, so a record counts once, however many
+//! replicas and segments there are.
+
+use std::collections::BTreeMap;
+
+use milonga_host::{BoxFuture, join_all};
+use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
+use milonga_wire::{
+    Layout, Position, ServerEntry, Span, StreamId, StreamUsage, UnitReply, UnitRequest,
+};
+
+use crate::chain::ChainClient;
+use crate::cluster::calls::unexpected;
+use crate::cluster::retry::{Interruption, Unavailable};
+use crate::log::Log;
+
+impl Log {
+    /// The records and bytes that each stream keeps, in the order of ids. Records without a stream
+    /// are listed as [`StreamId::NONE`].
+    ///
+    /// The numbers are exact on a healthy log at rest. They may be off by appends and trims in
+    /// progress, and by records that a unit has lost or repaired. So an empty stream in this list
+    /// is no proof that the stream is empty.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if no unit of some chain answers.
+    pub fn stream_usage(&self) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
+        let all = Span::new(Position::FIRST, Position(u64::MAX));
+        Box::pin(self.retry(move |newest| async move {
+            count_in_log(self, &newest.layout, None, all).await
+        }))
+    }
+
+    /// The payload bytes that `stream` keeps within `span`, counted as by [`Log::stream_usage`].
+    ///
+    /// # Errors
+    /// [`Unavailable`] if no unit of some chain answers.
+    pub fn stream_bytes(
+        &self,
+        stream: StreamId,
+        span: Span,
+    ) -> BoxFuture<'_, Result<u64, Unavailable>> {
+        Box::pin(self.retry(move |newest| async move {
+            let found = count_in_log(self, &newest.layout, Some(stream), span).await?;
+            Ok(found.first().map_or(0, |usage| usage.bytes))
+        }))
+    }
+}
+
+async fn count_in_log(
+    log: &Log,
+    layout: &Layout,
+    only: Option<StreamId>,
+    span: Span,
+) -> Result<Vec<StreamUsage>, Interruption> {
+    let mut totals = BTreeMap::new();
+    for segment in &layout.segments {
+        let span = segment.stripes(0).span.intersect(span);
+        if span.is_empty() {
+            continue;
+        }
+        let chains = segment
+            .chains
+            .iter()
+            .map(|chain| count_in_chain(log.chain(layout, chain), only, span));
+        for counted in join_all(chains).await {
+            for usage in counted? {
+                let total = totals.entry(usage.stream);
+                total
+                    .or_insert(StreamUsage::empty(usage.stream))
+                    .add(&usage);
+            }
+        }
+    }
+    Ok(totals.into_values().collect())
+}
+
+/// Asks the units of `chain`, from its tail on, until one answers.
+async fn count_in_chain(
+    chain: ChainClient<'_>,
+    only: Option<StreamId>,
+    span: Span,
+) -> Result<Vec<StreamUsage>, Interruption> {
+    let mut counted = Ok(vec![]);
+    for unit in chain.units().rev() {
+        counted = count_in_unit(chain, unit, only, span).await;
+        if counted.is_ok() {
+            break;
+        }
+    }
+    counted
+}
+
+async fn count_in_unit(
+    chain: ChainClient<'_>,
+    unit: &ServerEntry,
+    only: Option<StreamId>,
+    span: Span,
+) -> Result<Vec<StreamUsage>, Interruption> {
+    let count_max = only.map_or(STREAM_TAILS_PAGE_MAX, |_| 1);
+    let mut from = only.unwrap_or(StreamId([0; 16]));
+    let mut found = vec![];
+    loop {
+        let request = UnitRequest::StreamUsage {
+            from,
+            count_max,
+            span,
+        };
+        let reply = chain.calls.unit(unit, chain.layout.term, request).await?;
+        let UnitReply::StreamUsage { mut streams, next } = reply else {
+            return Err(unexpected(&unit.name).into());
+        };
+        streams.retain(|usage| only.is_none_or(|only| only == usage.stream));
+        found.extend(streams);
+        match next {
+            Some(next) if only.is_none() && next > from => from = next,
+            Some(_) | None => return Ok(found),
+        }
+    }
+}
