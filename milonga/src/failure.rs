@@ -203,6 +203,7 @@ impl From<UpdateError> for Failure {
         match error {
             UpdateError::TooLarge { .. } | UpdateError::TooMany { .. } => Self::failed(error),
             UpdateError::NotAppended(why) => Self::from(why).about("not written"),
+            UpdateError::Removed => Self::not_found(error),
             UpdateError::Unknown { saved, why } => Self::new(
                 FailureKind::Unknown,
                 format!(
@@ -331,6 +332,7 @@ convert! {
         Unavailable: Unread | Append,
     }
     PlayError wraps Unavailable {
+        NotFound: Removed,
         Failed: Trimmed | Operation | Unopened | ValueTrimmed | InLog | ValuesTooLarge,
         Damage: Lost | Snapshot,
         Unavailable: Undecided,
@@ -339,6 +341,7 @@ convert! {
         Unknown: Undecided,
     }
     OpenError wraps Play | Decide {
+        NotFound: NoParent,
         Conflict: OtherKind,
         Failed: EmptyName | TooLong,
     }

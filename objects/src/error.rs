@@ -20,6 +20,9 @@ pub enum PlayError {
         "updates from position {0} on were trimmed, and no snapshot holds them; read a later position, or in a mirror, wait until it has caught up"
     )]
     Trimmed(Position),
+    /// The object was removed with all its content. Opening its name again gives another object.
+    #[error("the object was removed; open its name again to get a new one")]
+    Removed,
     /// All log units that answered have lost the record at this position. Replay continues once a
     /// unit that still holds it is back, or an administrator declares it lost.
     #[error(
@@ -117,6 +120,12 @@ pub enum UpdateError {
     /// again.
     #[error("not updated: {0}")]
     NotAppended(Unavailable),
+    /// Definite: the update has no lasting effect, since the object was removed with all its
+    /// content. Opening its name again gives another object.
+    #[error(
+        "the object was removed, with all that was written to it; open its name again to get a new one"
+    )]
+    Removed,
     /// The deadline passed. [`milonga_client::Log::resume`] with `saved` finds out the outcome,
     /// from any process.
     #[error("it is not known yet if the update is in the log ({why}); resume with {saved}")]
@@ -213,6 +222,9 @@ pub enum OpenError {
     /// The name of a new object is empty, as from a shell variable that is not set.
     #[error("the name of the object is empty")]
     EmptyName,
+    /// The object that was to own the new one does not exist, or was removed. Nothing was created.
+    #[error("`{0}` was not created, since its parent was removed")]
+    NoParent(String),
     /// The name exceeds the limit.
     #[error("a name of {asked} bytes; the limit is {limit}")]
     TooLong {

@@ -11,9 +11,12 @@
 //!   whose past the sequencer does not know may seem to have trimmed records.
 //! - O13 A caller's future that is not polled blocks no other: only tasks wait for locks or hold
 //!   them.
+//! - REMOVED-1 An object that was opened by name stops once the directory does not list it. So it
+//!   never reads as empty, although the units forget its stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,7 +25,7 @@ use futures_util::future::join_all;
 use milonga_client::{End, Log, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
-use milonga_wire::{Position, Span, StreamId};
+use milonga_wire::{Position, SpaceClass, Span, StreamId};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -64,6 +67,11 @@ impl WeakObjects {
 
 struct LoadedObjects {
     log: Log,
+    /// The same client with at least [`SpaceClass::Essential`], and with [`SpaceClass::Reserve`].
+    essential: Log,
+    reserve: Log,
+    directory: ObjectId,
+    created: fn(&ReplayState, StreamId) -> Option<Position>,
     registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
     round_ended: Notify,
@@ -151,6 +159,7 @@ impl Objects {
         log: &Log,
         known: impl IntoIterator<Item = ObjectKind>,
         on_change: fn(&Self, &BTreeSet<StreamId>),
+        directory: ObjectId,
         created: fn(&ReplayState, StreamId) -> Option<Position>,
     ) -> Self {
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
@@ -164,6 +173,10 @@ impl Objects {
         player.replay_state = Arc::clone(&replay_state);
         let shared = LoadedObjects {
             log: log.clone(),
+            essential: log.with_space(log.space().max(SpaceClass::Essential)),
+            reserve: log.with_space(SpaceClass::Reserve),
+            directory,
+            created,
             registry,
             replay_state,
             round_ended: Notify::new(),
@@ -188,6 +201,15 @@ impl Objects {
     /// The log client in use.
     pub fn log(&self) -> &Log {
         &self.shared.log
+    }
+
+    /// The log client for records that may use at least the space of `class`.
+    pub(crate) fn log_for(&self, class: SpaceClass) -> &Log {
+        match class {
+            SpaceClass::Bulk => &self.shared.log,
+            SpaceClass::Essential => &self.shared.essential,
+            SpaceClass::Reserve => &self.shared.reserve,
+        }
     }
 
     /// Limits the memory for cached values that are stored in the log, for all maps together
@@ -222,13 +244,22 @@ impl Objects {
     /// stopped at a record of its own stream is not an error here; reads of it return that.
     pub async fn sync(&self) -> Result<End, PlayError> {
         self.catch_up(None).await?;
-        self.round().await
+        let end = self.round().await?;
+        self.catch_up_directory().await?;
+        Ok(end)
     }
 
     /// Like [`Objects::sync`], for one object and all that have caught up.
     pub(crate) async fn sync_for(&self, object: &ObjectId) -> Result<End, PlayError> {
         self.catch_up(Some(object)).await?;
-        self.round().await
+        let end = self.round().await?;
+        self.catch_up_directory().await?;
+        Ok(end)
+    }
+
+    /// REMOVED-1: a copy of the directory that a trim has overtaken has missed removals.
+    async fn catch_up_directory(&self) -> Result<(), PlayError> {
+        self.catch_up(Some(&self.shared.directory)).await
     }
 
     /// Time since the last successful sync began; `None` before the first. Everything that was
@@ -341,14 +372,65 @@ impl Objects {
 
     /// Wakes the waiters of the objects that have changed, and starts their background work (O10).
     fn announce_changes(&self) {
-        let changed = self.replay_state().take_changed();
+        let mut state = self.replay_state();
+        let changed = state.take_changed();
+        let overtaken = state.take_overtaken();
+        drop(state);
+        if !overtaken.is_empty() {
+            self.reload_overtaken(overtaken);
+        }
         if changed.is_empty() {
             return;
         }
         let views = self.shared.views.lock();
+        if changed.contains(&self.shared.directory.stream) {
+            self.stop_removed(&views);
+        }
         changed.iter().for_each(|stream| views.wake(*stream));
         drop(views);
         (self.shared.on_change)(self, &changed);
+    }
+
+    /// Loads objects again that have fallen below their trim points, without waiting for a read.
+    fn reload_overtaken(&self, overtaken: Vec<ObjectId>) {
+        for object in overtaken {
+            let kind = self.kind(&object.kind);
+            let mut views = self.shared.views.lock();
+            let Some(kind) = kind.filter(|_| views.is_open(&object)) else {
+                continue;
+            };
+            views.mark_pending(vec![(object.clone(), kind)]);
+            drop(views);
+            let objects = self.clone();
+            self.log().host().tasks.spawn(async move {
+                if let Err(error) = objects.catch_up(Some(&object)).await {
+                    tracing::debug!(%error, "an object is loaded again by the next sync");
+                }
+            });
+        }
+    }
+
+    /// Stops the objects that have lost their names (REMOVED-1).
+    fn stop_removed(&self, views: &ViewTable) {
+        let mut state = self.replay_state();
+        // A stopped copy may be empty.
+        if state.any_playable(&self.shared.directory).is_err() {
+            return;
+        }
+        for (object, is_removed) in views.named() {
+            if (self.shared.created)(&state, object.stream).is_none() {
+                is_removed.store(true, Ordering::Relaxed);
+                if let Some(copy) = state.object_mut(object) {
+                    copy.stop(PlayError::Removed);
+                }
+                views.wake(object.stream);
+            }
+        }
+    }
+
+    /// Notes that `object`, which must have a view, has a name. Returns the flag of its removal.
+    pub(crate) fn mark_named(&self, object: &ObjectId) -> Option<Arc<AtomicBool>> {
+        self.shared.views.lock().mark_named(object)
     }
 
     /// Publishes transaction outcomes that their writers failed to publish. Replicas that cannot
@@ -487,6 +569,7 @@ impl Objects {
                 self.replay_state().remove(object);
             }
         }
+        self.stop_removed(&views);
         Ok(())
     }
 

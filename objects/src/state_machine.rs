@@ -1,6 +1,6 @@
 //! Contract between an object type and the runtime that replays it.
 
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -90,9 +90,23 @@ pub trait Object: Default + Send + 'static {
     /// [`ImageError`] if the items are not as expected.
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError>;
 
-    /// Lowest position of the log that the state refers to, if any. The log is kept from there on
-    /// while snapshots of this state are in use. Later updates must not refer to anything below
-    /// their own position.
+    /// The space that an update may use when the disks fill. [`SpaceClass::Bulk`] is refused first.
+    /// Use [`SpaceClass::Essential`] for small updates that must go on, such as renewals, and
+    /// [`SpaceClass::Reserve`] only for those that free space. If the client has a higher class,
+    /// that counts.
+    fn space(_update: &Self::Update) -> SpaceClass {
+        SpaceClass::Bulk
+    }
+
+    /// Estimates the size of a snapshot of this state. With it, retention notices that a state has
+    /// shrunk, and replaces its large snapshot.
+    fn snapshot_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Lowest position of the object's own stream that the state refers to, if any. The stream is
+    /// kept from there on while snapshots of this state are in use. Later updates must not refer to
+    /// anything below their own position.
     fn refers_to(&self) -> Option<Position> {
         None
     }
@@ -129,4 +143,11 @@ pub enum SnapshotProgress {
     /// The object no longer has the state with which the snapshot began. The steps must also notice
     /// if it was reset or loaded again. The snapshot starts over.
     Outdated,
+}
+
+/// Estimates the size of a snapshot whose items have contents of these sizes.
+pub(crate) fn estimate_image(items: impl Iterator<Item = usize>) -> u64 {
+    /// Lengths and the version of an item.
+    const OVERHEAD_BYTES: u64 = 12;
+    items.map(|bytes| bytes as u64 + OVERHEAD_BYTES).sum()
 }

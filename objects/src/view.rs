@@ -2,12 +2,13 @@
 
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_client::{AppendError, Log};
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, SpaceClass, StreamId};
 
 use crate::Object;
 use crate::codec::{
@@ -26,8 +27,8 @@ use crate::untyped_view::UntypedView;
 /// dropped.
 pub struct View<O: Object> {
     untyped: Arc<UntypedView>,
-    /// The name under which it was opened.
-    pub(crate) name: Option<Arc<str>>,
+    /// Present if it was opened by name, and set once this process knows of its removal.
+    pub(crate) removal: Option<Arc<AtomicBool>>,
     kind: PhantomData<fn() -> O>,
 }
 
@@ -35,7 +36,7 @@ impl<O: Object> Clone for View<O> {
     fn clone(&self) -> Self {
         Self {
             untyped: Arc::clone(&self.untyped),
-            name: self.name.clone(),
+            removal: self.removal.clone(),
             kind: PhantomData,
         }
     }
@@ -69,7 +70,7 @@ impl<O: Object> View<O> {
         let untyped = UntypedView::new(objects, stream, ObjectKind::of::<O>());
         Self {
             untyped: Arc::new(untyped),
-            name: None,
+            removal: None,
             kind: PhantomData,
         }
     }
@@ -192,13 +193,23 @@ impl<O: Object> View<O> {
     }
 
     /// Appends an update and returns its position, without waiting for the outcome. Replays
-    /// nothing.
+    /// nothing, so it notices the removal of the object only after a read of this process has.
     ///
     /// # Errors
     /// [`UpdateError`]: one of the three outcomes of an append, never a guess.
     pub async fn append(&self, update: &O::Update) -> Result<Position, UpdateError> {
         let record = self.record(update)?;
-        Ok(self.log().append_to(record, &[self.stream()]).await?)
+        self.check_exists()?;
+        let log = self.objects().log_for(O::space(update));
+        Ok(log.append_to(record, &[self.stream()]).await?)
+    }
+
+    /// Fails if this process has replayed the removal of the object.
+    fn check_exists(&self) -> Result<(), UpdateError> {
+        match &self.removal {
+            Some(is_removed) if is_removed.load(Ordering::Relaxed) => Err(UpdateError::Removed),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Encodes an update for [`Log::append_batch`], which appends many updates of an object with
@@ -242,7 +253,9 @@ impl<O: Object> View<O> {
         update: &O::Update,
         streams: &[StreamId],
     ) -> Result<(Position, O::Outcome), DecideError> {
-        let applied = Box::pin(self.append_and_play(self.record(update)?, streams)).await;
+        let record = self.record(update)?;
+        let applied = Box::pin(self.append_and_play(record, streams, O::space(update))).await;
+        self.check_exists()?;
         applied.map(first)
     }
 
@@ -260,7 +273,10 @@ impl<O: Object> View<O> {
         check_key_length(&once)?;
         let record = codec::once(once, update).map_err(UpdateError::from)?;
         let record = self.check_decodable(record)?;
-        Box::pin(self.append_and_play(record, &[self.stream()])).await
+        let applied =
+            Box::pin(self.append_and_play(record, &[self.stream()], O::space(update))).await;
+        self.check_exists()?;
+        applied
     }
 
     /// Appends updates that [`View::record`] has encoded, in order and as one batch, and replays up
@@ -273,10 +289,17 @@ impl<O: Object> View<O> {
         if let Err(why) = self.objects().catch_up(Some(self.named())).await {
             tracing::debug!(%why, "updating an object that could not be replayed yet");
         }
+        if let Err(removed) = self.check_exists() {
+            return records
+                .iter()
+                .map(|_| Err(removed.clone().into()))
+                .collect();
+        }
+        let log = self.objects().log_for(self.space_of(records));
         let streams = [self.stream()];
         let waiter = OutcomeWaiter::new(self);
         let update = self.objects().begin_update();
-        let appended = self.log().append_in_order(records, &streams).await;
+        let appended = log.append_in_order(records, &streams).await;
         // An update that cannot be replayed blocks all later ones, too.
         let mut stuck = None;
         let (positions, error) = match appended {
@@ -320,6 +343,20 @@ impl<O: Object> View<O> {
         results
     }
 
+    /// The lowest class of the updates in `records`.
+    fn space_of(&self, records: &[Bytes]) -> SpaceClass {
+        let mut lowest = SpaceClass::Reserve;
+        for record in records {
+            let updates = self.updates_in(record).unwrap_or_default();
+            let class = updates.iter().map(O::space).min();
+            lowest = lowest.min(class.unwrap_or(SpaceClass::Bulk));
+            if lowest == SpaceClass::Bulk {
+                break;
+            }
+        }
+        lowest
+    }
+
     /// Updates of this object in a record of its stream, in order, whether they took place or not.
     ///
     /// # Errors
@@ -351,13 +388,15 @@ impl<O: Object> View<O> {
         &self,
         record: Bytes,
         streams: &[StreamId],
+        space: SpaceClass,
     ) -> Result<(Position, UpdateOutcome<O::Outcome>), DecideError> {
         // Without replay, the outcome stays unknown, but the update is still valid.
         if let Err(why) = self.objects().catch_up(Some(self.named())).await {
             tracing::debug!(%why, "updating an object that could not be replayed yet");
         }
+        self.check_exists()?;
         let waiter = OutcomeWaiter::new(self);
-        let log = self.log();
+        let log = self.objects().log_for(space);
         let records = std::slice::from_ref(&record);
         let update = self.objects().begin_update();
         let appended = log.append_shared(records, streams);
@@ -442,7 +481,11 @@ impl<O: Object> View<O> {
     /// [`AtError::BeyondEnd`] if the log does not reach that position.
     pub async fn at(&self, position: Position) -> Result<O, AtError> {
         let replay = self.objects().replay::<O>(self.stream(), position, false);
-        Ok(replay.await?.state)
+        let replayed = replay.await;
+        if self.removal.is_some() && self.check_removed().await.unwrap_or(false) {
+            return Err(PlayError::Removed.into());
+        }
+        Ok(replayed?.state)
     }
 
     /// Updates applied since the newest snapshot that this process knows of. The next load replays
@@ -461,6 +504,16 @@ impl<O: Object> View<O> {
     /// [`SnapshotError`].
     pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
         self.untyped.snapshot().await
+    }
+
+    /// Like [`View::snapshot`], in the space that a full disk keeps in reserve. Use it only for a
+    /// snapshot that lets far more be trimmed than its own size.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    pub async fn snapshot_to_free(&self) -> Result<Snapshot, SnapshotError> {
+        let log = self.objects().log_for(SpaceClass::Reserve);
+        Box::pin(self.untyped.snapshot_with(log, Position::FIRST)).await
     }
 }
 

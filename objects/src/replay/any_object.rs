@@ -59,6 +59,7 @@ pub(crate) trait AnyObject: Any + Send {
     fn snapshot(&self) -> ImageWriter;
     /// The first items of a snapshot, and the steps for the others, if there are any.
     fn begin_snapshot(&self) -> (ImageWriter, Option<SnapshotSteps<dyn AnyObject>>);
+    fn snapshot_bytes(&self) -> Option<u64>;
     fn refers_to(&self) -> Option<Position>;
 }
 
@@ -236,7 +237,15 @@ impl<O: Object> AnyObject for TypedObject<O> {
         self.stopped.as_ref()
     }
 
+    fn snapshot_bytes(&self) -> Option<u64> {
+        self.state.snapshot_bytes()
+    }
+
     fn stop(&mut self, why: PlayError) {
+        // A removal explains all other reasons, and is final.
+        if matches!(why, PlayError::Removed) {
+            self.stopped = None;
+        }
         self.stopped.get_or_insert(why);
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct ReplayState {
     objects: BTreeMap<StreamId, Vec<Box<dyn AnyObject>>>,
     /// Streams whose objects may have changed since the last [`ReplayState::take_changed`].
     changed: BTreeSet<StreamId>,
+    /// Objects that a trim has stopped since the last [`ReplayState::take_overtaken`].
+    overtaken: Vec<ObjectId>,
     /// Published outcomes of transactions further on, with the streams that each was published in.
     /// Only one that was published in all streams of its transaction counts, since a client without
     /// access to all of them must not decide it.
@@ -63,6 +65,7 @@ impl ReplayState {
             session,
             objects: BTreeMap::new(),
             changed: BTreeSet::new(),
+            overtaken: vec![],
             decisions: BTreeMap::new(),
             unpublished: BTreeMap::new(),
             images: BTreeMap::new(),
@@ -259,9 +262,20 @@ impl ReplayState {
             .objects
             .iter_mut()
             .filter(|(own, _)| stream.is_none_or(|stream| stream == **own));
-        for object in affected.flat_map(|(_, objects)| objects) {
-            object.stop(PlayError::Trimmed(position));
+        for (stream, objects) in affected {
+            for object in objects.iter_mut().filter(|it| it.stopped().is_none()) {
+                object.stop(PlayError::Trimmed(position));
+                self.overtaken.push(ObjectId {
+                    stream: *stream,
+                    kind: object.kind().to_owned(),
+                });
+            }
         }
+    }
+
+    /// Objects that were running here until a trim stopped them, since the last call.
+    pub(crate) fn take_overtaken(&mut self) -> Vec<ObjectId> {
+        std::mem::take(&mut self.overtaken)
     }
 
     /// The running objects whose replay began below `end`, each with the position of its last

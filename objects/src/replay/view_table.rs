@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use milonga_wire::StreamId;
 use tokio::sync::Notify;
@@ -28,6 +29,8 @@ pub(crate) struct ViewTable {
 struct OpenObject {
     views: usize,
     is_permanent: bool,
+    /// Present if the object was opened by name.
+    is_removed: Option<Arc<AtomicBool>>,
     changed: Arc<Notify>,
     /// Ends its background task.
     task: Option<DropGuard>,
@@ -65,6 +68,22 @@ impl ViewTable {
         if let Some(open) = self.open.get_mut(object) {
             open.is_permanent = true;
         }
+    }
+
+    /// Notes that `object` was opened by name. Returns the flag of its removal.
+    pub(crate) fn mark_named(&mut self, object: &ObjectId) -> Option<Arc<AtomicBool>> {
+        let open = self.open.get_mut(object)?;
+        Some(Arc::clone(open.is_removed.get_or_insert_default()))
+    }
+
+    /// The objects that were opened by name, each with the flag of its removal.
+    pub(crate) fn named(&self) -> impl Iterator<Item = (&ObjectId, &AtomicBool)> {
+        let all = self.open.iter();
+        all.filter_map(|(object, open)| Some((object, open.is_removed.as_deref()?)))
+    }
+
+    pub(crate) fn is_open(&self, object: &ObjectId) -> bool {
+        self.open.contains_key(object)
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &ObjectId> {

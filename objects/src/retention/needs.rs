@@ -319,6 +319,7 @@ impl RetentionPolicy {
                 kind,
                 stream,
                 since,
+                ..
             } = listed;
             all.push((name, ObjectId { stream, kind }, Some(since)));
         }

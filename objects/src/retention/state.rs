@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use milonga_client::CLOCKS_APART_MAX;
-use milonga_wire::{Position, Span};
+use milonga_wire::{Position, SpaceClass, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ImageError, ImageReader, ImageWriter};
@@ -287,6 +287,10 @@ impl Object for RetentionState {
         });
         self.marks.iter().for_each(|mark| to.write(mark));
         self.pins.iter().for_each(|pin| to.write(&pin));
+    }
+
+    fn space(_: &RetentionUpdate) -> SpaceClass {
+        SpaceClass::Essential
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

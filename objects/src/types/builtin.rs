@@ -3,7 +3,7 @@
 use crate::Objects;
 use crate::counter::CounterState;
 use crate::cursors::CursorsState;
-use crate::directory::DirectoryState;
+use crate::directory::{DirectoryState, Folder};
 use crate::lock::LockState;
 use crate::map::MapState;
 use crate::queue::QueueState;
@@ -20,6 +20,7 @@ impl Objects {
             ObjectKind::of::<MapState>(),
             ObjectKind::of::<CursorsState>(),
             ObjectKind::of::<DirectoryState>(),
+            ObjectKind::of::<Folder>(),
             ObjectKind::of::<CounterState>(),
             ObjectKind::of::<RegisterState>(),
             ObjectKind::of::<SetState>(),
@@ -31,6 +32,7 @@ impl Objects {
             log,
             kinds,
             Self::spawn_lease_expiry,
+            DirectoryState::id(),
             DirectoryState::created,
         )
     }

@@ -1,7 +1,7 @@
 //! A replicated counter.
 
 use milonga_host::BoxFuture;
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{DecideError, PlayError, UpdateError};
@@ -50,6 +50,10 @@ impl Object for CounterState {
 
     fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&SnapshotHead::V1(self.0));
+    }
+
+    fn space(_: &Self::Update) -> SpaceClass {
+        SpaceClass::Essential
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

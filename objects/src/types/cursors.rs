@@ -3,11 +3,14 @@
 //! A cursor is the first position still to be read, under a name. It moves forwards or backwards. A
 //! move may be conditional on the cursor's version: if several readers share a cursor, the first
 //! move wins, and the others learn that they are not alone.
+//!
+//! A cursor keeps the records of its stream from its position on. One without a stream keeps those
+//! of all streams, so it can fill the disks.
 
 use std::collections::BTreeMap;
 
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -67,6 +70,26 @@ pub enum CursorUpdate {
         /// Condition.
         expect: CursorCondition,
     },
+    /// Like `Move`, and sets the stream that the cursor keeps.
+    MoveIn {
+        /// Its name.
+        name: String,
+        /// The stream; `None` for all.
+        stream: Option<StreamId>,
+        /// The first position that is still to be read.
+        to: Position,
+        /// Condition.
+        expect: CursorCondition,
+    },
+}
+
+impl CursorUpdate {
+    fn name_and_condition(&self) -> (&str, CursorCondition) {
+        let (Self::Move { name, expect, .. }
+        | Self::MoveIn { name, expect, .. }
+        | Self::Remove { name, expect }) = self;
+        (name, *expect)
+    }
 }
 
 /// Outcome of an update.
@@ -82,9 +105,24 @@ pub enum CursorOutcome {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct CursorsState {
     cursors: BTreeMap<String, Cursor>,
+    /// The streams of the cursors that have one.
+    streams: BTreeMap<String, StreamId>,
+    /// The last update that kept more records than before.
+    widened: Option<Position>,
 }
 
 impl CursorsState {
+    /// The part that changes when a cursor is created, moves back, or gets another stream. Moves
+    /// forward leave it alone. Its key is not UTF-8, so no cursor has it.
+    pub(crate) fn reach() -> ObjectPart {
+        ObjectPart::Key(bytes::Bytes::from_static(b"\xff"))
+    }
+
+    /// The stream that the cursor of that name keeps; `None` if it keeps all, or does not exist.
+    pub fn stream_of(&self, name: &str) -> Option<StreamId> {
+        self.streams.get(name).copied()
+    }
+
     /// The cursor of that name.
     pub fn get(&self, name: &str) -> Option<Cursor> {
         self.cursors.get(name).copied()
@@ -102,7 +140,7 @@ impl CursorsState {
 #[derive(Serialize, Deserialize)]
 enum SnapshotHead {
     /// The cursors follow.
-    V1,
+    V1 { widened: Option<Position> },
 }
 
 impl Object for CursorsState {
@@ -111,38 +149,68 @@ impl Object for CursorsState {
     type Outcome = CursorOutcome;
 
     fn apply(&mut self, version: Position, update: CursorUpdate) -> CursorOutcome {
-        let (name, to, expect) = match update {
-            CursorUpdate::Move { name, to, expect } => (name, Some(to), expect),
-            CursorUpdate::Remove { name, expect } => (name, None, expect),
-        };
-        let found = self.get(&name);
+        let (name, expect) = update.name_and_condition();
+        let found = self.get(name);
         if !expect.holds(found.as_ref()) {
             return CursorOutcome::Conflict(found);
         }
-        match to {
-            Some(position) => self.cursors.insert(name, Cursor { position, version }),
-            None => self.cursors.remove(&name),
+        let before = self.streams.remove(name);
+        let (name, stream, position) = match update {
+            CursorUpdate::Move { name, to, .. } => (name, before, to),
+            CursorUpdate::MoveIn {
+                name, stream, to, ..
+            } => (name, stream, to),
+            CursorUpdate::Remove { name, .. } => {
+                self.cursors.remove(&name);
+                return CursorOutcome::Done;
+            }
         };
+        if stream != before || found.is_none_or(|found| position < found.position) {
+            self.widened = Some(version);
+        }
+        self.streams.extend(stream.map(|it| (name.clone(), it)));
+        self.cursors.insert(name, Cursor { position, version });
         CursorOutcome::Done
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&SnapshotHead::V1);
-        self.cursors.iter().for_each(|cursor| to.write(&cursor));
+        let widened = self.widened;
+        to.write(&SnapshotHead::V1 { widened });
+        for (name, cursor) in &self.cursors {
+            to.write(&(name, cursor, self.stream_of(name)));
+        }
+    }
+
+    fn space(update: &CursorUpdate) -> SpaceClass {
+        if matches!(update, CursorUpdate::Remove { .. }) {
+            SpaceClass::Reserve
+        } else {
+            SpaceClass::Essential
+        }
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let SnapshotHead::V1 = from.read_required()?;
-        let cursors = from.read_rest()?;
-        Ok(Self { cursors })
+        let SnapshotHead::V1 { widened } = from.read_required()?;
+        let mut state = Self {
+            widened,
+            ..Self::default()
+        };
+        while let Some((name, cursor, stream)) = from.read::<(String, _, Option<_>)>()? {
+            state.streams.extend(stream.map(|it| (name.clone(), it)));
+            state.cursors.insert(name, cursor);
+        }
+        Ok(state)
     }
 
     fn part(update: &CursorUpdate) -> ObjectPart {
-        let (CursorUpdate::Move { name, .. } | CursorUpdate::Remove { name, .. }) = update;
-        ObjectPart::Key(name.clone().into_bytes().into())
+        let (name, _) = update.name_and_condition();
+        ObjectPart::Key(name.to_owned().into())
     }
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
+        if *part == Self::reach() {
+            return Some(PartVersion::all(self.widened.into_iter()));
+        }
         part.keys_version(|keys| {
             let all = self
                 .cursors
@@ -209,7 +277,7 @@ impl Cursors {
 
     /// Moves a cursor to `to`, and creates it if necessary, if `expect` holds when the log reaches
     /// the update. Returns the update's position, which is the cursor's new version, and the
-    /// outcome.
+    /// outcome. The cursor keeps its stream; a new one keeps all streams.
     ///
     /// # Errors
     /// [`DecideError`]. A conflict is not an error.
@@ -222,6 +290,33 @@ impl Cursors {
         Box::pin(async move {
             let name = checked(name)?;
             self.update(&CursorUpdate::Move { name, to, expect }).await
+        })
+    }
+
+    /// Like [`Cursors::move_to`], for a cursor that keeps only `stream`, or all with `None`. In the
+    /// stream of an object, it also keeps the snapshot from which a watch can start there.
+    ///
+    /// A trim may have passed `to` before. Once this call has returned, no other one does, so
+    /// [`RetentionPolicy::trim_point`](crate::RetentionPolicy::trim_point) tells which was first.
+    ///
+    /// # Errors
+    /// [`DecideError`]. A conflict is not an error.
+    pub fn move_in<'a>(
+        &'a self,
+        name: &'a str,
+        stream: Option<StreamId>,
+        to: Position,
+        expect: CursorCondition,
+    ) -> BoxFuture<'a, Result<(Position, CursorOutcome), DecideError>> {
+        Box::pin(async move {
+            let name = checked(name)?;
+            self.update(&CursorUpdate::MoveIn {
+                name,
+                stream,
+                to,
+                expect,
+            })
+            .await
         })
     }
 

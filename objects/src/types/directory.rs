@@ -1,12 +1,15 @@
-//! The directory: names of objects.
+//! The directory: names of objects, and their parents.
+//!
+//! A removed object stays listed apart until retention has freed and forgotten its streams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, SpaceClass, StreamId};
 use serde::{Deserialize, Serialize};
 
+use crate::codec::ObjectId;
 use crate::error::OpenError;
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::replay::any_object::AnyObject;
@@ -29,6 +32,44 @@ pub struct DirectoryEntry {
     pub stream: StreamId,
     /// Position at which it got its name.
     pub since: Position,
+    /// The stream of the object that it is a part of, and is removed with.
+    pub parent: Option<StreamId>,
+}
+
+impl DirectoryEntry {
+    pub(crate) fn id(&self) -> ObjectId {
+        ObjectId {
+            stream: self.stream,
+            kind: self.kind.clone(),
+        }
+    }
+}
+
+/// An object that has lost its name.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RemovedObject {
+    pub(crate) name: String,
+    pub(crate) entry: DirectoryEntry,
+    /// Position of the removal.
+    pub(crate) at: Position,
+}
+
+/// An object without content. It is the parent of others, as a topic is of its partitions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Folder;
+
+impl Object for Folder {
+    const KIND: &'static str = "folder";
+    type Update = ();
+    type Outcome = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+
+    fn snapshot(&self, _: &mut ImageWriter) {}
+
+    fn restore(_: &mut ImageReader) -> Result<Self, ImageError> {
+        Ok(Self)
+    }
 }
 
 /// Update of the directory, as encoded in the log.
@@ -41,8 +82,20 @@ pub enum DirectoryUpdate {
         /// Kind of the new object.
         kind: String,
     },
-    /// Frees a name. The next object of that name is a new one.
+    /// Frees a name, and those of the object's descendants. The next object of such a name is a new
+    /// one.
     Remove(String),
+    /// Like `Open`, for a part of another object. Creates nothing if that does not exist.
+    OpenUnder {
+        /// Its name.
+        name: String,
+        /// Kind of the new object.
+        kind: String,
+        /// The stream of the other object.
+        parent: StreamId,
+    },
+    /// Drops the removed objects of these streams, which the units have forgotten.
+    Forget(Vec<StreamId>),
 }
 
 /// State of the directory.
@@ -51,9 +104,19 @@ pub struct DirectoryState {
     names: BTreeMap<String, DirectoryEntry>,
     /// Index of `names`: the `since` of each stream.
     created: BTreeMap<StreamId, Position>,
+    /// Index of `names`: the names under each parent.
+    children: BTreeMap<StreamId, BTreeSet<String>>,
+    removed: BTreeMap<StreamId, RemovedObject>,
 }
 
 impl DirectoryState {
+    pub(crate) fn id() -> ObjectId {
+        ObjectId {
+            stream: StreamId::of_name(Self::KIND),
+            kind: Self::KIND.to_owned(),
+        }
+    }
+
     /// The position at which the object of `stream` got its name, if the directory in `state` lists
     /// it.
     pub(crate) fn created(state: &ReplayState, stream: StreamId) -> Option<Position> {
@@ -72,13 +135,73 @@ impl DirectoryState {
             .iter()
             .map(|(name, listed)| (name.as_str(), listed))
     }
+
+    fn open(
+        &mut self,
+        since: Position,
+        name: String,
+        kind: String,
+        parent: Option<StreamId>,
+    ) -> Option<DirectoryEntry> {
+        if let Some(listed) = self.names.get(&name) {
+            return Some(listed.clone());
+        }
+        if parent.is_some_and(|parent| !self.created.contains_key(&parent)) {
+            return None;
+        }
+        // An object that reuses a freed name gets a stream of its own.
+        let stream = StreamId::of_name(&format!("{kind}/{name}/{since}"));
+        let listed = DirectoryEntry {
+            kind,
+            stream,
+            since,
+            parent,
+        };
+        // One transaction may remove a name, and open it again.
+        self.removed.remove(&stream);
+        self.insert(name, listed.clone());
+        Some(listed)
+    }
+
+    fn insert(&mut self, name: String, listed: DirectoryEntry) {
+        self.created.insert(listed.stream, listed.since);
+        if let Some(parent) = listed.parent {
+            self.children
+                .entry(parent)
+                .or_default()
+                .insert(name.clone());
+        }
+        self.names.insert(name, listed);
+    }
+
+    fn remove(&mut self, at: Position, name: String) -> Option<DirectoryEntry> {
+        let listed = self.names.get(&name)?.clone();
+        if let Some(parent) = listed.parent
+            && let Some(siblings) = self.children.get_mut(&parent)
+        {
+            siblings.remove(&name);
+            if siblings.is_empty() {
+                self.children.remove(&parent);
+            }
+        }
+        let mut left = vec![name];
+        while let Some(name) = left.pop() {
+            if let Some(entry) = self.names.remove(&name) {
+                self.created.remove(&entry.stream);
+                left.extend(self.children.remove(&entry.stream).unwrap_or_default());
+                self.removed
+                    .insert(entry.stream, RemovedObject { name, entry, at });
+            }
+        }
+        Some(listed)
+    }
 }
 
 /// First item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum SnapshotHead {
-    /// The names follow.
-    V1,
+    /// This number of `names` follows, then the removed objects.
+    V1 { names: u64 },
 }
 
 impl Object for DirectoryState {
@@ -86,43 +209,55 @@ impl Object for DirectoryState {
     type Update = DirectoryUpdate;
     type Outcome = Option<DirectoryEntry>;
 
-    fn apply(&mut self, since: Position, update: DirectoryUpdate) -> Option<DirectoryEntry> {
+    fn apply(&mut self, at: Position, update: DirectoryUpdate) -> Option<DirectoryEntry> {
         match update {
-            DirectoryUpdate::Open { name, kind } => {
-                // An object that reuses a freed name gets a stream of its own.
-                let stream = StreamId::of_name(&format!("{kind}/{name}/{since}"));
-                let new = || DirectoryEntry {
-                    kind,
-                    stream,
-                    since,
-                };
-                let listed = self.names.entry(name).or_insert_with(new);
-                self.created.insert(listed.stream, listed.since);
-                Some(listed.clone())
+            DirectoryUpdate::Open { name, kind } => self.open(at, name, kind, None),
+            DirectoryUpdate::OpenUnder { name, kind, parent } => {
+                self.open(at, name, kind, Some(parent))
             }
-            DirectoryUpdate::Remove(name) => {
-                let removed = self.names.remove(&name)?;
-                self.created.remove(&removed.stream);
-                Some(removed)
+            DirectoryUpdate::Remove(name) => self.remove(at, name),
+            DirectoryUpdate::Forget(streams) => {
+                for stream in streams {
+                    self.removed.remove(&stream);
+                }
+                None
             }
         }
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&SnapshotHead::V1);
+        let names = self.names.len() as u64;
+        to.write(&SnapshotHead::V1 { names });
         self.names.iter().for_each(|listed| to.write(&listed));
+        self.removed.iter().for_each(|removed| to.write(&removed));
+    }
+
+    fn space(update: &DirectoryUpdate) -> SpaceClass {
+        if matches!(update, DirectoryUpdate::Remove(_)) {
+            SpaceClass::Reserve
+        } else {
+            SpaceClass::Essential
+        }
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let SnapshotHead::V1 = from.read_required()?;
-        let names: BTreeMap<String, DirectoryEntry> = from.read_rest()?;
-        let created = names.values().map(|it| (it.stream, it.since)).collect();
-        Ok(Self { names, created })
+        let SnapshotHead::V1 { names } = from.read_required()?;
+        let mut state = Self::default();
+        for _ in 0..names {
+            let (name, listed) = from.read_required()?;
+            state.insert(name, listed);
+        }
+        state.removed = from.read_rest()?;
+        Ok(state)
     }
 
     fn part(update: &DirectoryUpdate) -> ObjectPart {
-        let (DirectoryUpdate::Open { name, .. } | DirectoryUpdate::Remove(name)) = update;
-        ObjectPart::Key(name.clone().into_bytes().into())
+        match update {
+            DirectoryUpdate::Open { name, .. } | DirectoryUpdate::OpenUnder { name, .. } => {
+                ObjectPart::Key(name.clone().into_bytes().into())
+            }
+            DirectoryUpdate::Remove(_) | DirectoryUpdate::Forget(_) => ObjectPart::Whole,
+        }
     }
 
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
@@ -146,11 +281,8 @@ impl<O: Object> View<O> {
         let directory = state.typed::<DirectoryState>(StreamId::of_name(DirectoryState::KIND));
         // A stopped copy may be empty.
         let directory = directory.filter(|directory| directory.stopped().is_none());
-        let named = self.name.as_ref().zip(directory);
-        named.is_some_and(|(name, directory)| {
-            let listed = directory.state.get(name);
-            listed.is_none_or(|listed| listed.stream != self.stream())
-        })
+        self.removal.is_some()
+            && directory.is_some_and(|it| !it.state.created.contains_key(&self.stream()))
     }
 
     /// Like [`View::is_removed`], with everything acknowledged before this call applied.
@@ -187,6 +319,27 @@ impl Objects {
     /// # Errors
     /// [`OpenError`].
     pub async fn open<O: Object>(&self, name: &str) -> Result<View<O>, OpenError> {
+        self.open_with(name, None).await
+    }
+
+    /// Like [`Objects::open`], for a part of the object that the stream `parent` feeds. A new part
+    /// is removed with its parent, counts towards its bytes, and follows its retention and cursors.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn open_under<O: Object>(
+        &self,
+        parent: StreamId,
+        name: &str,
+    ) -> Result<View<O>, OpenError> {
+        self.open_with(name, Some(parent)).await
+    }
+
+    async fn open_with<O: Object>(
+        &self,
+        name: &str,
+        parent: Option<StreamId>,
+    ) -> Result<View<O>, OpenError> {
         if name.len() > NAME_BYTES_MAX {
             return Err(OpenError::TooLong {
                 asked: name.len(),
@@ -199,12 +352,14 @@ impl Objects {
         if name.is_empty() {
             return Err(OpenError::EmptyName);
         }
-        let update = DirectoryUpdate::Open {
-            name: name.to_owned(),
-            kind: O::KIND.to_owned(),
+        let kind = O::KIND.to_owned();
+        let update = match (name.to_owned(), parent) {
+            (name, None) => DirectoryUpdate::Open { name, kind },
+            (name, Some(parent)) => DirectoryUpdate::OpenUnder { name, kind, parent },
         };
-        let (position, listed) = self.directory().update(&update).await?;
-        self.host_listed(name, listed.ok_or(crate::PlayError::Lost(position))?)
+        let (_, listed) = self.directory().update(&update).await?;
+        let listed = listed.ok_or_else(|| OpenError::NoParent(name.to_owned()))?;
+        self.host_listed(name, listed)
     }
 
     /// Opens the object of type `O` with this name, if there is one.
@@ -221,7 +376,7 @@ impl Objects {
     async fn listed(&self, name: &str) -> Result<Option<DirectoryEntry>, OpenError> {
         let directory = self.directory();
         // A stale copy that knows the name is good enough: a name changes its object only after a
-        // removal, and removed objects must not be in use ([`Objects::remove`]).
+        // removal, which the first read reports (REMOVED-1).
         let known = directory.read_stale(|names| names.get(name).cloned());
         Ok(match known {
             Some(listed) => Some(listed),
@@ -242,7 +397,7 @@ impl Objects {
             });
         }
         let mut view = self.host(listed.stream);
-        view.name = Some(name.into());
+        view.removal = self.mark_named(view.named());
         Ok(view)
     }
 
@@ -275,10 +430,27 @@ impl Objects {
         })
     }
 
-    /// Removes a name and returns its object. The object must not be in use: later writes to it are
-    /// invisible to clients that open the name ([`View::is_removed`]). If transactions on other
-    /// objects checked it, call
-    /// [`RetentionPolicy::decide_checks_of`](crate::RetentionPolicy::decide_checks_of) first.
+    /// Lists the parts of the object that the stream `parent` feeds, like [`Objects::all`].
+    ///
+    /// # Errors
+    /// [`crate::PlayError`].
+    pub fn children(
+        &self,
+        parent: StreamId,
+    ) -> BoxFuture<'_, Result<Vec<(String, DirectoryEntry)>, crate::PlayError>> {
+        Box::pin(async move {
+            let all = |state: &DirectoryState| {
+                let names = state.children.get(&parent).into_iter().flatten();
+                names
+                    .filter_map(|name| Some((name.clone(), state.get(name)?.clone())))
+                    .collect()
+            };
+            self.directory().read(all).await
+        })
+    }
+
+    /// Removes the object of a name with all its parts, and returns it. Caretakers then free their
+    /// space. Reads of their views fail with [`crate::PlayError::Removed`]. It works on a full disk.
     ///
     /// # Errors
     /// [`OpenError`].

@@ -8,7 +8,7 @@ use milonga_host::{BoxFuture, Clock, Host, Moment};
 use milonga_wire::StreamId;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::error::DecideError;
+use crate::error::{DecideError, UpdateError};
 
 /// The shortest lease. A term change after a crash takes a second or two, and nothing can be
 /// renewed meanwhile.
@@ -108,7 +108,10 @@ impl LeaseClock {
 
     async fn renew(&self) -> Result<bool, DecideError> {
         let began = self.clock.now();
-        let is_held = (self.renew)().await?;
+        let is_held = match (self.renew)().await {
+            Err(DecideError::Update(UpdateError::Removed)) => false,
+            renewed => renewed?,
+        };
         let mut until = self.until.lock();
         *until = match *until {
             Some(until) if is_held => Some(until.max(began.plus(self.ttl))),

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::clock::millis;
 use milonga_host::{BoxFuture, Moment};
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{DecideError, PlayError};
@@ -210,6 +210,10 @@ impl Object for LockState {
         self.waiting.iter().for_each(|waiting| to.write(waiting));
     }
 
+    fn space(_: &LockUpdate) -> SpaceClass {
+        SpaceClass::Essential
+    }
+
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
         let SnapshotHead::V1(holder) = from.read_required()?;
         let waiting = from.read_rest()?;
@@ -242,10 +246,28 @@ pub enum LockError {
     Removed,
     /// The lock could not be replayed.
     #[error(transparent)]
-    Play(#[from] PlayError),
+    Play(PlayError),
     /// The update is not known to have taken place.
     #[error(transparent)]
-    Decide(#[from] DecideError),
+    Decide(DecideError),
+}
+
+impl From<PlayError> for LockError {
+    fn from(error: PlayError) -> Self {
+        if matches!(error, PlayError::Removed) {
+            return Self::Removed;
+        }
+        Self::Play(error)
+    }
+}
+
+impl From<DecideError> for LockError {
+    fn from(error: DecideError) -> Self {
+        if matches!(error, DecideError::Update(crate::UpdateError::Removed)) {
+            return Self::Removed;
+        }
+        Self::Decide(error)
+    }
 }
 
 impl Lock {

@@ -16,13 +16,14 @@ use bytes::Bytes;
 use milonga_client::Unavailable;
 use milonga_host::BoxFuture;
 use milonga_host::clock::millis;
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{DecideError, PlayError, UpdateError};
 use crate::image::{ImageError, ImageReader, ImageWriter};
 use crate::lock::LockError;
 use crate::map::VersionedValue;
+use crate::state_machine::estimate_image;
 use crate::types::lease_renewal::{LEASE_MIN, LeaseRenewal};
 use crate::types::observed_leases::ObservedLeases;
 use crate::{Object, ObjectPart, PartVersion, Transaction, View};
@@ -204,6 +205,20 @@ impl Object for QueueState {
             to.write_sharing(element, &element.value);
         }
         self.claims.iter().for_each(|claim| to.write(&claim));
+    }
+
+    fn space(update: &QueueUpdate) -> SpaceClass {
+        if matches!(update, QueueUpdate::Push(_)) {
+            SpaceClass::Bulk
+        } else {
+            SpaceClass::Essential
+        }
+    }
+
+    fn snapshot_bytes(&self) -> Option<u64> {
+        let claimed = self.claims.values().map(|claim| &claim.element);
+        let all = self.elements.iter().chain(claimed);
+        Some(estimate_image(all.map(|element| element.value.len())))
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

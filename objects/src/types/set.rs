@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{DecideError, PlayError, UpdateError};
 use crate::image::{ImageError, ImageReader, ImageWriter};
+use crate::state_machine::estimate_image;
 use crate::{Keys, Object, ObjectPart, PartVersion, View};
 
 /// Update of a set, as encoded in the log.
@@ -87,6 +88,17 @@ impl Object for SetState {
         for element in &self.elements {
             to.write_sharing(&element, element.0);
         }
+    }
+
+    fn space(update: &SetUpdate) -> SpaceClass {
+        match update {
+            SetUpdate::Add(_) => SpaceClass::Bulk,
+            SetUpdate::Remove(_) => SpaceClass::Essential,
+        }
+    }
+
+    fn snapshot_bytes(&self) -> Option<u64> {
+        Some(estimate_image(self.elements.keys().map(Bytes::len)))
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

@@ -275,7 +275,8 @@ impl Client {
     /// The outcome of a write after an error. `sure` means that it took effect if it is in the log.
     async fn not_updated(&self, error: UpdateError, sure: bool) -> Completion {
         match error {
-            UpdateError::NotAppended(_)
+            UpdateError::Removed
+            | UpdateError::NotAppended(_)
             | UpdateError::TooLarge { .. }
             | UpdateError::TooMany { .. } => Completion::Refused(None),
             UpdateError::Unknown { saved, .. } => {
@@ -312,6 +313,7 @@ impl Client {
             }
             PlayError::Trimmed(_)
             | PlayError::Operation { .. }
+            | PlayError::Removed
             | PlayError::Unopened(_)
             | PlayError::ValueTrimmed(_)
             | PlayError::InLog(_)

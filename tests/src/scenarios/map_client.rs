@@ -222,7 +222,9 @@ impl MapClient {
                     Ok(_) | Err(_) => Completion::Open,
                 }
             }
-            error @ (UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
+            error @ (UpdateError::Removed
+            | UpdateError::TooLarge { .. }
+            | UpdateError::TooMany { .. }) => {
                 self.shared.world.violation(error.to_string());
                 Completion::Open
             }
@@ -248,6 +250,7 @@ impl MapClient {
             PlayError::Undecided { .. } => self.count("play: undecided"),
             PlayError::Trimmed(_)
             | PlayError::Operation { .. }
+            | PlayError::Removed
             | PlayError::Unopened(_)
             | PlayError::ValueTrimmed(_)
             | PlayError::InLog(_)

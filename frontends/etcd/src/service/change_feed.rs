@@ -114,10 +114,11 @@ impl KeyChanges {
         Box::pin(async move {
             let mut pause = PAUSES.0;
             loop {
-                self.view.sync().await?;
+                let synced = self.view.sync().await;
                 if self.view.is_removed() {
                     return Err(KeyChangesError::Removed);
                 }
+                synced?;
                 let is_compacted = self.view.read_stale(|keyspace| {
                     let retained = keyspace.retained.get(&self.object);
                     retained.is_some_and(|from| *from < self.next.min(keyspace.readable_from()))

@@ -244,10 +244,6 @@ impl Replica {
             applied = Box::pin(self.update_in_halves(update)).await;
         }
         let (_, done) = applied.map_err(outcome)?;
-        if self.view.is_removed() {
-            let why = "etcdserver: the keyspace was removed";
-            return Err(EtcdError::Unavailable(why.to_owned()));
-        }
         Ok((done.revision, done.result?))
     }
 
@@ -305,6 +301,9 @@ fn outcome(error: DecideError) -> EtcdError {
             _,
             Refusal::WrongRole { .. },
         ))) => EtcdError::PermissionDenied,
+        DecideError::Update(UpdateError::Removed) => {
+            EtcdError::Unavailable("etcdserver: the keyspace was removed".to_owned())
+        }
         DecideError::Update(UpdateError::NotAppended(why)) => {
             EtcdError::Unavailable(format!("etcdserver: not written: {why}"))
         }

@@ -146,6 +146,7 @@ fn status_of_replay(error: &PlayError) -> StatusCode {
         PlayError::Lost { .. } | PlayError::Snapshot { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         PlayError::Trimmed { .. }
         | PlayError::Operation { .. }
+        | PlayError::Removed
         | PlayError::Unopened { .. }
         | PlayError::ValueTrimmed { .. }
         | PlayError::InLog { .. }
@@ -156,6 +157,7 @@ fn status_of_replay(error: &PlayError) -> StatusCode {
 fn status_of_update(error: &DecideError) -> StatusCode {
     match error {
         DecideError::Update(UpdateError::NotAppended(why)) => status_of(why),
+        DecideError::Update(UpdateError::Removed) => StatusCode::NOT_FOUND,
         DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
             StatusCode::BAD_REQUEST
         }

@@ -167,6 +167,7 @@ impl From<DecideError> for KafkaError {
                 _,
                 Refusal::DiskFull,
             ))) => Self::DiskFull,
+            DecideError::Update(UpdateError::Removed) => Self::NotWritten,
             DecideError::Update(UpdateError::NotAppended(why)) => {
                 tracing::debug!(%why, "a write was refused");
                 Self::NotWritten

@@ -86,6 +86,7 @@ impl Partitions {
             .map_err(|error| match error {
                 OpenError::Decide(error) => error.into(),
                 OpenError::Play(error) => error.into(),
+                OpenError::NoParent(_) => KafkaError::UnknownTopic,
                 OpenError::OtherKind { .. } | OpenError::EmptyName | OpenError::TooLong { .. } => {
                     KafkaError::InvalidTopic
                 }

@@ -100,10 +100,12 @@ impl Map {
     /// [`LeaseError`].
     pub fn renew(&self, lease: Position) -> BoxFuture<'_, Result<Duration, LeaseError>> {
         Box::pin(async move {
-            match self.update_leased(&MapUpdate::Renew(lease)).await?.1 {
-                MapOutcome::LeaseAlive { ttl_ms, .. } if !self.is_removed() => {
-                    Ok(Duration::from_millis(ttl_ms))
-                }
+            let renewed = self.update_leased(&MapUpdate::Renew(lease)).await;
+            if self.is_removed() {
+                return Err(LeaseError::Ended(lease));
+            }
+            match renewed?.1 {
+                MapOutcome::LeaseAlive { ttl_ms, .. } => Ok(Duration::from_millis(ttl_ms)),
                 _ => Err(LeaseError::Ended(lease)),
             }
         })

@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use super::leases::{LeaseState, Leases};
 use super::update::{ExpectedValue, MapOutcome, MapUpdate};
 use super::value::{MapValue, MovedValue, StoredEntry, StoredValue, ValueRef, VersionedValue};
+use crate::state_machine::estimate_image;
 use crate::{ImageError, ImageReader, ImageWriter, Keys, Object, ObjectPart, PartVersion};
+
+/// Keys with a lease announce processes. Those with values up to this size go on when disks fill.
+const ESSENTIAL_BYTES_MAX: usize = 16 << 10;
 
 /// Part of a map, ordered by key.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -356,6 +360,33 @@ impl Object for MapState {
         let stored = self.values().filter_map(|(_, value)| value.stored());
         let present = stored.filter(|stored| !stored.is_lost);
         present.map(|stored| stored.at).min()
+    }
+
+    fn space(update: &MapUpdate) -> SpaceClass {
+        match update {
+            MapUpdate::Put { .. } | MapUpdate::Cas { value: Some(_), .. } => SpaceClass::Bulk,
+            MapUpdate::PutLeased { value, .. } if value.len() > ESSENTIAL_BYTES_MAX => {
+                SpaceClass::Bulk
+            }
+            MapUpdate::PutLeased { .. }
+            | MapUpdate::Delete(_)
+            | MapUpdate::Cas { value: None, .. }
+            | MapUpdate::Grant { .. }
+            | MapUpdate::Renew(_)
+            | MapUpdate::Revoke(_)
+            | MapUpdate::Expire { .. }
+            | MapUpdate::KeepInLog { .. }
+            | MapUpdate::Moved(_)
+            | MapUpdate::Remark(_) => SpaceClass::Essential,
+        }
+    }
+
+    fn snapshot_bytes(&self) -> Option<u64> {
+        let sizes = self.entries.iter().map(|(key, held)| match &held.value {
+            MapValue::Here(value) => key.len() + value.len(),
+            MapValue::InLog(_) => key.len() + size_of::<StoredValue>(),
+        });
+        Some(estimate_image(sizes))
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

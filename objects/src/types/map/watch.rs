@@ -257,7 +257,12 @@ impl Watch {
                     }));
                 }
                 if let Some(stopped) = stopped {
-                    return Err(stopped);
+                    let is_removed = map.check_removed().await.unwrap_or(false);
+                    return Err(if is_removed {
+                        PlayError::Removed
+                    } else {
+                        stopped
+                    });
                 }
                 if !player.playback.has_begun() {
                     if has_synced {
@@ -271,6 +276,9 @@ impl Watch {
                     let newest = {
                         let state = map.objects().replay_state();
                         let loaded = state.playable::<MapState>(map.named());
+                        if let Err(removed @ PlayError::Removed) = loaded {
+                            return Err(removed);
+                        }
                         loaded.ok().and_then(|loaded| loaded.changed)
                     };
                     if own.is_some() && own == newest {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::{Clock, Moment, Random};
-use milonga_wire::{Role, StreamId};
+use milonga_wire::{Role, SpaceClass, StreamId};
 
 use crate::codec::{ObjectId, update};
 use crate::map::{MapState, MapUpdate};
@@ -126,8 +126,9 @@ impl LeaseExpiry {
         let records: Vec<Bytes> = expired
             .filter_map(|(lease, renewed)| update(&MapUpdate::Expire { lease, renewed }).ok())
             .collect();
+        let log = objects.log_for(SpaceClass::Essential);
         for batch in records.chunks(BATCH_LEASES) {
-            if let Err(error) = objects.log().append_batch(batch, &[self.map.stream]).await {
+            if let Err(error) = log.append_batch(batch, &[self.map.stream]).await {
                 tracing::debug!(%error, "could not expire leases");
                 return;
             }
