@@ -6,7 +6,8 @@
 #
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
-# MirrorMaker Java 17 and Maven. The clients' packages come from their registries and go to a temporary folder.
+# MirrorMaker and Kafka Streams Java 17 and Maven; the full disk root and e2fsprogs. The clients' packages come
+# from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
 # the history of Kafka's clients.
@@ -22,6 +23,7 @@ export PATH=$here:$PATH
 export NODE_PATH=$WORK/node/node_modules CLASSPATH=$WORK/java/*
 # protobuf 3 has no fast implementation for some versions of Python.
 export PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python
+export PYTHONDONTWRITEBYTECODE=1
 unset MILONGA_CLUSTER
 history_seconds=${HISTORY_SECONDS:-60}
 client='' failed=''
@@ -126,6 +128,14 @@ mirror_maker_packages() {
     maven_package kafka_2.13 4.4.0 && maven_package connect-mirror 4.3.2 && python_packages confluent-kafka==2.16.2
 }
 
+harness_packages() { # further packages...
+    python_packages --requirement "$here/harness/requirements.txt" "$@"
+}
+
+kafka_streams_packages() {
+    maven_package kafka-streams 4.4.0 && harness_packages
+}
+
 rust_program() {
     python_packages grpcio-tools==1.62.3 || return
     printf '#!/bin/sh\nexec %s -m grpc_tools.protoc "$@"\n' "$python" >"$WORK/protoc"
@@ -209,6 +219,12 @@ try_client mirror_maker "$python $here/mirror_maker.py $WORK/maven/kafka_2.13 $W
     mirror_maker_packages
 try_client sarama "$WORK/sarama" go_program
 try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
+
+# These start clusters of their own.
+try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
+try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
+try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
+try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 # These fail if a front end ended by itself.
 for number in 1 2 3 4; do front_end.sh kill "$number"; done
 [ -z "$failed" ]

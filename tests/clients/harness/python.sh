@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Runs a Python program that uses this package: python.sh PROGRAM [ARGUMENT...]
+#
+# The clients are installed in a temporary folder, unless CLIENTS_PYTHON names a Python that has them.
+set -euo pipefail
+
+here=$(cd "$(dirname "$0")" && pwd)
+export PYTHONPATH=$here/.. PYTHONDONTWRITEBYTECODE=1
+[ -z "${CLIENTS_PYTHON:-}" ] || exec "$CLIENTS_PYTHON" "$@"
+
+packages=$(mktemp -d)
+trap 'rm -rf "$packages"' EXIT
+python3 -m venv "$packages"
+"$packages/bin/pip" install --quiet --disable-pip-version-check --requirement "$here/requirements.txt"
+setpriv --pdeathsig TERM "$packages/bin/python" "$@"

@@ -1,0 +1,91 @@
+"""Kafka Streams counts words in 64 partitions with `exactly_once_v2`, while each front end and the application are
+killed. A reader of committed records must see the counts 1, 2, 3, … of each word, each once.
+
+kafka_streams.py MILONGA JAR_FOLDER
+"""
+
+import collections
+import random
+import sys
+import time
+from pathlib import Path
+
+from confluent_kafka import TopicPartition
+
+from harness import wait_until
+from harness.cluster import Cluster, spawn
+from harness.kafka import Kafka, check_delivery, flush
+
+PARTITIONS = 64
+WORDS = [b"word-%d" % number for number in range(500)]
+
+
+def note_count(counted, record):
+    assert not record.error(), record.error()
+    word, count = record.key(), int(record.value())
+    assert count == counted[word] + 1, f"the count of {word} went from {counted[word]} to {count}"
+    counted[word] = count
+
+
+class WordCount:
+    def __init__(self, cluster, kafka):
+        self.cluster, self.kafka = cluster, kafka
+        self.sent, self.counted = collections.Counter(), collections.Counter()
+        self.producer, self.consumer = kafka.producer(), kafka.consumer()
+        self.consumer.assign([TopicPartition("counts", partition, 0) for partition in range(PARTITIONS)])
+        self.start()
+
+    def start(self):
+        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{sys.argv[2]}/*", Path(__file__).parent / "WordCount.java"]
+        arguments = [self.kafka.settings["bootstrap.servers"], self.cluster.dir / "application"]
+        with open(self.cluster.logs / "application.log", "a") as log:
+            self.application = spawn(java + arguments, stdout=log, stderr=log)
+
+    def kill(self):
+        self.application.kill()
+        self.application.wait()
+
+    def send(self):
+        for partition, word in enumerate(random.choices(WORDS, k=PARTITIONS)):
+            self.producer.produce("words", word, partition=partition, on_delivery=check_delivery)
+            self.sent[word] += 1
+
+    def has_counted(self, expected):
+        assert self.application.poll() is None, "the application has failed"
+        for record in self.consumer.consume(100_000, 0.05):
+            note_count(self.counted, record)
+        return self.counted >= expected
+
+    def catch_up(self, event):
+        """Keeps the application busy until it has counted all that was sent so far."""
+        self.send()
+        expected, since = self.sent.copy(), time.monotonic()
+        wait_until(lambda: self.send() or self.has_counted(expected), 180, f"the counts after {event}")
+        print(f"{self.counted.total()} words counted, {time.monotonic() - since:.0f} s after {event}", flush=True)
+        time.sleep(random.random())
+
+
+with Cluster(sys.argv[1], replicas=3) as cluster:
+    front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
+    kafka = Kafka(*front_ends)
+    for topic in "words", "counts":
+        kafka.create(topic, PARTITIONS)
+    job = WordCount(cluster, kafka)
+    job.catch_up("the start")
+    for front_end in front_ends:
+        front_end.kill()
+        job.catch_up(f"the kill of {front_end.name}")
+        front_end.start()
+        job.kill()
+        job.start()
+        job.catch_up("a kill of the application")
+    flush(job.producer)
+    wait_until(lambda: job.has_counted(job.sent), 120, "the last counts")
+    job.kill()
+    job.consumer.close()
+
+    stored = collections.Counter()
+    for record in kafka.read("counts", PARTITIONS):
+        note_count(stored, record)
+    assert stored == job.counted == job.sent, f"counted too often: {stored - job.sent}"
+    print(f"sound: {stored.total()} words")
