@@ -1,0 +1,103 @@
+"""Runs etcd, Kafka and native load on small disks, with kills and power cuts.
+
+Fails if a client sees a wrong answer, a disk fills up, disk space or memory grows, the cluster does not recover by
+itself, or the disks were written over less often than demanded.
+"""
+
+import argparse
+import os
+import random
+import sys
+import traceback
+
+from etcd_load import EtcdLoad
+from faults import Faults
+from harness import MIB
+from harness.cluster import Cluster
+from harness.disk import require_disks
+from kafka_load import KafkaLoad
+from levels import Levels
+from native_load import NativeLoad
+from workers import Workers
+
+SHARES = {EtcdLoad: 0.1, KafkaLoad: 0.6, NativeLoad: 0.3}
+# Clients aim this much higher than demanded, since they write nothing during an outage.
+RATE_MARGIN = 1.2
+# In a shorter run, the middle third begins before retention and collection have reached their balance.
+LEVEL_SECONDS_MIN = 900
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser("run.sh", None, __doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("program", help="path of `milonga`")
+    parser.add_argument("--seconds", type=int, default=3600, help="duration of the load")
+    parser.add_argument("--overwrites", type=float, default=10, help="times that each disk is written over in an hour")
+    parser.add_argument("--disk", type=int, default=512, metavar="MIB", help="size of a log unit's disk")
+    parser.add_argument("--chains", type=int, default=2, help="chains of three log units")
+    parser.add_argument("--writes", choices=["parallel", "chain"], default="parallel", help="write mode")
+    parser.add_argument("--pause", type=float, default=20, metavar="SECONDS", help="from a recovery to the next fault")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="determines the order of faults")
+    return parser.parse_args()
+
+
+def soak(cluster, arguments):
+    capacity = arguments.chains * arguments.disk * MIB
+    rate = RATE_MARGIN * arguments.overwrites * capacity / 3600
+    workers = Workers()
+    workers.say(f"seed {arguments.seed}, {rate / MIB:.1f} MiB/s, cluster in {cluster.dir}")
+    loads = [load(cluster, workers, share * rate) for load, share in SHARES.items()]
+    faults, levels = Faults(cluster, workers, arguments.seed), Levels(cluster, workers)
+    levels.sample()
+    workers.repeat(3, levels.sample)
+    workers.repeat(60, levels.show)
+    for load in loads:
+        load.start()
+
+    workers.sleep(min(arguments.pause, arguments.seconds))
+    while workers.elapsed() < arguments.seconds:
+        faults.inject_next(may_hit_all=workers.elapsed() < arguments.seconds / 4)
+        workers.sleep(min(arguments.pause, arguments.seconds - workers.elapsed()))
+    grown = levels.compare(arguments.seconds)
+
+    # The last checks find only what was on the disks.
+    faults.check_alive()
+    faults.cut_all_power()
+    cluster.wait_until_healthy(300, workers.sleep)
+    workers.stop()
+    for load in loads:
+        load.finish()
+        load.check()
+    cluster.verify()
+    faults.check_alive()
+
+    overwrites = workers.counts.pop("bytes") / capacity
+    for event, count in sorted(workers.counts.items()):
+        print(f"{count:10,}  {event}")
+    workers.say(f"the histories are sound; acknowledged records were {overwrites:.1f} times the size of the disks")
+    assert overwrites >= arguments.overwrites * arguments.seconds / 3600, "too little was written"
+    missing = [event for load in loads for event in load.EVENTS if not workers.counts[event]]
+    assert not missing, f"the run had none of these: {missing}"
+    if arguments.seconds < LEVEL_SECONDS_MIN:
+        workers.say(f"disk space and memory were not judged: that takes {LEVEL_SECONDS_MIN} s")
+    else:
+        assert not grown, f"not level: {grown}"
+        workers.say("disk space and memory stayed level")
+
+
+def main():
+    arguments = parse_arguments()
+    require_disks()
+    shape = {"chains": arguments.chains, "replicas": 3, "layout_servers": 3}
+    flags = ["--writes", arguments.writes, "--return-after-ms", 5000]
+    try:
+        with Cluster(arguments.program, **shape, disk_bytes=arguments.disk * MIB, flags=flags) as cluster:
+            soak(cluster, arguments)
+    except BaseException:
+        traceback.print_exc()
+        sys.stdout.flush()
+        # The threads of the clients are still running, and their libraries would wait for them.
+        os._exit(1)
+
+
+if __name__ == "__main__":
+    main()
