@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::support::{Dev, SMALL, milonga, run};
 
-/// A batch with the record `hello`, as a producer sends it.
-const BATCH: &[u8] = b"\0\0\0\0\0\0\0\0\0\0\0\x3d\0\0\0\0\x02\xb7\x8c\x7a\x88\0\0\0\0\0\0\0\0\x01\x9b\x2d\xcd\x7c\0\0\0\x01\x9b\x2d\xcd\x7c\0\
+/// A batch with the record `hello`, as a producer sends it. It has no time, so it never expires.
+const BATCH: &[u8] = b"\0\0\0\0\0\0\0\0\0\0\0\x3d\0\0\0\0\x02\x55\x50\x1c\x04\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\
 \xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x01\x16\0\0\0\x01\x0ahello\0";
 
 /// The topic `t` and its first partition, as requests list them.

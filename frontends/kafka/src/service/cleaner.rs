@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use milonga_client::agreed_time;
+use milonga_objects::directory::Folder;
 use milonga_objects::{Object, PlayError};
 use milonga_wire::Position;
 
@@ -16,8 +17,8 @@ use crate::service::namespace::Namespace;
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::{CONCURRENT_PARTITIONS_MAX, Partitions};
 use crate::service::transactions::Transactions;
-use crate::state::catalog::{CatalogUpdate, PartitionName, object_of};
-use crate::state::partition::{Partition, PartitionUpdate};
+use crate::state::catalog::{CatalogUpdate, PartitionName, folder_of, object_of};
+use crate::state::partition::PartitionUpdate;
 use crate::state::settings::{self, TopicSettings};
 use crate::state::time_marks::TimeMark;
 use crate::state::transaction_table::TransactionUpdate;
@@ -95,20 +96,26 @@ impl Cleaner {
             .trimmed()
             .await
             .map_err(PlayError::from)?;
-        let clean = |(object, name): (String, Option<PartitionName>)| async move {
-            let Some(name) = name else {
-                // Its topic was deleted, and then something failed.
-                let _ = self.namespace.objects().remove(&object).await;
-                return;
-            };
+        let (led, deleted) = self.list_share().await?;
+        for folder in deleted {
+            let _ = self.namespace.objects().remove(&folder).await;
+        }
+        let clean = |(topic, number): PartitionName| async move {
             // Its topic may have been deleted meanwhile.
-            if let Err(error) = self.expire_partition(name, trimmed, now.time_ms).await
+            if let Err(error) = self
+                .expire_partition(&topic, number, trimmed, now.time_ms)
+                .await
                 && error != KafkaError::UnknownTopic
             {
-                tracing::warn!(?error, object, "partition cleanup failed; retrying later");
+                tracing::warn!(
+                    ?error,
+                    topic,
+                    number,
+                    "partition cleanup failed; retrying later"
+                );
             }
         };
-        stream::iter(self.list_share().await?)
+        stream::iter(led)
             .for_each_concurrent(CONCURRENT_PARTITIONS_MAX, clean)
             .await;
         if self.membership.owns("unused") {
@@ -121,52 +128,40 @@ impl Cleaner {
         Ok(())
     }
 
-    /// The objects that this front end cleans up, each with its partition unless that was deleted.
-    async fn list_share(&self) -> Result<Vec<(String, Option<PartitionName>)>, KafkaError> {
-        let listed = self.namespace.objects().all().await?;
-        // Read after the objects: a topic is older than its partitions.
-        let topics = self
-            .namespace
-            .read(|catalog| catalog.topics.clone())
-            .await?;
-        let front_ends = &self.namespace.name;
-        let in_use: BTreeMap<String, (&String, i32)> = topics
-            .iter()
-            .flat_map(|(name, topic)| {
-                let object = |number| object_of(front_ends, name, number, topic.created);
-                (0..topic.partitions).map(move |number| (object(number), (name, number)))
-            })
-            .collect();
-        let mut share = vec![];
-        for (object, entry) in listed {
-            // Other front ends may have a longer name with the same beginning.
-            let own = object
-                .strip_prefix(front_ends.as_str())
-                .and_then(|own| own.strip_prefix('/'));
-            let is_own = own.is_some_and(|own| own.split('/').count() == 2);
-            let found = in_use.get(&object).copied();
-            let is_owner = match found {
-                // The front end that clients use has it open, and reports the lag of groups.
-                Some((topic, number)) => self.membership.leads(topic, number),
-                None => self.membership.owns(&object),
-            };
-            if is_own && is_owner && entry.kind == Partition::KIND {
-                share.push((object, found.map(|(topic, number)| (topic.clone(), number))));
+    /// The partitions that were ever used and that this front end leads, and its share of the
+    /// folders that deleted topics have left behind.
+    async fn list_share(&self) -> Result<(Vec<PartitionName>, Vec<String>), KafkaError> {
+        let namespace = &self.namespace;
+        let mut listed = BTreeMap::from_iter(namespace.objects().all().await?);
+        // Read after the objects: a topic is older than its folder.
+        let topics = namespace.read(|catalog| catalog.topics.clone()).await?;
+        let mut led = vec![];
+        for (name, topic) in topics {
+            listed.remove(&folder_of(&namespace.name, &name, topic.created));
+            for number in 0..topic.partitions {
+                let object = object_of(&namespace.name, &name, number, topic.created);
+                if listed.contains_key(&object) && self.membership.leads(&name, number) {
+                    led.push((name.clone(), number));
+                }
+                tokio::task::coop::consume_budget().await;
             }
-            tokio::task::coop::consume_budget().await;
         }
-        Ok(share)
+        listed.retain(|name, entry| {
+            let is_own = entry.parent == Some(namespace.catalog.stream());
+            is_own && entry.kind == Folder::KIND && self.membership.owns(name)
+        });
+        Ok((led, listed.into_keys().collect()))
     }
 
     /// Removes the old records of a partition, and those below the trim point of the log.
     async fn expire_partition(
         &self,
-        (topic, number): PartitionName,
+        topic: &str,
+        number: i32,
         trimmed: Position,
         now_ms: u64,
     ) -> Result<(), KafkaError> {
-        let partition = self.partitions.open(&topic, number).await?;
-        self.transactions.abort_orphans(&partition.view).await?;
+        let partition = self.partitions.open(topic, number).await?;
         let Ok(_cleanup) = partition.cleanup.try_lock() else {
             return Ok(());
         };
@@ -182,7 +177,8 @@ impl Cleaner {
                 "a forced trim deleted records"
             );
         }
-        self.apply_retention(&partition, now_ms).await
+        self.apply_retention(&partition, now_ms).await?;
+        self.transactions.abort_orphans(&partition.view).await
     }
 
     async fn apply_retention(

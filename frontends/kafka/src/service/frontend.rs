@@ -75,8 +75,8 @@ impl Frontend {
         ))
     }
 
-    /// The background work that writes snapshots, so that the log can be trimmed and the next front
-    /// end starts soon. Run it beside the connections.
+    /// The background work that writes snapshots of the catalogue and of the transactions, so that
+    /// their history is freed. Run it beside the connections.
     pub async fn run_retention(&self) {
         // With a limit, one large snapshot would be the last, and block all trims.
         RetentionTask::new(self.objects())

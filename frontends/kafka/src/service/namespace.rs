@@ -2,10 +2,15 @@
 
 use milonga_client::Log;
 use milonga_host::Clock;
+use milonga_objects::directory::Folder;
 use milonga_objects::{Objects, OpenError, PlayError, View};
+use milonga_wire::Position;
 
 use crate::protocol::error::KafkaError;
-use crate::state::catalog::{Catalog, CatalogOutcome, CatalogUpdate, TopicEntry};
+use crate::state::catalog::{
+    Catalog, CatalogOutcome, CatalogUpdate, TopicEntry, folder_of, object_of,
+};
+use crate::state::partition::Partition;
 use crate::state::transaction_table::TransactionTable;
 
 /// This front end's copies of the two objects that every namespace has.
@@ -21,7 +26,7 @@ impl Namespace {
         let catalog = objects.open::<Catalog>(&name).await?;
         catalog.sync().await?;
         let transactions = objects
-            .open::<TransactionTable>(&format!("{name}/transactions"))
+            .open_under::<TransactionTable>(catalog.stream(), &format!("{name}/transactions"))
             .await?;
         // Loaded from the start: it decides what partitions hold, and when transactions take too
         // long.
@@ -111,4 +116,24 @@ impl Namespace {
             tracing::debug!(%error, "the transactions cannot be followed");
         }
     }
+}
+
+/// Opens a partition of the topic that was `created` at a position. It is a part of the topic's
+/// folder, and that of the catalogue, so one removal takes all that lies below.
+pub(crate) async fn open_partition(
+    catalog: &View<Catalog>,
+    namespace: &str,
+    topic: &str,
+    number: i32,
+    created: Position,
+) -> Result<View<Partition>, OpenError> {
+    let objects = catalog.objects();
+    let folder = folder_of(namespace, topic, created);
+    let parent = objects
+        .open_under::<Folder>(catalog.stream(), &folder)
+        .await?
+        .stream();
+    objects
+        .open_under(parent, &object_of(namespace, topic, number, created))
+        .await
 }

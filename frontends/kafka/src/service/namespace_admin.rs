@@ -1,7 +1,7 @@
 //! Operations on namespaces that need no running front end, for tools that trim, restore or remove.
 //!
 //! A namespace is all that front ends of the same name serve. Its catalogue is the object `NAME`.
-//! Its parts are the object `NAME/transactions`, and one object for each partition.
+//! Its parts are the object `NAME/transactions`, and a folder for each topic with its partitions.
 
 use std::collections::BTreeMap;
 
@@ -27,22 +27,18 @@ pub fn register(objects: &Objects) {
     objects.register::<TransactionTable>();
 }
 
-/// The names of the objects with partitions or transactions, each with its namespace. That is
-/// absent if its removal was interrupted.
+/// The names of the objects with topics, partitions or transactions, each with its namespace.
 ///
 /// # Errors
 /// [`PlayError`]: the directory could not be read.
 pub async fn parts(objects: &Objects) -> Result<BTreeMap<String, String>, PlayError> {
-    let all: BTreeMap<_, _> = objects.all().await?.into_iter().collect();
-    let parts = all.iter().filter_map(|(name, listed)| {
-        // A namespace may have slashes: `NAME/transactions`, `NAME/TOPIC/NUMBER@POSITION`.
-        let namespace = match listed.kind.as_str() {
-            TransactionTable::KIND => name.strip_suffix("/transactions")?,
-            Partition::KIND => name.rsplitn(3, '/').nth(2)?,
-            _ => return None,
-        };
-        let is_own = all.get(namespace).is_none_or(|it| it.kind == Catalog::KIND);
-        is_own.then(|| (name.clone(), namespace.to_owned()))
+    let all = objects.all().await?;
+    let by_stream: BTreeMap<_, _> = all.iter().map(|it| (it.1.stream, it)).collect();
+    let parts = all.iter().filter_map(|object| {
+        let line =
+            std::iter::successors(Some(object), |(_, it)| by_stream.get(&it.parent?).copied());
+        let (namespace, _) = line.skip(1).find(|(_, it)| it.kind == Catalog::KIND)?;
+        Some((object.0.clone(), namespace.clone()))
     });
     Ok(parts.collect())
 }
@@ -76,8 +72,8 @@ pub async fn feeds_of(objects: &Objects, source: &str) -> Result<Vec<String>, Pl
     Ok(feeds)
 }
 
-/// Removes parts of a namespace whose catalogue was removed, with the cursors of their change
-/// feeds. Without a front end they would block all trims.
+/// Removes what the [`parts`] of a removed namespace leave behind: the cursors of their change
+/// feeds, which would keep the history of their maps.
 ///
 /// # Errors
 /// [`OpenError`]. Some of them may have been removed.
@@ -87,9 +83,6 @@ pub async fn remove_parts(objects: &Objects, names: &[String]) -> Result<(), Ope
         if names.contains(&name) {
             cursors.remove(&name, CursorCondition::Always).await?;
         }
-    }
-    for some in names.chunks(CONCURRENT_PARTITIONS_MAX) {
-        try_join_all(some.iter().map(|name| objects.remove(name))).await?;
     }
     Ok(())
 }

@@ -5,7 +5,8 @@ use milonga_objects::{Objects, OpenError, PlayError, Transaction, View};
 use milonga_wire::Position;
 
 use crate::protocol::batch::{TopicRecord, of_records};
-use crate::state::catalog::{Catalog, object_of};
+use crate::service::namespace::open_partition;
+use crate::state::catalog::Catalog;
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::partitioner::partition_of;
 use crate::state::producers::SendOrder;
@@ -72,8 +73,8 @@ impl Topic {
         };
         let mut partitions = vec![];
         for number in 0..found.partitions {
-            let name = object_of(front_ends, topic, number, found.created);
-            partitions.push(objects.open(&name).await?);
+            partitions
+                .push(open_partition(&catalog, front_ends, topic, number, found.created).await?);
         }
         Ok(Some(Self {
             catalog,

@@ -15,14 +15,13 @@ use tokio::sync::oneshot;
 
 use crate::protocol::error::KafkaError;
 use crate::service::membership::Membership;
-use crate::service::namespace::Namespace;
+use crate::service::namespace::{Namespace, open_partition};
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
 use crate::state::cache::SharedCache;
-use crate::state::catalog::{Catalog, object_of};
-use crate::state::partition::Partition;
+use crate::state::catalog::Catalog;
 use crate::state::producers::SendOrder;
 
-/// Partitions that are opened, or removed, at the same time.
+/// Partitions that are opened, cleaned up or saved at the same time.
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
 /// Number of neighbouring partitions that a write opens together.
 const BLOCK_PARTITIONS: i32 = 100;
@@ -78,14 +77,13 @@ impl Partitions {
                 .await?
                 .ok_or(KafkaError::UnknownTopic)?,
         };
-        let name = object_of(&self.namespace.name, topic, number, created);
-        let objects = self.namespace.objects();
-        let view = objects
-            .open::<Partition>(&name)
+        let namespace = &self.namespace;
+        let view = open_partition(&namespace.catalog, &namespace.name, topic, number, created)
             .await
             .map_err(|error| match error {
                 OpenError::Decide(error) => error.into(),
                 OpenError::Play(error) => error.into(),
+                OpenError::NoParent(_) if namespace.is_removed() => KafkaError::NotWritten,
                 OpenError::NoParent(_) => KafkaError::UnknownTopic,
                 OpenError::OtherKind { .. } | OpenError::EmptyName | OpenError::TooLong { .. } => {
                     KafkaError::InvalidTopic

@@ -90,7 +90,7 @@ async fn prepare(
     let unsaved = stored_bytes(partition.view.unsaved());
     let saved = partition.saved_releases.load(Ordering::Relaxed);
     let balance = partition.view.read_local(|it| SnapshotBalance {
-        size: it.snapshot_bytes(),
+        size: it.estimate_snapshot(),
         unsaved,
         released: it.released_since(saved),
         kept: it.index().bytes(),
@@ -100,10 +100,15 @@ async fn prepare(
 
 async fn save(partition: Arc<PartitionHandle>, balance: SnapshotBalance) {
     let released = partition.view.read_stale(Partition::released_bytes);
-    match Box::pin(partition.view.snapshot()).await {
+    let written = if balance.frees_space() {
+        Box::pin(partition.view.snapshot_to_free()).await
+    } else {
+        Box::pin(partition.view.snapshot()).await
+    };
+    match written {
         Ok(_) => partition.saved_releases.store(released, Ordering::Relaxed),
         Err(error) => {
-            tracing::debug!(%error, ?balance, topic = partition.topic, "a snapshot failed; retrying later");
+            tracing::debug!(%error, topic = partition.topic, "a snapshot failed; retrying later");
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use milonga_objects::Object;
 use milonga_objects::map::MapState;
 
@@ -12,10 +11,9 @@ use crate::service::access::Access;
 use crate::service::change_sources;
 use crate::service::feeds::Feeds;
 use crate::service::namespace::Namespace;
-use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
 use crate::state::catalog::{
     Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name,
-    object_of,
+    folder_of,
 };
 use crate::state::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
 
@@ -209,20 +207,10 @@ impl Topics {
         self.namespace
             .change(&CatalogUpdate::DeleteTopic { name: name.clone() })
             .await?;
-        let objects = self.namespace.objects();
-        let removals = (0..topic.partitions).map(|partition| {
-            let object = object_of(&self.namespace.name, &name, partition, topic.created);
-            async move {
-                if objects.look_up(&object).await?.is_some()
-                    && let Err(error) = objects.remove(&object).await
-                {
-                    tracing::warn!(%error, object, "the records of a deleted topic are kept");
-                }
-                Ok::<(), KafkaError>(())
-            }
-        });
-        let removals = stream::iter(removals).buffered(CONCURRENT_PARTITIONS_MAX);
-        removals.try_collect::<()>().await?;
+        let folder = folder_of(&self.namespace.name, &name, topic.created);
+        if let Err(error) = self.namespace.objects().remove(&folder).await {
+            tracing::info!(%error, name, "the records of a deleted topic are removed later");
+        }
         if topic.settings.contains_key(CHANGES)
             && let Err(error) = self.feeds.remove_cursors().await
         {

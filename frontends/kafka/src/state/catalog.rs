@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
-use milonga_wire::{ClusterId, Position};
+use milonga_wire::{ClusterId, Position, SpaceClass};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
-use crate::state::settings::CHANGES;
+use crate::state::settings::{CHANGES, is_retention};
 use crate::state::time_marks::{TimeMark, TimeMarks};
 
 /// Partitions of one topic.
@@ -587,6 +587,16 @@ impl Object for Catalog {
         Ok(CatalogOutcome::Applied)
     }
 
+    fn space(update: &CatalogUpdate) -> SpaceClass {
+        let frees_space = matches!(update, CatalogUpdate::DeleteTopic { .. })
+            || matches!(update, CatalogUpdate::Configure { settings, .. } if settings.keys().any(|it| is_retention(it)));
+        if frees_space {
+            SpaceClass::Reserve
+        } else {
+            SpaceClass::Essential
+        }
+    }
+
     fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&CatalogSnapshot::V1 {
             owner: self.owner,
@@ -657,6 +667,11 @@ pub(crate) fn object_of(
     created: Position,
 ) -> String {
     format!("{front_ends}/{topic}/{partition}@{created}")
+}
+
+/// Name of the parent of a topic's partitions.
+pub(crate) fn folder_of(front_ends: &str, topic: &str, created: Position) -> String {
+    format!("{front_ends}/{topic}@{}", created.0)
 }
 
 /// Checks the name of a new topic, by Kafka's rules.

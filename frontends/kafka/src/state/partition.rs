@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
-use milonga_wire::Position;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::batch;
@@ -262,7 +262,7 @@ impl Partition {
     }
 
     /// An estimate of the size of a snapshot.
-    pub(crate) fn snapshot_bytes(&self) -> u64 {
+    pub(crate) fn estimate_snapshot(&self) -> u64 {
         let producers = self.producers.states().len() * SAVED_PRODUCER_BYTES;
         (SNAPSHOT_BYTES_MIN + producers + self.index.snapshot_bytes()) as u64
     }
@@ -637,6 +637,24 @@ impl Object for Partition {
         };
         restored.producers.restore_states(producers);
         Ok(restored)
+    }
+
+    fn space(update: &PartitionUpdate) -> SpaceClass {
+        match update {
+            PartitionUpdate::Append { .. }
+            | PartitionUpdate::Feed { .. }
+            | PartitionUpdate::Store {
+                is_urgent: false, ..
+            } => SpaceClass::Bulk,
+            PartitionUpdate::Begin { .. }
+            | PartitionUpdate::End { .. }
+            | PartitionUpdate::Store {
+                is_urgent: true, ..
+            }
+            | PartitionUpdate::Page { .. }
+            | PartitionUpdate::Compacted(_) => SpaceClass::Essential,
+            PartitionUpdate::Trim { .. } | PartitionUpdate::Narrow(_) => SpaceClass::Reserve,
+        }
     }
 
     fn refers_to(&self) -> Option<Position> {

@@ -176,6 +176,11 @@ pub(crate) fn retention_limits(settings: &TopicSettings) -> RetentionLimits {
     }
 }
 
+/// True for the settings that [`retention_limits`] reads.
+pub(crate) fn is_retention(name: &str) -> bool {
+    ["cleanup.policy", "retention.ms", "retention.bytes"].contains(&name)
+}
+
 /// The rules of a compacted topic; `None` for other topics.
 pub(crate) fn compaction_rules(settings: &TopicSettings) -> Option<CompactionRules> {
     has_policy(settings, "compact").then(|| CompactionRules {

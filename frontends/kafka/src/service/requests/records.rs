@@ -138,7 +138,7 @@ async fn delete_below(
         return Err(KafkaError::TopicForbidden);
     }
     let partition = services.partitions.open(&topic, partition).await?;
-    let (_, end) = partition.view.read(Partition::bounds).await?;
+    let (start, end) = partition.view.read(Partition::bounds).await?;
     if services
         .namespace
         .topic(&topic, |topic| is_only_compacted(&topic.settings))
@@ -152,6 +152,10 @@ async fn delete_below(
     } else {
         below.cast_unsigned()
     };
+    // Repeated requests must not use up the reserve of a full disk.
+    if below <= start {
+        return Ok(start);
+    }
     if below > end {
         return Err(KafkaError::OffsetOutOfRange);
     }

@@ -296,7 +296,7 @@ async fn run(seed: u64, time: Duration) {
     let front = run.any_front_end().await;
     front
         .topics()
-        .create("t", None, BTreeMap::new())
+        .create("t", None, [("retention.ms".into(), "-1".into())].into())
         .await
         .unwrap();
     drop(front);

@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Network, Peer};
-use milonga_objects::ImageWriter;
+use milonga_objects::{ImageWriter, View};
 
 use super::*;
+use crate::service::topics::OtherSettings;
+use crate::state::settings::SettingChange;
 
 const FOREVER: (&str, &str) = ("retention.ms", "-1");
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
@@ -246,4 +248,108 @@ async fn a_compacted_topic_is_copied_only_as_its_garbage_grows() {
         consumed(&front, "t").await,
         (0..10).chain([34]).collect::<Vec<_>>()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_stops_only_producers() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let old = front_end(&cluster, 1).await;
+    create_with(&old, "t", 1, FOREVER).await;
+    let sent = |sequence| batch((7, 0, sequence), 0, &["a"]);
+    write(&old, "t", sent(0)).await.unwrap();
+    drop(old);
+
+    cluster.refuse_bulk("u-00");
+    let front = front_end(&cluster, 1).await;
+    let refused = front
+        .namespace()
+        .clock()
+        .within(SECOND, write(&front, "t", sent(1)))
+        .await;
+
+    assert_eq!(refused.ok(), Some(Err(KafkaError::DiskFull)));
+    assert_eq!(consumed(&front, "t").await, [0]);
+    let (id, generation) = join(&front).await;
+    let read = CommittedOffset {
+        offset: 1,
+        metadata: String::new(),
+    };
+    let offsets = vec![(("t".to_owned(), 0), read)];
+    front
+        .groups()
+        .commit_offsets(member(&id, generation), offsets)
+        .await
+        .unwrap();
+    cluster.full("u-00", false);
+    for (sequence, result) in [(2, Err(KafkaError::NotWritten)), (1, Ok(1)), (2, Ok(2))] {
+        assert_eq!(write(&front, "t", sent(sequence)).await, result);
+    }
+}
+
+/// Otherwise a disk that a compacted topic has filled would stay full.
+#[tokio::test(start_paused = true)]
+async fn only_small_copies_go_on_while_producers_are_refused() {
+    for (bytes, is_copied) in [(1_000, true), (600_000, false)] {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = front_end(&cluster, 1).await;
+        create_with(&front, "t", 1, COMPACT).await;
+        let keys = ["a", "b", "c", "c", "c", "c"];
+        fill(&front, "t", 0, keys.map(|key| sized(key, bytes)).into()).await;
+        let view = &front.partitions().open("t", 0).await.unwrap().view;
+        let before = view.read_stale(Partition::refers_to);
+
+        cluster.refuse_bulk("u-00");
+        front.cleaner().clean_up_at(0).await.unwrap();
+
+        assert_eq!(consumed(&front, "t").await, [0, 1, 5]);
+        assert_eq!(view.read_stale(Partition::refers_to) > before, is_copied);
+    }
+}
+
+/// No client uses the partitions after the restart. The limit on size ends within a page.
+#[tokio::test(start_paused = true)]
+async fn deleted_records_are_released_within_half_a_minute_on_a_full_disk() {
+    let cluster = Cluster::new(1, 1, 64, 1);
+    let old = front_end(&cluster, 1).await;
+    for topic in ["aged", "sized", "deleted", "interrupted"] {
+        create_with(&old, topic, 1, FOREVER).await;
+        fill(&old, topic, 0, vec![sized("k", 1_000); 130]).await;
+    }
+    pause(&old, 6).await;
+    drop(old);
+    let front = front_end(&cluster, 1).await;
+    cluster.in_reserve("u-00");
+
+    for (topic, name) in [("aged", "retention.ms"), ("sized", "retention.bytes")] {
+        let changes = [(name.to_owned(), SettingChange::Set("2000".to_owned()))].into();
+        front
+            .topics()
+            .configure(topic, changes, OtherSettings::Keep, false)
+            .await
+            .unwrap();
+    }
+    front
+        .topics()
+        .delete(ANYONE, "deleted".to_owned())
+        .await
+        .unwrap();
+    let name = "interrupted".to_owned();
+    front
+        .namespace()
+        .change(&CatalogUpdate::DeleteTopic { name })
+        .await
+        .unwrap();
+    pause(&front, 30).await;
+
+    let objects = Objects::new(&connect(&cluster));
+    let mut saved = vec![];
+    for (_, listed) in objects.all().await.unwrap() {
+        if listed.kind == Partition::KIND {
+            let view: View<Partition> = objects.host(listed.stream);
+            let kept = view.read(|it| it.index().summary()).await.unwrap();
+            saved.push((kept.map(|it| it.count), view.unsaved().updates));
+        }
+    }
+    assert_eq!(saved, [(None, 0), (Some(2), 0)]);
+    assert_eq!(consumed(&front, "sized").await, [128, 129]);
 }
