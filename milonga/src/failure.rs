@@ -204,6 +204,7 @@ impl From<UpdateError> for Failure {
             UpdateError::TooLarge { .. } | UpdateError::TooMany { .. } => Self::failed(error),
             UpdateError::NotAppended(why) => Self::from(why).about("not written"),
             UpdateError::Removed => Self::not_found(error),
+            UpdateError::Unresolved(_) => Self::new(FailureKind::Unknown, error.to_string()),
             UpdateError::Unknown { saved, why } => Self::new(
                 FailureKind::Unknown,
                 format!(

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use milonga_wire::limits::ENTRY_BYTES_MAX;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, StreamId, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,10 @@ use crate::transaction::part::{ObjectPart, PartVersion};
 
 /// First byte of every record written by this program.
 pub const FORMAT_VERSION: u8 = 1;
+
+/// Bytes of the largest update or transaction, as encoded. One that exceeds a record of the log is
+/// appended in parts, and is still atomic.
+pub const UPDATE_BYTES_MAX: usize = 32 << 20;
 
 /// False for a record that no present or future version writes. Format versions end at 7, below the
 /// first byte of any text or protobuf message.
@@ -44,6 +48,108 @@ pub(crate) enum ObjectRecord<'a> {
     Manifest(SnapshotManifest),
     /// Copy of a value that a map refers to.
     Value(#[serde(skip)] &'a [u8]),
+    /// One of several records of an update or a transaction.
+    Wide(WideRecord, #[serde(skip)] &'a [u8]),
+}
+
+/// Header of a record of a large update (`wide/parts.rs`) or a wide transaction (`wide/groups.rs`).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) enum WideRecord {
+    /// Followed by a part of another record's encoding.
+    Part(PartHead),
+    /// Cancels the encoding with this id, unless it is complete.
+    Abandon([u8; 16]),
+    /// Followed by the encoding of a transaction.
+    Begin,
+    /// Announces a transaction to a group.
+    Hold(WideId),
+    /// The place of the transaction that began at a position.
+    Place(Position, TransactionPlace),
+    /// The outcome, if no vote precedes it.
+    Vote(WideOutcome),
+    /// The outcome for a group. After a commit it is followed by the encoding of its writes.
+    Share(WideOutcome),
+    /// All groups have their shares of the transaction that began at this position.
+    Finished(Position),
+}
+
+impl WideRecord {
+    /// The header, and the bytes after it; `None` for any other record.
+    pub(crate) fn parse(record: &[u8]) -> Option<(Self, &[u8])> {
+        match ObjectRecord::parse(record) {
+            Ok(ObjectRecord::Wide(head, rest)) => Some((head, rest)),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// The header of a record or, if that is a first part, of the encoding that it begins.
+    pub(crate) fn peek(record: &[u8]) -> Option<Self> {
+        let start = PartHead::of_first(record).map_or(record, |(_, part)| part);
+        Self::parse(start).map(|(head, _)| head)
+    }
+}
+
+/// Header of a part of a large encoding.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PartHead {
+    pub(crate) id: [u8; 16],
+    /// Number of the part, from 0.
+    pub(crate) number: u32,
+    pub(crate) count: u32,
+}
+
+impl PartHead {
+    /// The header and the bytes of `record`, if it is a first part.
+    pub(crate) fn of_first(record: &[u8]) -> Option<(Self, &[u8])> {
+        match WideRecord::parse(record) {
+            Some((WideRecord::Part(head), part)) if head.number == 0 => Some((head, part)),
+            Some(_) | None => None,
+        }
+    }
+}
+
+/// Identity of a wide transaction: the position and the stream of its first record.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WideId {
+    pub(crate) begin: Position,
+    pub(crate) home: StreamId,
+}
+
+/// The position at which a wide transaction takes place, and the term of the record there.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TransactionPlace {
+    pub(crate) position: Position,
+    pub(crate) term: Term,
+}
+
+/// Outcome of the wide transaction that began at a position.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WideOutcome {
+    pub(crate) begin: Position,
+    /// `None` unless its writer has decided it.
+    pub(crate) place: Option<TransactionPlace>,
+    pub(crate) verdict: TransactionOutcome,
+}
+
+impl WideOutcome {
+    /// The outcome of a transaction that its writer has not decided.
+    pub(crate) fn late(id: WideId) -> Self {
+        Self {
+            begin: id.begin,
+            place: None,
+            verdict: TransactionOutcome::Aborted(AbortReason::Late),
+        }
+    }
+
+    pub(crate) fn is_at(&self, position: Position) -> bool {
+        self.place.is_some_and(|place| place.position == position)
+    }
+}
+
+/// True if a record in the streams `published` may decide about one in `streams`: readers of any of
+/// these streams must find the same decisions, in the same order.
+pub(crate) fn is_same_set(published: &[StreamId], streams: &[StreamId]) -> bool {
+    published.len() == streams.len() && streams.iter().all(|stream| published.contains(stream))
 }
 
 /// An idempotency key and its lifetime.
@@ -71,7 +177,7 @@ impl std::fmt::Display for ObjectId {
 }
 
 /// A transaction. It takes place if all checked parts are unchanged.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CommitRecord {
     /// Objects that checks and writes refer to by index.
     pub(crate) objects: Vec<ObjectId>,
@@ -134,8 +240,8 @@ pub enum AbortReason {
     },
     /// A transaction with the same idempotency key took place before, at this position.
     Repeated(Position),
-    /// It resets objects to snapshots that lie too far below and may be trimmed. Nothing was
-    /// changed.
+    /// Its writer took too long: other replicas have ended it, or records that it depends on may be
+    /// trimmed.
     Late,
 }
 
@@ -208,11 +314,12 @@ impl OperationError {
     }
 }
 
-/// An encoding exceeds [`ENTRY_BYTES_MAX`].
+/// An encoding exceeds its limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct TooLarge {
     pub(crate) what: &'static str,
     pub(crate) asked: usize,
+    pub(crate) limit: usize,
 }
 
 impl ObjectRecord<'_> {
@@ -233,6 +340,7 @@ impl ObjectRecord<'_> {
             ObjectRecord::Update(bytes)
             | ObjectRecord::Once(_, bytes)
             | ObjectRecord::Chunk(bytes)
+            | ObjectRecord::Wide(_, bytes)
             | ObjectRecord::Value(bytes) => *bytes = rest,
             ObjectRecord::Commit(commit) => commit.check().and(check_end(rest))?,
             ObjectRecord::Decision(_) | ObjectRecord::Manifest(_) => check_end(rest)?,
@@ -249,6 +357,25 @@ fn check_end(rest: &[u8]) -> Result<(), OperationError> {
 }
 
 impl CommitRecord {
+    /// Parses a record; `None` unless it is a transaction.
+    pub(crate) fn parse(record: &[u8]) -> Option<Self> {
+        match ObjectRecord::parse(record) {
+            Ok(ObjectRecord::Commit(commit)) => Some(commit),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// The streams of the written objects, in order.
+    pub(crate) fn written_streams(&self) -> Vec<StreamId> {
+        let written = self.writes.iter().map(|it| self.object(it.object).stream);
+        written.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// True if other objects need the history of `stream` until the outcome is published.
+    pub(crate) fn depends_on(&self, stream: StreamId) -> bool {
+        !self.needs_no_decision() && self.decided_by().iter().any(|it| it.stream == stream)
+    }
+
     /// Checks all object indices, so that later lookups cannot panic.
     fn check(&self) -> Result<(), OperationError> {
         let checked = self.checks.iter().map(|check| check.object);
@@ -326,6 +453,8 @@ pub fn kind_of_record(bytes: &[u8]) -> Result<&'static str, OperationError> {
         ObjectRecord::Chunk(..) => "part of a snapshot",
         ObjectRecord::Manifest(_) => "snapshot",
         ObjectRecord::Value(_) => "value",
+        ObjectRecord::Wide(WideRecord::Part(_) | WideRecord::Abandon(_), _) => "part of an update",
+        ObjectRecord::Wide(..) => "part of a transaction",
     })
 }
 
@@ -340,7 +469,19 @@ pub(crate) fn once<U: Serialize>(once: IdempotencyKey, update: &U) -> Result<Byt
 }
 
 pub(crate) fn commit(commit: CommitRecord) -> Result<Bytes, TooLarge> {
-    with_bytes("a transaction", &ObjectRecord::Commit(commit), b"")
+    let record = begin(&ObjectRecord::Commit(commit));
+    checked("a transaction", record, UPDATE_BYTES_MAX)
+}
+
+/// Encodes some of the writes of a transaction, whose size was checked.
+pub(crate) fn share(writes: CommitRecord) -> Vec<u8> {
+    begin(&ObjectRecord::Commit(writes))
+}
+
+pub(crate) fn wide(head: WideRecord, rest: &[u8]) -> Bytes {
+    [&begin(&ObjectRecord::Wide(head, b"")), rest]
+        .concat()
+        .into()
 }
 
 pub(crate) fn decision(decision: TransactionDecision) -> Result<Bytes, TooLarge> {
@@ -362,13 +503,13 @@ pub(crate) fn chunk(part: &[u8]) -> Result<Bytes, TooLarge> {
 
 fn with_update<U: Serialize>(head: &ObjectRecord<'_>, update: &U) -> Result<Bytes, TooLarge> {
     let bytes = postcard::to_extend(update, begin(head));
-    checked("an update", bytes.expect(PLAIN))
+    checked("an update", bytes.expect(PLAIN), UPDATE_BYTES_MAX)
 }
 
 fn with_bytes(what: &'static str, head: &ObjectRecord<'_>, rest: &[u8]) -> Result<Bytes, TooLarge> {
     let mut bytes = begin(head);
     bytes.extend_from_slice(rest);
-    checked(what, bytes)
+    checked(what, bytes, ENTRY_BYTES_MAX)
 }
 
 fn begin(head: &ObjectRecord<'_>) -> Vec<u8> {
@@ -378,10 +519,10 @@ fn begin(head: &ObjectRecord<'_>) -> Vec<u8> {
     postcard::to_extend(head, bytes).expect(PLAIN)
 }
 
-fn checked(what: &'static str, record: Vec<u8>) -> Result<Bytes, TooLarge> {
+fn checked(what: &'static str, record: Vec<u8>, limit: usize) -> Result<Bytes, TooLarge> {
     let asked = record.len();
-    if asked > ENTRY_BYTES_MAX {
-        return Err(TooLarge { what, asked });
+    if asked > limit {
+        return Err(TooLarge { what, asked, limit });
     }
     Ok(Bytes::from(record))
 }
@@ -501,7 +642,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), head in 0_u8..7) {
+        fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), head in 0_u8..8) {
             let _ = ObjectRecord::parse(&bytes);
             let _ = decode::<MapUpdate>(&bytes);
             let mut versioned = vec![FORMAT_VERSION, head];

@@ -2,7 +2,6 @@
 
 use milonga_client::{AppendError, SavedAppend, Unavailable};
 use milonga_wire::Position;
-use milonga_wire::limits::ENTRY_BYTES_MAX;
 
 use crate::codec::{ObjectId, OperationError, TooLarge};
 use crate::image::ImageError;
@@ -84,6 +83,12 @@ pub enum PlayError {
 }
 
 impl PlayError {
+    /// The error of a replica that cannot end the write which a silent writer began at `position`.
+    pub(crate) fn unfinished(position: Position, error: impl std::fmt::Display) -> Self {
+        let why = format!("it is incomplete, and this client cannot end it: {error}");
+        Self::Undecided { position, why }
+    }
+
     /// True if an object that stopped for this reason may catch up by starting again from a
     /// snapshot.
     pub(crate) fn may_catch_up(&self) -> bool {
@@ -107,8 +112,7 @@ pub enum UpdateError {
         /// The most allowed.
         limit: usize,
     },
-    /// Definite: nothing was appended. The transaction writes more objects than one entry can
-    /// belong to.
+    /// Definite: nothing was appended. The transaction writes too many objects.
     #[error("a transaction that writes {asked} objects; the limit is {limit}; split it")]
     TooMany {
         /// Number of written objects.
@@ -135,9 +139,17 @@ pub enum UpdateError {
         /// The last failure.
         why: Unavailable,
     },
+    /// An update or a transaction of several records has taken place completely or not at all, but
+    /// the log could not tell which. Repeat it only if it has an idempotency key, or is harmless.
+    #[error("it is not known if the update has taken place ({0}); read the object to find out")]
+    Unresolved(String),
 }
 
 impl UpdateError {
+    pub(crate) fn unresolved(why: impl ToString) -> Self {
+        Self::Unresolved(why.to_string())
+    }
+
     /// Refuses an update or a snapshot that would stop its object on all replicas.
     pub(crate) fn undecodable(why: impl std::fmt::Display) -> Self {
         Self::NotAppended(Unavailable::Protocol(format!(
@@ -155,8 +167,7 @@ impl UpdateError {
 }
 
 impl From<TooLarge> for UpdateError {
-    fn from(TooLarge { what, asked }: TooLarge) -> Self {
-        let limit = ENTRY_BYTES_MAX;
+    fn from(TooLarge { what, asked, limit }: TooLarge) -> Self {
         Self::TooLarge { what, asked, limit }
     }
 }

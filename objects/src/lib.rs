@@ -65,10 +65,11 @@ mod transaction;
 mod types;
 mod untyped_view;
 mod view;
+mod wide;
 
 pub use codec::{
     AbortReason, FORMAT_VERSION, IdempotencyKey, ObjectId, OperationError, TransactionOutcome,
-    kind_of_record,
+    UPDATE_BYTES_MAX, kind_of_record,
 };
 pub use error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
 pub use idempotency::{KEY_LIFETIME, ONCE_BYTES_MAX};
@@ -82,7 +83,7 @@ pub use snapshot::Snapshot;
 pub use state_machine::{Object, SnapshotProgress, SnapshotSteps};
 pub use transaction::commit::{CommitResult, ConflictReport, TransactError, TransactionBuilder};
 pub use transaction::part::{ObjectPart, PartVersion};
-pub use transaction::read_write_set::{Isolation, Transaction, Writes};
+pub use transaction::read_write_set::{Isolation, Transaction, WRITTEN_OBJECTS_MAX, Writes};
 pub use types::counter::Counter;
 pub use types::cursors::Cursors;
 pub use types::keys::Keys;

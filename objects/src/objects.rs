@@ -285,7 +285,7 @@ impl Objects {
     }
 
     /// Waits for the first round that begins after this call.
-    async fn round(&self) -> Result<End, PlayError> {
+    pub(crate) async fn round(&self) -> Result<End, PlayError> {
         let (mine, _task) = {
             let mut rounds = self.shared.rounds.lock();
             let task = rounds.task.upgrade().unwrap_or_else(|| self.start_rounds());
@@ -471,13 +471,13 @@ impl Objects {
         };
         let end = shared.log.end_of(&queried).await?;
         self.follow_losses(&shared.log.layout().await?.layout).await;
-        if !shared.player.lock().await.playback.is_past(&end) {
+        if !shared.player.lock().await.is_past(&end) {
             // A read would meet in-flight updates as holes, and delay the updates behind them.
             let limit = shared.log.options().hole_wait_max;
             let _ = shared.log.host().clock.within(limit, updates.wait()).await;
         }
         let mut player = shared.player.lock().await;
-        if !player.playback.is_past(&end) {
+        if !player.is_past(&end) {
             player.refresh_streams();
             player.play(&end).await?;
             self.replay_state().played = end.counter;
@@ -606,6 +606,9 @@ impl Objects {
             let state = self.replay_state();
             let typed = state.typed::<O>(stream)?;
             if typed.stopped().is_some() || typed.changed? >= position {
+                return None;
+            }
+            if state.wide.is_held(stream) {
                 return None;
             }
             let behind = state.next_position(typed);

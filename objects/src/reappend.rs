@@ -3,7 +3,7 @@
 use milonga_wire::StreamId;
 
 use crate::Object;
-use crate::codec::{EncodedChange, ObjectRecord};
+use crate::codec::{EncodedChange, ObjectRecord, WideRecord};
 use crate::directory::DirectoryState;
 use crate::retention::RetentionState;
 use crate::snapshot::stream_of;
@@ -19,6 +19,10 @@ pub fn is_bound_to_position(streams: &[StreamId], record: &[u8]) -> bool {
             matches!(write.change, EncodedChange::Reset(_))
                 && streams.contains(&commit.object(write.object).stream)
         }),
+        Ok(ObjectRecord::Wide(..)) => !matches!(
+            WideRecord::peek(record),
+            None | Some(WideRecord::Part(_) | WideRecord::Abandon(_))
+        ),
         Ok(_) | Err(_) => false,
     };
     refers_to_positions || streams.iter().any(|stream| internal.contains(stream))

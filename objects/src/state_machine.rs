@@ -57,6 +57,9 @@ pub trait Object: Default + Send + 'static {
     /// on a log.
     const KIND: &'static str;
 
+    /// Bytes of the largest update, as encoded. A type may only lower it.
+    const UPDATE_BYTES_MAX: usize = crate::codec::UPDATE_BYTES_MAX;
+
     /// An update, as encoded in the log; usually an enum. It may only grow at its end, and the
     /// meaning of a variant must never change once a log contains it.
     type Update: Serialize + DeserializeOwned;

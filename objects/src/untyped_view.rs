@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use milonga_client::{Log, Unavailable};
+use milonga_host::sync::MutexGuard;
 use milonga_wire::{Position, Span, StreamId};
 use tokio::sync::Notify;
 
@@ -11,7 +12,7 @@ use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::image::ImageWriter;
 use crate::objects::Objects;
 use crate::replay::any_object::{AnyObject, ObjectKind, UpdateVolume};
-use crate::replay::player::append_decision;
+use crate::replay::state::ReplayState;
 use crate::snapshot::{self, ObjectImage, Snapshot};
 use crate::state_machine::{SnapshotProgress, SnapshotSteps};
 
@@ -75,6 +76,24 @@ impl UntypedView {
         object.map_or(UpdateVolume::default(), AnyObject::unsaved)
     }
 
+    /// Syncs until no wide transaction holds the object (WIDE-4), and locks that state.
+    async fn lock_for_snapshot(&self) -> Result<MutexGuard<'_, ReplayState>, PlayError> {
+        let log = self.objects.log();
+        let began = log.host().clock.now();
+        loop {
+            self.sync().await?;
+            let state = self.objects.replay_state();
+            if !state.wide.is_held(self.object.stream) {
+                return Ok(state);
+            }
+            let waited = log.host().clock.now().since(began);
+            if waited >= log.options().deadline {
+                let why = "wide transactions left no moment for a snapshot".to_owned();
+                return Err(Unavailable::Deadline(waited, why).into());
+            }
+        }
+    }
+
     /// Refuses a small snapshot that cannot be restored: a trim or roll-back to it would destroy
     /// the object.
     pub(crate) fn check_image(&self, image: &ImageWriter) -> Result<(), UpdateError> {
@@ -102,7 +121,7 @@ impl UntypedView {
         let mut listed = snapshot::list_recent(log, &self.object).await?;
         for attempt in 0..ATTEMPTS_MAX {
             let lost = declared_losses(log).await?;
-            let taken = self.take_image(log, attempt < ATTEMPTS_IN_STEPS).await?;
+            let taken = self.take_image(attempt < ATTEMPTS_IN_STEPS).await?;
             let Some((mut image, unsaved)) = taken else {
                 continue;
             };
@@ -135,12 +154,10 @@ impl UntypedView {
     /// outdated between two steps.
     async fn take_image(
         &self,
-        log: &Log,
         in_steps: bool,
     ) -> Result<Option<(ObjectImage, UpdateVolume)>, SnapshotError> {
-        self.sync().await?;
-        let (mut image, steps, unsaved, unpublished) = {
-            let state = self.objects.replay_state();
+        let (mut image, steps, unsaved) = {
+            let state = self.lock_for_snapshot().await?;
             let object = state.any_playable(&self.object)?;
             let behind = state.next_position(object);
             let (items, steps) = if in_steps {
@@ -155,8 +172,7 @@ impl UntypedView {
                 items,
                 refers_to: object.refers_to(),
             };
-            let unpublished = state.unpublished(Some(self.object.stream), behind);
-            (image, steps, object.unsaved(), unpublished)
+            (image, steps, object.unsaved())
         };
         if let Some(steps) = steps
             && self.run_steps(steps, &mut image.items).await? == SnapshotProgress::Outdated
@@ -164,10 +180,9 @@ impl UntypedView {
             return Ok(None);
         }
         self.check_image(&image.items)?;
-        // R5.
-        for (streams, decision) in unpublished {
-            append_decision(log, &streams, decision).await?;
-        }
+        self.objects
+            .publish_outcomes_below(self.object.stream, image.as_of)
+            .await?;
         Ok(Some((image, unsaved)))
     }
 

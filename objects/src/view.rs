@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::{AppendError, Log};
+use milonga_client::{AppendError, Entry, Log, Unavailable};
 use milonga_host::BoxFuture;
+use milonga_wire::limits::{BATCH_RECORDS_MAX, SLICE_BYTES_MAX};
 use milonga_wire::{Position, SpaceClass, StreamId};
 
 use crate::Object;
@@ -22,6 +23,8 @@ use crate::replay::player::OwnRecords;
 use crate::snapshot::Snapshot;
 use crate::types::lease_renewal::leases_stream;
 use crate::untyped_view::UntypedView;
+use crate::wide::parts;
+use crate::wide::read_back::whole_record;
 
 /// Handle to a loaded object. Clones share it. The object is unloaded when its last view is
 /// dropped.
@@ -201,19 +204,19 @@ impl<O: Object> View<O> {
         let record = self.record(update)?;
         self.check_exists()?;
         let log = self.objects().log_for(O::space(update));
-        Ok(log.append_to(record, &[self.stream()]).await?)
+        parts::append(log, record, &[self.stream()]).await
     }
 
     /// Fails if this process has replayed the removal of the object.
-    fn check_exists(&self) -> Result<(), UpdateError> {
+    pub(crate) fn check_exists(&self) -> Result<(), UpdateError> {
         match &self.removal {
             Some(is_removed) if is_removed.load(Ordering::Relaxed) => Err(UpdateError::Removed),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Encodes an update for [`Log::append_batch`], which appends many updates of an object with
-    /// one token.
+    /// Encodes an update for [`View::update_batch`]. One that fits a record of the log may also be
+    /// given to [`Log::append_batch`].
     ///
     /// # Errors
     /// [`UpdateError::TooLarge`], or [`UpdateError::NotAppended`] if it could not be decoded.
@@ -222,6 +225,7 @@ impl<O: Object> View<O> {
     }
 
     fn check_decodable(&self, record: Bytes) -> Result<Bytes, UpdateError> {
+        UpdateError::check_size("an update", record.len(), O::UPDATE_BYTES_MAX)?;
         self.updates_in(&record).map_err(UpdateError::undecodable)?;
         Ok(record)
     }
@@ -279,10 +283,32 @@ impl<O: Object> View<O> {
         applied
     }
 
-    /// Appends updates that [`View::record`] has encoded, in order and as one batch, and replays up
-    /// to them. Returns the position and outcome of each, or its error. After the failure of a log
-    /// unit, an update may be in the log although an earlier one is not.
+    /// Appends updates that [`View::record`] has encoded, in order and in few batches, and replays
+    /// up to them. Returns the position and outcome of each, or its error. After the failure of a
+    /// log unit, an update may be in the log although an earlier one is not.
     pub async fn update_batch(
+        &self,
+        records: &[Bytes],
+    ) -> Vec<Result<(Position, O::Outcome), DecideError>> {
+        let mut results = Vec::with_capacity(records.len());
+        while let rest @ [next, ..] = &records[results.len()..] {
+            if let Some(Err(error)) = results.iter().find(|it: &&Result<_, _>| it.is_err()) {
+                let error = after_failure(error);
+                results.resize_with(records.len(), || Err(error.clone().into()));
+            } else if parts::is_large(next) {
+                let space = self.space_of(&rest[..1]);
+                let applied =
+                    Box::pin(self.append_and_play(next.clone(), &[self.stream()], space)).await;
+                results.push(applied.map(first));
+            } else {
+                results.extend(self.update_together(first_batch(rest)).await);
+            }
+        }
+        results
+    }
+
+    /// Like [`View::update_batch`], for records that fit one batch of the log.
+    async fn update_together(
         &self,
         records: &[Bytes],
     ) -> Vec<Result<(Position, O::Outcome), DecideError>> {
@@ -357,7 +383,24 @@ impl<O: Object> View<O> {
         lowest
     }
 
-    /// Updates of this object in a record of its stream, in order, whether they took place or not.
+    /// Reads the updates that this object got at the position of `entry`, in order, whether they
+    /// took place or not. Returns `None` if they were trimmed or declared lost. An object keeps
+    /// them readable with [`Object::refers_to`].
+    ///
+    /// `entry` is whatever [`Log::read`] returned for that position. More is read only for an
+    /// update or a transaction of several records.
+    ///
+    /// # Errors
+    /// [`PlayError`] if the log cannot be read, or the record is not an object's.
+    pub async fn updates_at(&self, entry: &Entry) -> Result<Option<Vec<O::Update>>, PlayError> {
+        let position = entry.position;
+        let record = whole_record(self.log(), self.stream(), entry).await?;
+        let updates = record.map(|record| self.updates_in(&record)).transpose();
+        updates.map_err(|why| PlayError::Operation { position, why })
+    }
+
+    /// Updates of this object in one ordinary record, such as [`View::record`] returns. For an
+    /// entry of the log, use [`View::updates_at`].
     ///
     /// # Errors
     /// [`OperationError`] if the record is not an object's.
@@ -378,6 +421,7 @@ impl<O: Object> View<O> {
             }
             ObjectRecord::Chunk(..)
             | ObjectRecord::Value(_)
+            | ObjectRecord::Wide(..)
             | ObjectRecord::Decision(_)
             | ObjectRecord::Manifest(_) => Ok(vec![]),
         }
@@ -397,6 +441,13 @@ impl<O: Object> View<O> {
         self.check_exists()?;
         let waiter = OutcomeWaiter::new(self);
         let log = self.objects().log_for(space);
+        if parts::is_large(&record) {
+            let position = self
+                .objects()
+                .append_and_apply_large(log, record, streams)
+                .await?;
+            return Box::pin(self.await_outcome(&waiter, position)).await;
+        }
         let records = std::slice::from_ref(&record);
         let update = self.objects().begin_update();
         let appended = log.append_shared(records, streams);
@@ -515,6 +566,26 @@ impl<O: Object> View<O> {
         let log = self.objects().log_for(SpaceClass::Reserve);
         Box::pin(self.untyped.snapshot_with(log, Position::FIRST)).await
     }
+}
+
+/// The first of `records`, as far as one batch of the log takes them.
+fn first_batch(records: &[Bytes]) -> &[Bytes] {
+    let mut bytes = 0;
+    let fits = |record: &&Bytes| {
+        bytes += record.len();
+        bytes <= SLICE_BYTES_MAX && !parts::is_large(record)
+    };
+    let count = records.iter().take_while(fits).count();
+    &records[..count.min(BATCH_RECORDS_MAX as usize)]
+}
+
+/// The error of updates that are not appended, since an earlier one has met `error`.
+fn after_failure(error: &DecideError) -> UpdateError {
+    if let DecideError::Update(error @ UpdateError::NotAppended(_)) = error {
+        return error.clone();
+    }
+    let why = format!("an earlier update has failed: {error}");
+    UpdateError::NotAppended(Unavailable::Deadline(Duration::ZERO, why))
 }
 
 /// The outcome of an update without an idempotency key.

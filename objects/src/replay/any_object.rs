@@ -54,6 +54,8 @@ pub(crate) trait AnyObject: Any + Send {
     fn remember_key(&mut self, at: Position, once: &IdempotencyKey);
     /// Updates applied since the newest snapshot that this process knows of.
     fn unsaved(&self) -> UpdateVolume;
+    /// Counts a record of its stream that changes nothing, since only a snapshot frees it.
+    fn count_unsaved(&mut self, bytes: usize);
     /// Notes that a snapshot now covers this many updates.
     fn mark_saved(&mut self, unsaved: UpdateVolume);
     fn snapshot(&self) -> ImageWriter;
@@ -322,6 +324,11 @@ impl<O: Object> AnyObject for TypedObject<O> {
 
     fn unsaved(&self) -> UpdateVolume {
         self.unsaved
+    }
+
+    fn count_unsaved(&mut self, bytes: usize) {
+        self.unsaved.updates += 1;
+        self.unsaved.bytes += bytes as u64;
     }
 
     fn mark_saved(&mut self, unsaved: UpdateVolume) {

@@ -11,6 +11,7 @@ pub(crate) mod player;
 pub(crate) mod record_feed;
 pub(crate) mod state;
 pub(crate) mod view_table;
+pub(crate) mod wide_inputs;
 
 #[cfg(test)]
 pub(crate) mod faulty_type_tests;

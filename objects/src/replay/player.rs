@@ -6,25 +6,32 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use milonga_client::{Appended, End, Entry, EntryKind, Log, StreamsBefore};
+use milonga_client::{Appended, End, EntryKind, Log, SpaceClass, StreamsBefore};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{Backpointers, Position, Session, Span, StreamId, StreamLink, Term};
 
 use crate::codec::{
-    CommitRecord, ObjectId, ObjectRecord, TransactionDecision, TransactionOutcome, decision,
+    AbortReason, CommitRecord, ObjectId, ObjectRecord, TransactionDecision, TransactionOutcome,
+    decision,
 };
 use crate::error::{PlayError, UpdateError};
 use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::replay::record_feed::Playback;
 use crate::replay::state::{MissingInput, ReplayState};
 use crate::snapshot;
+use crate::wide::groups::GroupHold;
+use crate::wide::lookahead::{StreamRecord, WriterSilence, find_decision};
+use crate::wide::parts;
 
 /// Records applied before the replay state is unlocked for readers.
 const RECORDS_PER_LOCK: usize = 256;
 /// Time for the writer of a transaction to publish its outcome. After this time, or up to twice as
 /// long, other replicas decide it.
 pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Further time before a transaction is aborted whose checked objects were freed without its
+/// outcome. Processes that still have those objects publish the outcome sooner.
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Shortest and longest pause between two searches for a decision. The pause doubles.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
@@ -43,6 +50,7 @@ pub(crate) struct Player {
     pub(crate) replay_state: Arc<Mutex<ReplayState>>,
     pub(crate) playback: Playback,
     scan: DecisionScan,
+    silence: WriterSilence,
     /// If an object cannot go on, stop it alone. Otherwise replay fails, and may be tried again.
     isolates_failures: bool,
 }
@@ -50,8 +58,8 @@ pub(crate) struct Player {
 /// Result of deciding a transaction in its writer's place.
 pub(crate) enum ReplayedDecision {
     Decided(TransactionOutcome),
-    /// The checked objects were trimmed.
-    Trimmed,
+    /// A checked object was trimmed at this position.
+    Trimmed(Position),
     /// The checked objects cannot be replayed here, for this reason.
     Impossible(String),
 }
@@ -98,6 +106,7 @@ impl Player {
             replay_state: Arc::new(Mutex::new(ReplayState::new(session))),
             playback: Playback::new(log),
             scan: DecisionScan::default(),
+            silence: WriterSilence::default(),
             isolates_failures: session.is_some(),
         }
     }
@@ -284,7 +293,7 @@ impl Player {
     /// nothing.
     pub(crate) async fn play_batch(&mut self) -> Result<bool, PlayError> {
         if !self.playback.fetch().await? {
-            return Ok(false);
+            return self.play_wide().await;
         }
         while self.playback.next_ready().is_some() {
             if let Some(missing) = self.apply_ready()? {
@@ -292,6 +301,36 @@ impl Player {
             }
         }
         Ok(true)
+    }
+
+    /// True if everything below `end` was applied.
+    pub(crate) fn is_past(&self, end: &End) -> bool {
+        self.playback.is_past(end) && !self.has_wide_due()
+    }
+
+    fn has_wide_due(&self) -> bool {
+        let (end, term) = self.playback.reached();
+        self.replay_state
+            .lock()
+            .wide
+            .first_due(end, Some(term))
+            .is_some()
+    }
+
+    /// Applies the wide transactions between the last record and the end. Returns false if there
+    /// are none.
+    async fn play_wide(&mut self) -> Result<bool, PlayError> {
+        if !self.has_wide_due() {
+            return Ok(false);
+        }
+        let (end, term) = self.playback.reached();
+        loop {
+            let applied = self.replay_state.lock().apply_wide_below(end, Some(term));
+            match applied {
+                Ok(()) => return Ok(true),
+                Err(missing) => self.provide(missing).await?,
+            }
+        }
     }
 
     /// Applies some of the records that were read, until an input is missing.
@@ -331,42 +370,96 @@ impl Player {
         // Boxed, since this may replay another player.
         Box::pin(async move {
             match missing {
-                MissingInput::Image(manifest) => {
-                    let image = snapshot::image(&self.log, manifest).await?;
-                    let mut state = self.replay_state.lock();
-                    match (image, self.playback.next_ready()) {
-                        (Some(image), _) => state.add_image(manifest, image),
+                MissingInput::Image {
+                    manifest,
+                    at,
+                    stream,
+                } => {
+                    let Some(image) = snapshot::image(&self.log, manifest).await? else {
                         // Later snapshots contain the effect of this roll-back.
-                        (None, Some(found)) => {
-                            let trimmed = PlayError::Trimmed(found.entry.position);
-                            state.stop_affected(&found.entry, &trimmed);
-                        }
-                        (None, None) => {}
-                    }
+                        return self.stop_or_fail(&[stream], at, PlayError::Trimmed(at));
+                    };
+                    self.replay_state.lock().add_image(manifest, image);
                     Ok(())
                 }
-                MissingInput::Decision(of, streams) => self.await_decision(of, &streams).await,
+                MissingInput::Decision(of, streams, commit) => {
+                    self.await_decision(of, &streams, &commit).await
+                }
                 MissingInput::Object(of, object) => match self.find_kind(&object.kind) {
                     Ok(kind) => self.load_decider(of, object.stream, kind).await,
-                    Err(why) => self.stop_undecided(of, why),
+                    Err(why) => {
+                        let why = PlayError::Undecided { position: of, why };
+                        self.stop_or_fail(&[object.stream], of, why)
+                    }
                 },
+                MissingInput::Parts(stream) => self.await_parts(stream).await,
+                MissingInput::Place(stream, hold) => self.await_place(stream, &hold).await,
+                MissingInput::Share(stream, hold) => self.await_share(stream, &hold).await,
             }
         })
     }
 
-    /// Stops the objects that the next transaction may have changed, since it cannot be decided
-    /// here.
-    fn stop_undecided(&self, position: Position, why: String) -> Result<(), PlayError> {
-        let undecided = PlayError::Undecided { position, why };
-        match self.playback.next_ready() {
-            Some(found) if self.isolates_failures => {
-                self.replay_state
-                    .lock()
-                    .stop_affected(&found.entry, &undecided);
+    /// Stops the objects of `streams` that need `position`, unless the whole replay should fail and
+    /// be tried again.
+    fn stop_or_fail(
+        &self,
+        streams: &[StreamId],
+        position: Position,
+        why: PlayError,
+    ) -> Result<(), PlayError> {
+        let stops = matches!(why, PlayError::Trimmed(_))
+            || self.isolates_failures && matches!(why, PlayError::Undecided { .. });
+        if !stops {
+            return Err(why);
+        }
+        self.replay_state
+            .lock()
+            .stop_affected(streams, position, &why);
+        Ok(())
+    }
+
+    async fn await_parts(&mut self, stream: StreamId) -> Result<(), PlayError> {
+        let next = self.playback.next_ready();
+        let first = next.and_then(|next| StreamRecord::of(&next.entry));
+        let first = first.expect("a record was just read");
+        match parts::resolve(&self.log, stream, &first, &mut self.silence).await {
+            Ok((whole, last)) => {
+                let mut state = self.replay_state.lock();
+                state.wide.joined = Some((first.position, whole));
+                state.wide.note_read(last);
                 Ok(())
             }
-            Some(_) | None => Err(undecided),
+            Err(why) => self.stop_or_fail(&[stream], first.position, why),
         }
+    }
+
+    async fn await_place(&mut self, stream: StreamId, hold: &GroupHold) -> Result<(), PlayError> {
+        match hold.await_place(&self.log, stream, &mut self.silence).await {
+            Ok(place) => {
+                self.replay_state.lock().wide.place = Some((hold.position, place));
+                Ok(())
+            }
+            Err(why) => self.stop_or_fail(&[stream], hold.position, why),
+        }
+    }
+
+    async fn await_share(&mut self, stream: StreamId, hold: &GroupHold) -> Result<(), PlayError> {
+        let share = match hold.await_share(&self.log, stream, &mut self.silence).await {
+            Ok(share) => share,
+            Err(why) => return self.stop_or_fail(&[stream], Position(u64::MAX), why),
+        };
+        let writes = CommitRecord::parse(&share.writes);
+        if writes.is_none() && !share.writes.is_empty() {
+            let why = "this program cannot read its writes".to_owned();
+            let position = share.position;
+            return self.stop_or_fail(&[stream], position, PlayError::Undecided { position, why });
+        }
+        let mut state = self.replay_state.lock();
+        state.wide.note_read(share.position);
+        if let Some(passed) = state.wide.holds.get_mut(&hold.position) {
+            passed.writes = Some(writes.unwrap_or_default());
+        }
+        Ok(())
     }
 
     /// Adds an object that is needed to decide the transactions of a loaded one.
@@ -400,6 +493,7 @@ impl Player {
         &mut self,
         of: Position,
         streams: &[StreamId],
+        commit: &CommitRecord,
     ) -> Result<(), PlayError> {
         let stream = streams[0];
         let host = self.log.host().clone();
@@ -430,8 +524,7 @@ impl Player {
             };
             self.scan.stuck = Some((of, until));
             if now >= until {
-                let entry = self.playback.log().read(of).await?;
-                return match self.replay_decision(&entry, end.term).await? {
+                return match self.replay_decision(of, commit, end.term).await? {
                     ReplayedDecision::Decided(verdict) => {
                         let decision = TransactionDecision { of, verdict };
                         publish_decision(&self.log, streams, decision.clone()).await;
@@ -440,14 +533,16 @@ impl Player {
                             .add_replayed_decision(streams, decision);
                         Ok(())
                     }
-                    // Later snapshots contain the outcome (R4).
-                    ReplayedDecision::Trimmed => {
-                        self.replay_state
-                            .lock()
-                            .stop_affected(&entry, &PlayError::Trimmed(of));
-                        Ok(())
+                    ReplayedDecision::Trimmed(_) => {
+                        let found = self
+                            .search_again(of, streams, until.plus(ORPHAN_TIMEOUT))
+                            .await;
+                        found.or_else(|why| self.stop_or_fail(&[stream], of, why))
                     }
-                    ReplayedDecision::Impossible(why) => self.stop_undecided(of, why),
+                    ReplayedDecision::Impossible(why) => {
+                        let why = PlayError::Undecided { position: of, why };
+                        self.stop_or_fail(&commit.written_streams(), of, why)
+                    }
                 };
             }
             if now.since(begun) >= deadline {
@@ -455,6 +550,36 @@ impl Player {
             }
             host.clock.sleep(host.random.jittered(pause)).await;
             pause = (pause * 2).min(BACKOFF.1);
+        }
+    }
+
+    /// Finds the outcome of a transaction whose checked objects are trimmed: it was published
+    /// before that trim (GC-11). There is none if an object was freed before the transaction was
+    /// appended, or by force. Then it is aborted at `until`, or the written objects would be stuck.
+    async fn search_again(
+        &self,
+        of: Position,
+        streams: &[StreamId],
+        until: Moment,
+    ) -> Result<(), PlayError> {
+        let clock = &self.log.host().clock;
+        loop {
+            if let Some(verdict) = find_decision(&self.log, streams[0], of, streams).await? {
+                let decision = TransactionDecision { of, verdict };
+                self.replay_state
+                    .lock()
+                    .add_decision(streams.to_vec(), decision);
+                return Ok(());
+            }
+            if clock.now() < until {
+                clock.sleep(WRITER_TIMEOUT).await;
+                continue;
+            }
+            tracing::warn!(%of, "aborting a transaction whose checked objects were freed");
+            let verdict = TransactionOutcome::Aborted(AbortReason::Late);
+            append_decision(&self.log, streams, TransactionDecision { of, verdict })
+                .await
+                .map_err(|error| PlayError::unfinished(of, error))?;
         }
     }
 
@@ -509,15 +634,26 @@ impl Player {
     /// Decides a transaction in its writer's place, by replaying the checked objects up to there.
     pub(crate) async fn replay_decision(
         &self,
-        entry: &Entry,
+        of: Position,
+        commit: &CommitRecord,
         term: Term,
     ) -> Result<ReplayedDecision, PlayError> {
-        let of = entry.position;
-        let Some(commit) = parse_commit(entry) else {
-            return Ok(ReplayedDecision::Impossible(
-                "its record is not readable".to_owned(),
-            ));
-        };
+        let mut trimmed = None;
+        loop {
+            match self.replay_checked(of, commit, term).await? {
+                // A snapshot below the transaction, and its trim, may have overtaken the replay.
+                ReplayedDecision::Trimmed(at) if trimmed != Some(at) => trimmed = Some(at),
+                decision => return Ok(decision),
+            }
+        }
+    }
+
+    async fn replay_checked(
+        &self,
+        of: Position,
+        commit: &CommitRecord,
+        term: Term,
+    ) -> Result<ReplayedDecision, PlayError> {
         let mut replay = Self::new(&self.log, &self.known, None);
         // If a checked object stops, its reason explains why there is no decision.
         replay.isolates_failures = true;
@@ -529,7 +665,7 @@ impl Player {
         }
         replay.play_to(of, term).await?;
         let state = replay.replay_state.lock();
-        if let Some(verdict) = state.decide(of, &commit) {
+        if let Some(verdict) = state.decide(of, commit) {
             return Ok(ReplayedDecision::Decided(verdict));
         }
         let mut stopped = commit
@@ -537,7 +673,7 @@ impl Player {
             .into_iter()
             .filter_map(|object| state.stopped(object));
         Ok(match stopped.next() {
-            Some(PlayError::Trimmed(_)) => ReplayedDecision::Trimmed,
+            Some(PlayError::Trimmed(at)) => ReplayedDecision::Trimmed(*at),
             Some(why) => ReplayedDecision::Impossible(format!(
                 "the checked objects cannot be replayed: {why}"
             )),
@@ -548,14 +684,7 @@ impl Player {
     }
 }
 
-pub(crate) fn parse_commit(entry: &Entry) -> Option<CommitRecord> {
-    match ObjectRecord::parse(entry.payload()?) {
-        Ok(ObjectRecord::Commit(commit)) => Some(commit),
-        Ok(_) | Err(_) => None,
-    }
-}
-
-/// Publishes the outcome of a transaction in all streams that it writes. Returns false after a
+/// Publishes the outcome of a transaction in all of its streams. Returns false after a
 /// failure: other replicas decide it again.
 pub(crate) async fn publish_decision(
     log: &Log,
@@ -575,6 +704,8 @@ pub(crate) async fn append_decision(
     streams: &[StreamId],
     found: TransactionDecision,
 ) -> Result<(), UpdateError> {
+    // Replicas and snapshots wait for it, also those that would free space.
+    let log = log.with_space(SpaceClass::Reserve);
     log.append_to(decision(found)?, streams).await?;
     Ok(())
 }

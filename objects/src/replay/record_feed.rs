@@ -132,6 +132,11 @@ impl Playback {
         term >= self.term && self.next(term) < position
     }
 
+    /// End and term of the last read that was completed.
+    pub(crate) fn reached(&self) -> (Position, Term) {
+        (self.played, self.term)
+    }
+
     /// End and term of the read in progress.
     pub(crate) fn target(&self) -> Option<(Position, Term)> {
         self.reading.as_ref().map(|(_, end, term)| (*end, *term))

@@ -7,18 +7,21 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::{Entry, EntryKind};
-use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink};
+use bytes::Bytes;
+use milonga_wire::{Position, Session, Stamp, StreamId, StreamLink, Term};
 
 use crate::Object;
 use crate::codec::{
-    AbortReason, CommitRecord, EncodedChange, ObjectId, ObjectRecord, TransactionDecision,
-    TransactionOutcome,
+    AbortReason, CommitRecord, EncodedChange, ObjectId, ObjectRecord, OperationError, PartHead,
+    TransactionDecision, TransactionOutcome, WideId, WideRecord, is_same_set,
 };
 use crate::error::PlayError;
 use crate::image::ImageReader;
 use crate::replay::any_object::{AnyObject, TypedObject};
 use crate::replay::pending_outcomes::PendingOutcomes;
+use crate::replay::wide_inputs::{PassedHold, WideInputs};
+use crate::wide::groups::GroupHold;
+use crate::wide::lookahead::streams_of;
 
 /// Loaded objects at one position of the log.
 pub(crate) struct ReplayState {
@@ -35,6 +38,10 @@ pub(crate) struct ReplayState {
     decisions: BTreeMap<Position, Vec<(Vec<StreamId>, TransactionOutcome)>>,
     /// Outcomes decided here that other replicas may need, and that are not published yet.
     unpublished: BTreeMap<Position, (Vec<StreamId>, TransactionOutcome)>,
+    /// Transactions that depend on the history of a loaded stream, and whose outcome is neither
+    /// published nor known here. Each has the streams of its record.
+    open: BTreeMap<(Position, StreamId), Vec<StreamId>>,
+    pub(crate) wide: WideInputs,
     /// Snapshots for roll-backs further on, by the position of their manifests.
     images: BTreeMap<Position, ImageReader>,
     /// Outcomes of this client's transactions.
@@ -50,10 +57,20 @@ pub(crate) struct ReplayState {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum MissingInput {
     /// The outcome of the transaction at this position, since not all checked objects are loaded.
-    /// It is published in these streams; the first one feeds a loaded object.
-    Decision(Position, Vec<StreamId>),
-    /// The snapshot with this manifest.
-    Image(Position),
+    /// It is published in these streams; the first one feeds a loaded object that it writes.
+    Decision(Position, Vec<StreamId>, Box<CommitRecord>),
+    /// The snapshot to which the record `at` resets the object of `stream`.
+    Image {
+        manifest: Position,
+        at: Position,
+        stream: StreamId,
+    },
+    /// The further parts of the next record, which lie in this stream.
+    Parts(StreamId),
+    /// The place of the transaction that a hold announces in this stream.
+    Place(StreamId, GroupHold),
+    /// The share that follows a hold in this stream.
+    Share(StreamId, GroupHold),
     /// The object that alone decides the transaction at this position. Only another one of the same
     /// stream is loaded.
     Object(Position, ObjectId),
@@ -68,6 +85,8 @@ impl ReplayState {
             overtaken: vec![],
             decisions: BTreeMap::new(),
             unpublished: BTreeMap::new(),
+            open: BTreeMap::new(),
+            wide: WideInputs::default(),
             images: BTreeMap::new(),
             verdicts: PendingOutcomes::default(),
             applied: None,
@@ -88,6 +107,7 @@ impl ReplayState {
             all.retain(|object| object.kind() != named.kind);
             if all.is_empty() {
                 self.objects.remove(&named.stream);
+                self.open.retain(|(_, stream), _| *stream != named.stream);
             }
         }
     }
@@ -107,6 +127,8 @@ impl ReplayState {
             }
         }
         self.unpublished.extend(other.unpublished);
+        self.open.extend(other.open);
+        self.wide.merge(other.wide);
         self.applied = self.applied.max(other.applied);
         self.played = self.played.max(other.played);
     }
@@ -194,7 +216,7 @@ impl ReplayState {
     /// Applies the record at `position`, which belongs to the streams of `links`.
     ///
     /// # Errors
-    /// [`MissingInput`]: nothing was changed. Provide the input and try again.
+    /// [`MissingInput`]: the record has changed nothing. Provide the input and try again.
     pub(crate) fn apply(
         &mut self,
         position: Position,
@@ -208,7 +230,38 @@ impl ReplayState {
             self.applied
         );
         let mine = self.session.is_none_or(|session| session == stamp.session);
+        self.apply_wide_below(position, None)?;
         match ObjectRecord::parse(payload) {
+            Ok(ObjectRecord::Wide(WideRecord::Part(head), part)) if head.number == 0 => {
+                if let Some(whole) = self.join_parts(position, links, head, part)? {
+                    let record = ObjectRecord::parse(&whole);
+                    self.apply_record(position, mine, links, &whole, record)?;
+                }
+            }
+            record => self.apply_record(position, mine, links, payload, record)?,
+        }
+        self.wide.joined = None;
+        self.note_changed(links);
+        self.applied = Some(position);
+        while self
+            .decisions
+            .first_key_value()
+            .is_some_and(|(of, _)| *of <= position)
+        {
+            self.decisions.pop_first();
+        }
+        Ok(())
+    }
+
+    fn apply_record(
+        &mut self,
+        position: Position,
+        mine: bool,
+        links: &[StreamLink],
+        payload: &[u8],
+        record: Result<ObjectRecord<'_>, OperationError>,
+    ) -> Result<(), MissingInput> {
+        match record {
             Ok(ObjectRecord::Update(update)) => {
                 self.for_each_object(links, position, |object| {
                     object.update(position, mine, None, update);
@@ -221,6 +274,11 @@ impl ReplayState {
             }
             Ok(ObjectRecord::Commit(commit)) => {
                 self.apply_commit(position, mine, links, &commit)?;
+                self.for_each_object(links, position, |object| {
+                    if object.changed() != Some(position) {
+                        object.count_unsaved(payload.len());
+                    }
+                });
             }
             // Replicas that need the decision have searched for it ahead of replay.
             Ok(ObjectRecord::Decision(decision)) => {
@@ -229,10 +287,20 @@ impl ReplayState {
                 if unpublished.is_some_and(|(streams, _)| is_same_set(&published, streams)) {
                     self.unpublished.remove(&decision.of);
                 }
+                self.note_outcome(decision.of, &published);
             }
+            Ok(ObjectRecord::Wide(WideRecord::Begin, _)) => self.note_open(position, links),
+            Ok(ObjectRecord::Wide(WideRecord::Finished(begin), _)) => {
+                self.note_outcome(begin, &streams_of(links));
+            }
+            Ok(ObjectRecord::Wide(WideRecord::Hold(id), _)) => {
+                self.pass_hold(position, links, id)?;
+            }
+            // These were read ahead of replay, too.
+            Ok(ObjectRecord::Wide(..)) => {}
             Ok(ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_) | ObjectRecord::Value(_)) => {
                 self.for_each_object(links, position, |object| {
-                    let why = crate::OperationError::malformed("a part of a snapshot, or a value");
+                    let why = OperationError::malformed("a part of a snapshot, or a value");
                     object.stop(PlayError::Operation { position, why });
                 });
             }
@@ -242,18 +310,137 @@ impl ReplayState {
                 object.stop(PlayError::Operation { position, why });
             }),
         }
+        Ok(())
+    }
+
+    /// As much as replay needs of the encoding that begins with `part`; `None` if it has no effect.
+    fn join_parts(
+        &mut self,
+        position: Position,
+        links: &[StreamLink],
+        head: PartHead,
+        part: &[u8],
+    ) -> Result<Option<Bytes>, MissingInput> {
+        let Some(stream) = self.affected_stream(position, links) else {
+            return Ok(None);
+        };
+        if let Some((header, _)) = WideRecord::parse(part) {
+            return Ok(Some(crate::codec::wide(header, b"")));
+        }
+        let joined = self.wide.joined.clone().filter(|(of, _)| *of == position);
+        let (_, whole) = joined.ok_or(MissingInput::Parts(stream))?;
+        if whole.is_none() {
+            let bytes = part.len().saturating_mul(head.count as usize);
+            let bytes = bytes.min(crate::codec::UPDATE_BYTES_MAX);
+            self.for_each_object(links, position, |object| object.count_unsaved(bytes));
+        }
+        Ok(whole)
+    }
+
+    fn pass_hold(
+        &mut self,
+        position: Position,
+        links: &[StreamLink],
+        id: WideId,
+    ) -> Result<(), MissingInput> {
+        let Some(stream) = self.affected_stream(position, links) else {
+            return Ok(());
+        };
+        let streams = streams_of(links);
+        let hold = GroupHold {
+            id,
+            position,
+            streams,
+        };
+        let Some((_, place)) = self.wide.place.filter(|(of, _)| *of == position) else {
+            return Err(MissingInput::Place(stream, hold));
+        };
+        if let Some(place) = place {
+            let links = links.to_vec();
+            let passed = PassedHold {
+                hold,
+                links,
+                place,
+                writes: None,
+            };
+            self.wide.holds.insert(position, passed);
+        }
+        Ok(())
+    }
+
+    /// Applies the wide transactions below `end`, which is the position of the next record, or an
+    /// end of `term`. Their positions need not hold a record of a loaded stream.
+    pub(crate) fn apply_wide_below(
+        &mut self,
+        end: Position,
+        term: Option<Term>,
+    ) -> Result<(), MissingInput> {
+        while let Some(position) = self.wide.first_due(end, term) {
+            if let Some((commit, writer)) = self.wide.take_checks(position)
+                && let Some(verdict) = self.decide(position, &commit)
+            {
+                // The writer may have given up.
+                let _ = writer.send(verdict);
+            }
+            let is_due = |passed: &PassedHold| passed.place.position == position;
+            // O8: no group changes before all have their inputs.
+            for passed in self.wide.holds.values().filter(|it| is_due(it)) {
+                if let Some(writes) = &passed.writes {
+                    self.check_images(position, writes)?;
+                } else if let Some(stream) = self.affected_stream(position, &passed.links) {
+                    return Err(MissingInput::Share(stream, passed.hold.clone()));
+                }
+            }
+            for (at, passed) in std::mem::take(&mut self.wide.holds) {
+                if !is_due(&passed) {
+                    self.wide.holds.insert(at, passed);
+                } else if let Some(writes) = &passed.writes {
+                    self.apply_writes(position, &passed.links, writes);
+                    self.note_changed(&passed.links);
+                }
+            }
+            self.applied = self.applied.max(Some(position));
+        }
+        Ok(())
+    }
+
+    fn note_changed(&mut self, links: &[StreamLink]) {
         let streams = links.iter().map(|link| link.stream);
         let loaded = streams.filter(|stream| self.objects.contains_key(stream));
         self.changed.extend(loaded);
-        self.applied = Some(position);
-        while self
-            .decisions
-            .first_key_value()
-            .is_some_and(|(of, _)| *of <= position)
-        {
-            self.decisions.pop_first();
+    }
+
+    /// Notes that the transaction at `position` depends on the loaded streams among `links`.
+    fn note_open(&mut self, position: Position, links: &[StreamLink]) {
+        for link in links.chunks(1) {
+            if let Some(stream) = self.affected_stream(position, link) {
+                self.open.insert((position, stream), streams_of(links));
+            }
         }
-        Ok(())
+    }
+
+    /// Notes that the outcome of the transaction at `of` is in the streams `published`.
+    fn note_outcome(&mut self, of: Position, published: &[StreamId]) {
+        self.open
+            .retain(|(position, _), streams| *position != of || !is_same_set(published, streams));
+    }
+
+    /// Notes that the transaction at `of` no longer depends on `stream`.
+    pub(crate) fn note_closed(&mut self, stream: StreamId, of: Position) {
+        self.open.remove(&(of, stream));
+    }
+
+    /// The transactions below `as_of` that depend on `stream`, and that were not decided here.
+    pub(crate) fn open_transactions(
+        &self,
+        stream: StreamId,
+        as_of: Position,
+    ) -> BTreeSet<Position> {
+        let open = self
+            .open
+            .keys()
+            .filter(|(of, own)| *of < as_of && *own == stream);
+        open.map(|(of, _)| *of).collect()
     }
 
     /// Stops the objects of `stream`, or all, since records from `position` on were trimmed.
@@ -278,8 +465,8 @@ impl ReplayState {
         std::mem::take(&mut self.overtaken)
     }
 
-    /// The running objects whose replay began below `end`, each with the position of its last
-    /// update.
+    /// The running objects whose replay began below `end`, each with the position of the last
+    /// record that it may depend on.
     pub(crate) fn loaded_below(&self, end: Position) -> Vec<(ObjectId, Option<Position>)> {
         let mut loaded = vec![];
         for (stream, objects) in &self.objects {
@@ -289,16 +476,34 @@ impl ReplayState {
             {
                 let stream = *stream;
                 let kind = object.kind().to_owned();
-                loaded.push((ObjectId { stream, kind }, object.changed()));
+                loaded.push((
+                    ObjectId { stream, kind },
+                    object.changed().max(self.wide.read_to),
+                ));
             }
         }
         loaded
     }
 
-    /// Stops the objects that `entry` may change, since an input for it is not available.
-    pub(crate) fn stop_affected(&mut self, entry: &Entry, why: &PlayError) {
-        if let EntryKind::Data { streams, .. } = &entry.kind {
-            self.for_each_object(streams, entry.position, |object| object.stop(why.clone()));
+    /// Stops the objects of `streams`, since an input for `position` is not available.
+    pub(crate) fn stop_affected(
+        &mut self,
+        streams: &[StreamId],
+        position: Position,
+        why: &PlayError,
+    ) {
+        for stream in streams {
+            let objects = self.objects.get_mut(stream).into_iter().flatten();
+            for object in objects.filter(|object| must_apply(&***object, position)) {
+                object.stop(why.clone());
+                if matches!(why, PlayError::Trimmed(_)) {
+                    let kind = object.kind().to_owned();
+                    self.overtaken.push(ObjectId {
+                        stream: *stream,
+                        kind,
+                    });
+                }
+            }
         }
     }
 
@@ -382,6 +587,18 @@ impl ReplayState {
         })
     }
 
+    /// Like [`ReplayState::affected_stream`], among the streams that `commit` writes.
+    fn written_stream(
+        &self,
+        position: Position,
+        links: &[StreamLink],
+        commit: &CommitRecord,
+    ) -> Option<StreamId> {
+        let written = commit.written_streams();
+        let mut links = links.chunks(1).filter(|it| written.contains(&it[0].stream));
+        links.find_map(|link| self.affected_stream(position, link))
+    }
+
     fn for_each_object(
         &mut self,
         links: &[StreamLink],
@@ -415,7 +632,7 @@ impl ReplayState {
                 }
                 verdict
             }
-            None => match (published, self.affected_stream(position, links)) {
+            None => match (published, self.written_stream(position, links, commit)) {
                 (Some(verdict), _) => verdict,
                 (None, Some(stream)) => {
                     let alone = commit.sole_object().filter(|it| self.object(it).is_none());
@@ -423,14 +640,21 @@ impl ReplayState {
                         MissingInput::Object(position, object.clone())
                     } else {
                         streams.sort_by_key(|one| *one != stream);
-                        MissingInput::Decision(position, streams)
+                        MissingInput::Decision(position, streams, Box::new(commit.clone()))
                     });
                 }
-                (None, None) => return Ok(()),
+                // Objects that were only read do not wait for the outcome.
+                (None, None) => {
+                    if !commit.needs_no_decision() {
+                        self.note_open(position, links);
+                    }
+                    return Ok(());
+                }
             },
         };
         if verdict == TransactionOutcome::Committed {
-            self.apply_writes(position, links, commit)?;
+            self.check_images(position, commit)?;
+            self.apply_writes(position, links, commit);
         }
         if mine {
             self.verdicts.add(position, verdict);
@@ -471,14 +695,8 @@ impl ReplayState {
         Some(conflict.map_or(TransactionOutcome::Committed, TransactionOutcome::Aborted))
     }
 
-    /// O8: checks that all inputs are present before it changes anything.
-    fn apply_writes(
-        &mut self,
-        position: Position,
-        links: &[StreamLink],
-        commit: &CommitRecord,
-    ) -> Result<(), MissingInput> {
-        let named = |stream: StreamId| links.iter().any(|link| link.stream == stream);
+    /// O8: all inputs must be present before a transaction changes anything.
+    fn check_images(&self, position: Position, commit: &CommitRecord) -> Result<(), MissingInput> {
         for write in &commit.writes {
             let object = commit.object(write.object);
             if let EncodedChange::Reset(manifest) = &write.change
@@ -487,9 +705,18 @@ impl ReplayState {
                     .is_some_and(|object| must_apply(object, position))
                 && !self.images.contains_key(manifest)
             {
-                return Err(MissingInput::Image(*manifest));
+                return Err(MissingInput::Image {
+                    manifest: *manifest,
+                    at: position,
+                    stream: object.stream,
+                });
             }
         }
+        Ok(())
+    }
+
+    fn apply_writes(&mut self, position: Position, links: &[StreamLink], commit: &CommitRecord) {
+        let named = |stream: StreamId| links.iter().any(|link| link.stream == stream);
         for (number, write) in commit.writes.iter().enumerate() {
             let named_object = commit.object(write.object);
             if !named(named_object.stream) {
@@ -512,7 +739,7 @@ impl ReplayState {
                         }
                     }
                     EncodedChange::Reset(_) => {
-                        let why = crate::OperationError::malformed("its history was rolled back");
+                        let why = OperationError::malformed("its history was rolled back");
                         object.stop(PlayError::Operation { position, why });
                     }
                 }
@@ -525,18 +752,11 @@ impl ReplayState {
                 }
             }
         }
-        Ok(())
     }
 }
 
 fn typed_ref<O: Object>(object: &dyn AnyObject) -> Option<&TypedObject<O>> {
     (object as &dyn Any).downcast_ref()
-}
-
-/// True if a decision in the streams `published` is valid for a transaction of `streams`: readers
-/// of any of these streams must find the same decisions, in the same order.
-fn is_same_set(published: &[StreamId], streams: &[StreamId]) -> bool {
-    published.len() == streams.len() && streams.iter().all(|stream| published.contains(stream))
 }
 
 /// True if `object` has to apply the record at `position`: it has not stopped, and its snapshot

@@ -14,6 +14,7 @@
 //!   replicas that can decide it.
 //! - X4 A replica that cannot decide a transaction waits for the published outcome. If the writer
 //!   does not publish it, a replica that can decide does. None ever guesses.
+//!   Only a transaction whose checked objects were freed without its outcome is aborted instead.
 //!
 //! Source: Tango (SOSP '13), "Transactions", "Read/Write Transactions" with decision records.
 
@@ -23,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_client::{EntryKind, Log};
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, Span, Stamp};
+use milonga_wire::{Position, Span, Stamp, StreamId};
 
 use crate::codec::{
     AbortReason, EncodedChange, IdempotencyKey, ObjectId, ObjectRecord, TransactionDecision,
@@ -36,6 +37,7 @@ use crate::objects::Objects;
 use crate::replay::player::OwnRecords;
 use crate::transaction::read_write_set::{Isolation, Transaction, TransactionRecord, Writes};
 use crate::view::check_key_length;
+use crate::wide::parts;
 use crate::{ObjectPart, PartVersion};
 
 /// Shortest and longest pause between two attempts. The pause doubles.
@@ -169,7 +171,7 @@ impl Objects {
         }
     }
 
-    /// Appends writes to several objects as one record. They take place together, unconditionally.
+    /// Appends writes to several objects. They take place together, unconditionally.
     /// Replays nothing.
     ///
     /// # Errors
@@ -177,10 +179,11 @@ impl Objects {
     pub fn append(&self, writes: Writes) -> BoxFuture<'_, Result<Position, UpdateError>> {
         Box::pin(async move {
             let encoded = writes.encode(vec![], None)?;
-            Ok(self
-                .log()
-                .append_to(encoded.record, &encoded.streams)
-                .await?)
+            let log = self.log_for(encoded.space);
+            if encoded.is_wide(log.caller()) {
+                return Ok(self.commit_wide(log, encoded.record).await?.0);
+            }
+            parts::append(log, encoded.record, &encoded.streams).await
         })
     }
 
@@ -190,24 +193,17 @@ impl Objects {
         &self,
         encoded: &TransactionRecord,
     ) -> Result<(Position, TransactionOutcome), DecideError> {
-        let log = self.log();
-        let waiter = VerdictWaiter::new(self);
-        let records = std::slice::from_ref(&encoded.record);
-        let streams = &encoded.streams[..];
-        let update = self.begin_update();
-        let appended = log
-            .append_batch(records, streams)
-            .await
-            .map_err(UpdateError::from)?;
-        let position = appended.positions[0];
-        let undecided = |why| DecideError::Undecided { position, why };
-        let mut verdict = waiter.take(position);
-        if verdict.is_none() {
-            let own = OwnRecords::new(appended, streams, records.to_vec());
-            self.apply_own(own).await.map_err(undecided)?;
-            verdict = waiter.take(position);
+        let log = self.log_for(encoded.space);
+        if encoded.is_wide(log.caller()) {
+            let decided = self.commit_wide(log, encoded.record.clone()).await?;
+            if let Err(why) = self.round().await {
+                tracing::debug!(%why, "a transaction is decided, but not applied here yet");
+            }
+            return Ok(decided);
         }
-        drop(update);
+        let waiter = VerdictWaiter::new(self);
+        let (position, mut verdict) = self.append_and_apply(log, encoded, &waiter).await?;
+        let undecided = |why| DecideError::Undecided { position, why };
         if verdict.is_none() {
             self.sync().await.map_err(undecided)?;
             verdict = waiter.take(position);
@@ -229,6 +225,37 @@ impl Objects {
             self.publish(&encoded.streams, decision).await;
         }
         Ok((position, verdict))
+    }
+
+    /// Appends a transaction. Returns its position, and its outcome if that needs no confirmed end.
+    async fn append_and_apply(
+        &self,
+        log: &Log,
+        encoded: &TransactionRecord,
+        waiter: &VerdictWaiter<'_>,
+    ) -> Result<(Position, Option<TransactionOutcome>), DecideError> {
+        let streams = &encoded.streams[..];
+        if parts::is_large(&encoded.record) {
+            let position = self
+                .append_and_apply_large(log, encoded.record.clone(), streams)
+                .await?;
+            return Ok((position, waiter.take(position)));
+        }
+        let records = std::slice::from_ref(&encoded.record);
+        let _update = self.begin_update();
+        let appended = log
+            .append_batch(records, streams)
+            .await
+            .map_err(UpdateError::from)?;
+        let position = appended.positions[0];
+        if let Some(verdict) = waiter.take(position) {
+            return Ok((position, Some(verdict)));
+        }
+        let applied = self
+            .apply_own(OwnRecords::new(appended, streams, records.to_vec()))
+            .await;
+        applied.map_err(|why| DecideError::Undecided { position, why })?;
+        Ok((position, waiter.take(position)))
     }
 }
 
@@ -307,7 +334,7 @@ impl TransactionBuilder {
                 TransactionOutcome::Committed => None,
                 TransactionOutcome::Aborted(AbortReason::Repeated(first)) => Some(first),
                 TransactionOutcome::Aborted(AbortReason::Late) => {
-                    unreachable!("it resets no object")
+                    return Err(parts::too_slow().into());
                 }
                 TransactionOutcome::Aborted(AbortReason::Changed {
                     object,
@@ -482,6 +509,7 @@ impl TransactionBuilder {
                 ObjectRecord::Decision(_)
                 | ObjectRecord::Chunk(..)
                 | ObjectRecord::Manifest(_)
+                | ObjectRecord::Wide(..)
                 | ObjectRecord::Value(_) => false,
             };
             is_write.then_some((entry.position, *stamp))
@@ -524,7 +552,7 @@ struct LostAttempt {
 #[derive(Default)]
 struct FetchedValues {
     fetched: BTreeMap<ValueDigest, Bytes>,
-    wanted: Vec<ValueRef>,
+    wanted: Vec<(StreamId, ValueRef)>,
     missing: Option<Position>,
 }
 
@@ -534,25 +562,26 @@ impl FetchedValues {
         let fetched = self.fetched.values().map(|value| value.len() as u64);
         let more: BTreeMap<ValueDigest, u64> = wanted
             .iter()
-            .map(|(_, stored)| (stored.digest, u64::from(stored.bytes)))
+            .map(|(_, (_, stored))| (stored.digest, u64::from(stored.bytes)))
             .collect();
         let asked = fetched.chain(more.into_values()).sum();
         let limit = objects.cache().bytes_max();
         if asked > limit {
             return Err(PlayError::ValuesTooLarge { asked, limit });
         }
-        match Box::pin(in_log::fetch(objects, &wanted)).await {
-            Ok(values) => {
-                self.fetched.extend(values);
-                Ok(())
+        for of_map in wanted.chunk_by(|one, other| one.0 == other.0) {
+            let values: Vec<ValueRef> = of_map.iter().map(|(_, value)| value.clone()).collect();
+            match Box::pin(in_log::fetch(objects, of_map[0].0, &values)).await {
+                Ok(values) => self.fetched.extend(values),
+                // The value was copied forward. Replay brings its new position.
+                Err(PlayError::ValueTrimmed(position)) if self.missing != Some(position) => {
+                    self.missing = Some(position);
+                    return objects.sync().await.map(drop);
+                }
+                Err(why) => return Err(why),
             }
-            // The value was copied forward. Replay brings its new position.
-            Err(PlayError::ValueTrimmed(position)) if self.missing != Some(position) => {
-                self.missing = Some(position);
-                objects.sync().await.map(drop)
-            }
-            Err(why) => Err(why),
         }
+        Ok(())
     }
 }
 

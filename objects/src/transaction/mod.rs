@@ -9,6 +9,7 @@
 pub(crate) mod commit;
 pub(crate) mod part;
 pub(crate) mod past_outcome;
+mod publish;
 pub(crate) mod read_write_set;
 
 #[cfg(test)]

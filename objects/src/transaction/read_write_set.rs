@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Caller, Position, SpaceClass, StreamId};
 
 use crate::codec::{
     self, CommitRecord, EncodedChange, IdempotencyKey, ObjectId, ObjectWrite, VersionCheck,
@@ -14,6 +14,9 @@ use crate::error::{PlayError, UpdateError};
 use crate::map::value::{ValueDigest, ValueRef};
 use crate::replay::state::ReplayState;
 use crate::{Object, ObjectPart, PartVersion, View};
+
+/// The most objects that one transaction may write. It may read any number.
+pub const WRITTEN_OBJECTS_MAX: usize = 16_384;
 
 /// Isolation level of a transaction.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -36,6 +39,8 @@ pub struct Writes {
     objects: Vec<ObjectId>,
     numbers: BTreeMap<ObjectId, u32>,
     all: Vec<ObjectWrite>,
+    /// The lowest class of the updates.
+    space: Option<SpaceClass>,
     pub(crate) refused: Option<UpdateError>,
 }
 
@@ -47,8 +52,25 @@ impl Writes {
 
     /// Updates `object`.
     pub fn update<O: Object>(&mut self, object: &View<O>, update: &O::Update) {
-        let number = self.number(object.named());
+        if let Err(removed) = object.check_exists() {
+            self.refused.get_or_insert(removed);
+        }
+        self.update_object::<O>(object.named(), update);
+    }
+
+    /// Updates the object of type `O` that `stream` feeds, which need not be open in this process.
+    pub fn update_stream<O: Object>(&mut self, stream: StreamId, update: &O::Update) {
+        let kind = O::KIND.to_owned();
+        self.update_object::<O>(&ObjectId { stream, kind }, update);
+    }
+
+    fn update_object<O: Object>(&mut self, object: &ObjectId, update: &O::Update) {
+        let number = self.number(object);
+        self.space = self.space.into_iter().chain([O::space(update)]).min();
         let encoded = bytes_of(update);
+        if let Err(why) = UpdateError::check_size("an update", encoded.len(), O::UPDATE_BYTES_MAX) {
+            self.refused.get_or_insert(why);
+        }
         if let Err(why) = codec::decode::<O::Update>(&encoded) {
             self.refused.get_or_insert(UpdateError::undecodable(why));
         }
@@ -110,23 +132,27 @@ impl Writes {
         if let Some(refused) = self.refused {
             return Err(refused);
         }
-        let written = self.all.iter().map(|write| write.object as usize);
-        let streams: BTreeSet<StreamId> = written.map(|it| self.objects[it].stream).collect();
-        let asked = streams.len();
-        let limit = STREAMS_PER_ENTRY_MAX;
-        if asked > limit {
-            return Err(UpdateError::TooMany { asked, limit });
-        }
         let commit = CommitRecord {
             objects: self.objects,
             checks,
             writes: self.all,
             once,
         };
+        let written = commit.written_streams();
+        let asked = written.len();
+        let limit = WRITTEN_OBJECTS_MAX;
+        if asked > limit {
+            return Err(UpdateError::TooMany { asked, limit });
+        }
+        // GC-11: the objects that were read must know of it before their history goes.
+        let read = commit.decided_by().into_iter().map(|object| object.stream);
+        let streams: BTreeSet<StreamId> = written.iter().copied().chain(read).collect();
         let needs_decision = !commit.needs_no_decision();
         Ok(TransactionRecord {
             record: codec::commit(commit)?,
             streams: streams.into_iter().collect(),
+            written,
+            space: self.space.unwrap_or(SpaceClass::Bulk),
             needs_decision,
         })
     }
@@ -135,9 +161,21 @@ impl Writes {
 /// A transaction that is ready to be appended.
 pub(crate) struct TransactionRecord {
     pub(crate) record: Bytes,
+    /// The streams of all objects that it checks or writes.
     pub(crate) streams: Vec<StreamId>,
+    written: Vec<StreamId>,
+    pub(crate) space: SpaceClass,
     /// True if some replicas of the written objects may be unable to decide it.
     pub(crate) needs_decision: bool,
+}
+
+impl TransactionRecord {
+    /// True if `caller` cannot append it to all of its streams at once, but to the written ones.
+    pub(crate) fn is_wide(&self, caller: &Caller) -> bool {
+        let may_write = |streams: &[StreamId]| streams.iter().all(|it| caller.may_write_to(*it));
+        self.streams.len() > STREAMS_PER_ENTRY_MAX
+            || !may_write(&self.streams) && may_write(&self.written)
+    }
 }
 
 /// Access to objects for the body of a transaction. All reads are as of one position.
@@ -156,7 +194,7 @@ pub struct Transaction<'a> {
     pub(crate) own: BTreeMap<StreamId, BTreeMap<Bytes, Option<Bytes>>>,
     /// Fetched values that are stored in the log, and those still to be fetched.
     pub(crate) values: BTreeMap<ValueDigest, Bytes>,
-    pub(crate) wanted: Vec<ValueRef>,
+    pub(crate) wanted: Vec<(StreamId, ValueRef)>,
     /// False once something was read that no check protects.
     pub(crate) is_checked: bool,
 }
@@ -265,6 +303,12 @@ impl<'a> Transaction<'a> {
         let number = self.writes.number(object.named());
         self.touched.push((number, part, seen));
         self.writes.update(object, update);
+    }
+
+    /// Updates the object of type `O` that `stream` feeds, which need not be open in this process.
+    /// No isolation level checks this write for conflicts.
+    pub fn update_stream<O: Object>(&mut self, stream: StreamId, update: &O::Update) {
+        self.writes.update_stream::<O>(stream, update);
     }
 
     /// Makes the transaction fail with an invalid write.

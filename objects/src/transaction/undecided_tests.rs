@@ -1,14 +1,13 @@
 //! Tests of transactions that some replicas cannot decide, on a cluster in memory.
 
-use milonga_wire::{Role, StreamId};
+use futures_util::future::join;
+use milonga_wire::{Position, Role, StreamId, StreamTrim};
 
 use crate::codec::{AbortReason, ObjectId, TransactionDecision, TransactionOutcome, VersionCheck};
 use crate::replay::player::publish_decision;
-use crate::testing::Cluster;
-use crate::transaction::commit::tests::{number, process, text, value};
-use crate::{
-    Map, ObjectPart, Objects, PartVersion, PlayError, RetentionPolicy, Transaction, Writes,
-};
+use crate::testing::{Cluster, Fault, Gate};
+use crate::transaction::commit::tests::{append_untold, number, process, text, value};
+use crate::{Map, ObjectPart, Objects, PartVersion, PlayError, Transaction, Writes};
 
 /// O7: a process catches up with one object before it decides anything about another.
 #[tokio::test(start_paused = true)]
@@ -118,7 +117,7 @@ async fn a_decision_counts_only_if_published_in_all_its_streams() {
     }
 }
 
-/// R4. Regression: the written map could never be read again.
+/// GC-11. Regression: the written map could never be read again.
 #[tokio::test(start_paused = true)]
 async fn a_checked_object_is_removed_after_its_transactions_are_decided() {
     let cluster = Cluster::new(1, 2, 3);
@@ -144,15 +143,111 @@ async fn a_checked_object_is_removed_after_its_transactions_are_decided() {
         .append_to(encoded.record, &encoded.streams)
         .await
         .unwrap();
-    let admin = RetentionPolicy::of(&Objects::new(&cluster.client(Role::Admin)));
+    let admin = Objects::new(&cluster.client(Role::Admin));
 
-    admin.decide_checks_of("a").await.unwrap();
-    admin.decide_checks_of("a").await.unwrap();
+    admin
+        .publish_outcomes(checked.stream(), before)
+        .await
+        .unwrap();
+    admin
+        .publish_outcomes(checked.stream(), before)
+        .await
+        .unwrap();
     let end = written.log().end().await.unwrap().counter;
-    admin.objects().remove("a").await.unwrap();
+    admin.remove("a").await.unwrap();
 
-    admin.objects().directory().snapshot().await.unwrap();
-    admin.objects().log().trim(before.next()).await.unwrap();
+    admin.directory().snapshot().await.unwrap();
+    admin.log().trim(before.next()).await.unwrap();
     assert_eq!(value(&open("b").await, "k").await, 2);
     assert_eq!(end, of.plus(2), "one decision is appended");
+}
+
+/// Appends a transaction that reads the maps `a` and `b`, and writes `c`. Its process then dies.
+async fn read_two_and_die(cluster: &Cluster) -> Position {
+    let (objects, [a, b, c]) = process(cluster, ["a", "b", "c"]);
+    a.put("k", "1").await.unwrap();
+    b.put("k", "1").await.unwrap();
+    append_untold(&objects, |txn| {
+        txn.get(&a, b"k").unwrap();
+        txn.get(&b, b"k").unwrap();
+        txn.put(&c, "k", "2");
+    })
+    .await
+}
+
+async fn trim_stream(cluster: &Cluster, name: &str, to: Position) {
+    let stream = StreamId::of_name(name);
+    let log = cluster.client(Role::Control);
+    log.trim_streams(&[StreamTrim { stream, to }])
+        .await
+        .unwrap();
+}
+
+/// Writes a snapshot in a process that has no other object, and trims to it.
+async fn save_and_trim(cluster: &Cluster, name: &str) {
+    let (_, [map]) = process(cluster, [name]);
+    map.put("k", "3").await.unwrap();
+    trim_stream(cluster, name, map.snapshot().await.unwrap().as_of).await;
+}
+
+/// GC-11: no replica of the read objects can decide it alone, and none waits for it.
+#[tokio::test(start_paused = true)]
+async fn an_outcome_is_published_before_the_snapshot_of_any_object_that_was_read() {
+    for name in ["a", "b"] {
+        let cluster = Cluster::new(1, 2, 3);
+        let of = read_two_and_die(&cluster).await;
+        let (objects, [read]) = process(&cluster, [name]);
+        assert_eq!(value(&read, "k").await, 1);
+        assert_eq!(read.log().end().await.unwrap().counter, of.next());
+
+        save_and_trim(&cluster, name).await;
+
+        let (_, [written]) = process(&cluster, ["c"]);
+        assert_eq!(value(&written, "k").await, 2);
+        let outcome = objects.transaction_outcome(of).await.unwrap();
+        assert_eq!(outcome, Some(TransactionOutcome::Committed));
+    }
+}
+
+/// GC-11: the outcome and the trim come while the replica loads the checked objects.
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_finds_a_history_trimmed_looks_for_the_outcome_again() {
+    let cluster = Cluster::new(1, 2, 3);
+    read_two_and_die(&cluster).await;
+    let (_, [written]) = process(&cluster, ["c"]);
+    let (_, [read]) = process(&cluster, ["a"]);
+    read.sync().await.unwrap();
+    let manifests = format!("{:?}", crate::snapshot::stream_of(read.named()));
+    let gate = Gate::new();
+    let mut hold = Some(Fault::Hold(gate.clone()));
+    cluster.rule(move |_, request| hold.take_if(|_| format!("{request:?}").contains(&manifests)));
+    let overtakes = async {
+        gate.arrived().await;
+        let (objects, [a, _b]) = process(&cluster, ["a", "b"]);
+        objects.sync().await.unwrap();
+        trim_stream(&cluster, "a", a.snapshot().await.unwrap().as_of).await;
+        gate.open();
+    };
+
+    // Unlike a read, this does not start over after a trim.
+    let (state, ()) = join(written.at(Position(2)), overtakes).await;
+
+    assert_eq!(state.unwrap().len(), 1);
+}
+
+/// X4: otherwise the written map could never be read again.
+#[tokio::test(start_paused = true)]
+async fn a_transaction_is_aborted_if_a_checked_object_was_freed_before_it() {
+    let cluster = Cluster::new(1, 2, 3);
+    let of = read_two_and_die(&cluster).await;
+    trim_stream(&cluster, "a", of).await;
+
+    let (objects, [written]) = process(&cluster, ["c"]);
+
+    assert_eq!(value(&written, "k").await, 0);
+    let outcome = objects.transaction_outcome(of).await.unwrap();
+    assert_eq!(
+        outcome,
+        Some(TransactionOutcome::Aborted(AbortReason::Late))
+    );
 }

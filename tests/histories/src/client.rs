@@ -279,6 +279,7 @@ impl Client {
             | UpdateError::NotAppended(_)
             | UpdateError::TooLarge { .. }
             | UpdateError::TooMany { .. } => Completion::Refused(None),
+            UpdateError::Unresolved(_) => Completion::Open,
             UpdateError::Unknown { saved, .. } => {
                 let resumed = self.replica.objects.log().resume(&saved).await;
                 match resumed.as_deref() {

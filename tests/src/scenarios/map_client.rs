@@ -208,6 +208,7 @@ impl MapClient {
                 self.count("update: not appended");
                 Completion::Refused(None)
             }
+            UpdateError::Unresolved(_) => Completion::Open,
             UpdateError::Unknown { saved, .. } => {
                 self.count("update: unknown");
                 let resumed = self.log().resume(&saved).await;

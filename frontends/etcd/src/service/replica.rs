@@ -307,7 +307,8 @@ fn outcome(error: DecideError) -> EtcdError {
         DecideError::Update(UpdateError::NotAppended(why)) => {
             EtcdError::Unavailable(format!("etcdserver: not written: {why}"))
         }
-        DecideError::Update(UpdateError::Unknown { .. }) | DecideError::Undecided { .. } => {
+        DecideError::Update(UpdateError::Unknown { .. } | UpdateError::Unresolved(_))
+        | DecideError::Undecided { .. } => {
             tracing::debug!(%error, "an outcome is unknown");
             EtcdError::TimedOut
         }

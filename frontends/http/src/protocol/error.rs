@@ -161,9 +161,8 @@ fn status_of_update(error: &DecideError) -> StatusCode {
         DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
             StatusCode::BAD_REQUEST
         }
-        DecideError::Update(UpdateError::Unknown { .. }) | DecideError::Undecided { .. } => {
-            StatusCode::GATEWAY_TIMEOUT
-        }
+        DecideError::Update(UpdateError::Unknown { .. } | UpdateError::Unresolved(_))
+        | DecideError::Undecided { .. } => StatusCode::GATEWAY_TIMEOUT,
     }
 }
 

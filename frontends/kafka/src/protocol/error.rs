@@ -172,7 +172,8 @@ impl From<DecideError> for KafkaError {
                 tracing::debug!(%why, "a write was refused");
                 Self::NotWritten
             }
-            DecideError::Update(UpdateError::Unknown { .. }) | DecideError::Undecided { .. } => {
+            DecideError::Update(UpdateError::Unknown { .. } | UpdateError::Unresolved(_))
+            | DecideError::Undecided { .. } => {
                 tracing::debug!(%error, "an outcome is unknown");
                 Self::TimedOut
             }

@@ -705,7 +705,7 @@ async fn transactions_over_a_limit_are_refused_and_large_ones_are_not() {
     });
     assert_eq!(read_all.await.unwrap().attempts, 1);
 
-    let large = objects.append(keys(2_000, 1_000)).await;
+    let large = objects.append(keys(34, 1_000_000)).await;
     assert!(
         matches!(
             large,
@@ -717,7 +717,7 @@ async fn transactions_over_a_limit_are_refused_and_large_ones_are_not() {
         "{large:?}"
     );
     let mut many = Writes::new();
-    for number in 0..65 {
+    for number in 0..=crate::WRITTEN_OBJECTS_MAX {
         let stream = StreamId::of_name(&format!("many {number}"));
         many.put(&objects.host(stream), "k", "v");
     }
@@ -726,8 +726,8 @@ async fn transactions_over_a_limit_are_refused_and_large_ones_are_not() {
         matches!(
             many,
             Err(UpdateError::TooMany {
-                asked: 65,
-                limit: 64
+                asked: 16_385,
+                limit: 16_384
             })
         ),
         "{many:?}"

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use milonga_client::{EntryKind, Log};
+use milonga_client::Log;
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, StreamId};
 
@@ -15,6 +15,7 @@ use crate::error::{DecideError, PlayError, SnapshotError, UpdateError};
 use crate::objects::Objects;
 use crate::replay::player::Player;
 use crate::replay::record_feed::read_stream;
+use crate::wide::read_back::whole_record;
 
 /// Bytes of values read or copied per request.
 const BATCH_BYTES: u64 = 4 << 20;
@@ -33,6 +34,7 @@ const POSITIONS_BYTES: usize = 24;
 /// the record was trimmed by force.
 pub(crate) async fn fetch(
     objects: &Objects,
+    stream: StreamId,
     wanted: &[ValueRef],
 ) -> Result<BTreeMap<ValueDigest, Bytes>, PlayError> {
     let mut found = BTreeMap::new();
@@ -47,7 +49,7 @@ pub(crate) async fn fetch(
         }
     }
     for batch in batches(missing) {
-        let values = read_values(objects.log(), &batch).await?;
+        let values = read_values(objects.log(), stream, &batch).await?;
         let mut cache = objects.cache();
         for ((_, stored), value) in batch.iter().zip(values) {
             cache.put(stored.digest, value.clone());
@@ -122,32 +124,35 @@ impl StoredValue {
                     EncodedChange::Reset(_) => None,
                 })
             }
-            ObjectRecord::Decision(_) | ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_) => None,
+            ObjectRecord::Decision(_)
+            | ObjectRecord::Chunk(..)
+            | ObjectRecord::Manifest(_)
+            | ObjectRecord::Wide(..) => None,
         }
     }
 }
 
-async fn read_values(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Bytes>, PlayError> {
+async fn read_values(
+    log: &Log,
+    stream: StreamId,
+    wanted: &[ValueRef],
+) -> Result<Vec<Bytes>, PlayError> {
     let positions: BTreeSet<Position> = wanted.iter().map(|(_, stored)| stored.at).collect();
     let positions: Vec<Position> = positions.into_iter().collect();
-    let entries: BTreeMap<Position, _> = log
-        .read_each(&positions)
-        .await?
-        .into_iter()
-        .map(|entry| (entry.position, entry.kind))
-        .collect();
-    let found = |(key, stored): &ValueRef| {
-        let position = stored.at;
-        let missing = PlayError::ValueTrimmed(position);
-        match entries.get(&position) {
-            Some(EntryKind::Data { payload, .. }) => stored.find_in(payload, key).ok_or(missing),
-            Some(EntryKind::Unknown | EntryKind::Unwritten) => Err(PlayError::Lost(position)),
-            Some(EntryKind::Junk { .. } | EntryKind::Trimmed | EntryKind::Collected) | None => {
-                Err(missing)
+    let mut values = vec![None; wanted.len()];
+    for entry in log.read_each(&positions).await? {
+        let Some(record) = whole_record(log, stream, &entry).await? else {
+            continue;
+        };
+        for ((key, stored), value) in wanted.iter().zip(&mut values) {
+            if stored.at == entry.position {
+                *value = stored.find_in(&record, key);
             }
         }
-    };
-    wanted.iter().map(found).collect()
+    }
+    let all = wanted.iter().zip(values);
+    all.map(|((_, stored), value)| value.ok_or(PlayError::ValueTrimmed(stored.at)))
+        .collect()
 }
 
 impl Map {
@@ -186,7 +191,7 @@ impl Map {
                     let stream = self.stream();
                     let copies = ValueCopies::since(objects, stream, first.unwrap_or_default());
                     let copies = Box::pin(copies).await?;
-                    Box::pin(fetch(objects, &copies.follow(&wanted))).await?
+                    Box::pin(fetch(objects, self.stream(), &copies.follow(&wanted))).await?
                 }
                 found => found?,
             };
@@ -204,11 +209,11 @@ impl Map {
             return Ok(BTreeMap::new());
         }
         let objects = self.objects();
-        match Box::pin(fetch(objects, &wanted)).await {
+        match Box::pin(fetch(objects, self.stream(), &wanted)).await {
             Err(PlayError::ValueTrimmed(_)) => {
                 // The values were copied forward meanwhile.
                 let now = self.read(|state| state.current_refs(&wanted)).await?;
-                Box::pin(fetch(objects, &now)).await
+                Box::pin(fetch(objects, self.stream(), &now)).await
             }
             found => found,
         }
@@ -252,6 +257,7 @@ impl Map {
 /// only the map's past refers to the old records.
 pub(crate) async fn copy_forward(map: &Map, to: Position) -> Result<(), SnapshotError> {
     let objects = map.objects();
+    let stream = map.stream();
     map.sync().await?;
     let mut after: Option<Bytes> = None;
     loop {
@@ -260,9 +266,9 @@ pub(crate) async fn copy_forward(map: &Map, to: Position) -> Result<(), Snapshot
             return Ok(());
         };
         after = Some(last.clone());
-        let to = match copy(objects.log(), &batch).await {
+        let to = match copy(objects.log(), stream, &batch).await {
             Err(SnapshotError::Play(PlayError::ValueTrimmed(_))) => {
-                copy_each(objects.log(), &batch).await?
+                copy_each(objects.log(), stream, &batch).await?
             }
             copied => copied?.into_iter().map(Some).collect(),
         };
@@ -291,8 +297,12 @@ fn values_below(state: &MapState, to: Position, after: Option<&Bytes>) -> Vec<Va
 }
 
 /// Appends copies of values, as records without a stream. Returns their positions.
-async fn copy(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Position>, SnapshotError> {
-    let values = read_values(log, wanted).await?;
+async fn copy(
+    log: &Log,
+    stream: StreamId,
+    wanted: &[ValueRef],
+) -> Result<Vec<Position>, SnapshotError> {
+    let values = read_values(log, stream, wanted).await?;
     let records: Vec<Bytes> = values
         .iter()
         .map(|value| codec::value(value))
@@ -304,10 +314,14 @@ async fn copy(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Position>, SnapshotE
 
 /// Copies values one by one. Returns `None` for missing ones: trimmed by force, or moved since, in
 /// which case the update does not apply to them.
-async fn copy_each(log: &Log, wanted: &[ValueRef]) -> Result<Vec<Option<Position>>, SnapshotError> {
+async fn copy_each(
+    log: &Log,
+    stream: StreamId,
+    wanted: &[ValueRef],
+) -> Result<Vec<Option<Position>>, SnapshotError> {
     let mut all = vec![];
     for one in wanted.chunks(1) {
-        match copy(log, one).await {
+        match copy(log, stream, one).await {
             Err(SnapshotError::Play(PlayError::ValueTrimmed(position))) => {
                 tracing::info!(%position, "a stored value is lost");
                 all.push(None);
@@ -387,7 +401,7 @@ pub(crate) async fn copy_for_roll_back(
             break;
         };
         after = Some(last.clone());
-        let to = match copy(objects.log(), &batch).await {
+        let to = match copy(objects.log(), stream, &batch).await {
             Err(SnapshotError::Play(PlayError::ValueTrimmed(_))) => {
                 let copies = match &copies {
                     Some(copies) => copies,
@@ -395,7 +409,7 @@ pub(crate) async fn copy_for_roll_back(
                         copies.insert(ValueCopies::since(objects, stream, position.next()).await?)
                     }
                 };
-                copy_each(objects.log(), &copies.follow(&batch)).await?
+                copy_each(objects.log(), stream, &copies.follow(&batch)).await?
             }
             copied => copied?.into_iter().map(Some).collect(),
         };

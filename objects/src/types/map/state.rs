@@ -316,6 +316,8 @@ impl MapState {
 
 impl Object for MapState {
     const KIND: &'static str = "map";
+    /// A copy of a value must fit one record.
+    const UPDATE_BYTES_MAX: usize = milonga_wire::limits::ENTRY_BYTES_MAX;
     type Update = MapUpdate;
     type Outcome = MapOutcome;
 

@@ -38,7 +38,7 @@ impl Transaction<'_> {
         key: &[u8],
     ) -> Result<Option<VersionedValue>, PlayError> {
         let held = self.get_entry(map, key)?;
-        held.map(|held| self.fetched(key, held)).transpose()
+        held.map(|held| self.fetched(map, key, held)).transpose()
     }
 
     /// Returns the content of `key` from before this transaction, without fetching a value that is
@@ -52,13 +52,19 @@ impl Transaction<'_> {
     }
 
     /// Resolves a reference. Requests the value if it is not fetched yet.
-    fn fetched(&mut self, key: &[u8], held: StoredEntry) -> Result<VersionedValue, PlayError> {
+    fn fetched(
+        &mut self,
+        map: &Map,
+        key: &[u8],
+        held: StoredEntry,
+    ) -> Result<VersionedValue, PlayError> {
         let version = held.version;
         let value = match held.value {
             MapValue::Here(value) => value,
             MapValue::InLog(stored) => {
                 let Some(value) = self.values.get(&stored.digest) else {
-                    self.wanted.push((Bytes::copy_from_slice(key), *stored));
+                    self.wanted
+                        .push((map.stream(), (Bytes::copy_from_slice(key), *stored)));
                     return Err(PlayError::InLog(stored.at));
                 };
                 value.clone()
@@ -86,7 +92,7 @@ impl Transaction<'_> {
         let entries: Vec<_> = page
             .entries
             .into_iter()
-            .map(|(key, held)| (self.fetched(&key, held), key))
+            .map(|(key, held)| (self.fetched(map, &key, held), key))
             .collect();
         let entries = entries.into_iter().map(|(found, key)| Ok((key, found?)));
         Ok(Page {
@@ -167,12 +173,10 @@ impl Map {
     pub fn remark_at(&self, position: Position) -> BoxFuture<'_, Result<Option<Bytes>, PlayError>> {
         Box::pin(async move {
             let entry = self.log().read(position).await?;
-            let mut updates = entry
-                .payload()
-                .map(|record| self.updates_in(record))
-                .into_iter()
-                .flatten()
-                .flatten();
+            let mut updates = match self.updates_at(&entry).await {
+                Err(error @ PlayError::Unavailable(_)) => return Err(error),
+                found => found.into_iter().flatten().flatten(),
+            };
             Ok(updates.find_map(|update| match update {
                 MapUpdate::Remark(what) => Some(what),
                 _ => None,

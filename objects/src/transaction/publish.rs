@@ -1,0 +1,174 @@
+//! Outcomes that must be in the log before the history of an object may go (GC-11, WIDE-5).
+//!
+//! A replica that lacks an outcome replays the objects that the transaction has read. After their
+//! trim it could not, and the written objects would be stuck.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_host::BoxFuture;
+use milonga_wire::{Position, StreamId};
+
+use crate::codec::{
+    CommitRecord, ObjectRecord, PartHead, TransactionDecision, WideId, WideRecord, is_same_set,
+};
+use crate::error::{PlayError, SnapshotError};
+use crate::objects::Objects;
+use crate::replay::player::{Player, ReplayedDecision, WRITER_TIMEOUT, append_decision};
+use crate::replay::record_feed::read_stream;
+use crate::snapshot::readable;
+use crate::wide::lookahead::{
+    Lookahead, PROGRESS_TIMEOUT, StreamRecord, WriterSilence, find_decision,
+};
+use crate::wide::{groups, parts};
+
+impl Objects {
+    /// Publishes the missing outcomes of the transactions that depend on `stream`, which is read
+    /// from `from` on. After that, the stream may be trimmed up to where it ended before this call.
+    ///
+    /// A snapshot does the same, so this is for objects that are removed. `from` is the position as
+    /// of which the newest snapshot was made, or any lower one.
+    ///
+    /// # Errors
+    /// [`SnapshotError`], also if an outcome is missing that depends on an unknown kind of object.
+    pub fn publish_outcomes(
+        &self,
+        stream: StreamId,
+        from: Position,
+    ) -> BoxFuture<'_, Result<(), SnapshotError>> {
+        Box::pin(async move {
+            let mut open = BTreeMap::new();
+            let mut reader = read_stream(self.log(), stream, from)
+                .await
+                .map_err(PlayError::from)?;
+            while let Some(entries) = reader.next().await.map_err(PlayError::from)? {
+                for entry in entries {
+                    if let Some(record) = StreamRecord::of(&readable(entry)?) {
+                        track_open(&mut open, record);
+                    }
+                }
+            }
+            self.close_all(stream, open.into_keys().collect()).await
+        })
+    }
+
+    /// Like [`Objects::publish_outcomes`], for the snapshot of a loaded object. It sends no request
+    /// unless replay has missed an outcome below `as_of`.
+    pub(crate) async fn publish_outcomes_below(
+        &self,
+        stream: StreamId,
+        as_of: Position,
+    ) -> Result<(), SnapshotError> {
+        let (known, open) = {
+            let state = self.replay_state();
+            let known = state.unpublished(Some(stream), as_of);
+            (known, state.open_transactions(stream, as_of))
+        };
+        for (streams, decision) in known {
+            append_decision(self.log(), &streams, decision).await?;
+        }
+        self.close_all(stream, open).await
+    }
+
+    fn close_all(
+        &self,
+        stream: StreamId,
+        open: BTreeSet<Position>,
+    ) -> BoxFuture<'_, Result<(), SnapshotError>> {
+        Box::pin(async move {
+            for of in open {
+                match self.close(stream, of).await {
+                    // The writer of another snapshot has been here.
+                    Ok(()) | Err(SnapshotError::Play(PlayError::Trimmed(_))) => {}
+                    Err(error) => return Err(error),
+                }
+                self.replay_state().note_closed(stream, of);
+            }
+            Ok(())
+        })
+    }
+
+    /// Makes the transaction that begins at `of` independent of the history of `stream`.
+    async fn close(&self, stream: StreamId, of: Position) -> Result<(), SnapshotError> {
+        let log = self.log();
+        let mut silence = WriterSilence::default();
+        let mut ahead = Lookahead::new(log, stream, of);
+        let Some(record) = ahead.next().await?.filter(|it| it.position == of) else {
+            return Ok(());
+        };
+        if WideRecord::peek(&record.payload) == Some(WideRecord::Begin) {
+            let id = WideId {
+                begin: of,
+                home: stream,
+            };
+            return Ok(self.close_wide(id, ahead).await?);
+        }
+        let (whole, _) = parts::resolve(log, stream, &record, &mut silence).await?;
+        let commit = whole.and_then(|whole| CommitRecord::parse(&whole));
+        let Some(commit) = commit.filter(|commit| commit.depends_on(stream)) else {
+            return Ok(());
+        };
+        while find_decision(log, stream, of, &record.streams)
+            .await?
+            .is_none()
+        {
+            if silence.pause(log, of, WRITER_TIMEOUT).await {
+                continue;
+            }
+            let term = log.end().await.map_err(PlayError::from)?.term;
+            let player = Player::new(log, self.registry(), None);
+            return match player.replay_decision(of, &commit, term).await? {
+                ReplayedDecision::Decided(verdict) => {
+                    let decision = TransactionDecision { of, verdict };
+                    Ok(append_decision(log, &record.streams, decision).await?)
+                }
+                // It is published by now, or this history cannot help to decide it.
+                ReplayedDecision::Trimmed(_) => Ok(()),
+                ReplayedDecision::Impossible(why) => {
+                    Err(PlayError::Undecided { position: of, why }.into())
+                }
+            };
+        }
+        Ok(())
+    }
+
+    /// Waits for the writer of a wide transaction to finish it, or else does that.
+    async fn close_wide(&self, id: WideId, mut home: Lookahead) -> Result<(), PlayError> {
+        let mut silence = WriterSilence::default();
+        while silence.pause(self.log(), id.begin, PROGRESS_TIMEOUT).await {
+            while let Some(record) = home.next().await? {
+                if WideRecord::peek(&record.payload) == Some(WideRecord::Finished(id.begin)) {
+                    return Ok(());
+                }
+            }
+        }
+        groups::finish(self.log(), id).await
+    }
+}
+
+/// Keeps in `open` the positions and streams of the records that may begin a transaction whose
+/// outcome is missing.
+fn track_open(open: &mut BTreeMap<Position, Vec<StreamId>>, record: StreamRecord) {
+    let first_part = PartHead::of_first(&record.payload).map(|(_, part)| part);
+    let may_begin = match ObjectRecord::parse(first_part.unwrap_or(&record.payload)) {
+        Ok(ObjectRecord::Commit(commit)) => !commit.needs_no_decision(),
+        Ok(ObjectRecord::Wide(WideRecord::Begin, _)) => true,
+        Ok(
+            ObjectRecord::Decision(TransactionDecision { of, .. })
+            | ObjectRecord::Wide(WideRecord::Finished(of), _),
+        ) => {
+            if open
+                .get(&of)
+                .is_some_and(|it| is_same_set(&record.streams, it))
+            {
+                open.remove(&of);
+            }
+            false
+        }
+        Ok(_) => false,
+        // Unlike an update, a transaction cannot be parsed from its first part.
+        Err(_) => first_part.is_some(),
+    };
+    if may_begin {
+        open.insert(record.position, record.streams);
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads an earlier update again, however it was written.
+
+use bytes::Bytes;
+use milonga_client::{Entry, EntryKind, Log};
+use milonga_wire::StreamId;
+
+use super::lookahead::StreamRecord;
+use super::{groups, parts};
+use crate::codec::{WideOutcome, WideRecord};
+use crate::error::PlayError;
+
+/// The updates that `stream` got at the position of `entry`, encoded as one ordinary record; `None`
+/// if they were trimmed, or there are none. Sends no request for an ordinary record.
+pub(crate) async fn whole_record(
+    log: &Log,
+    stream: StreamId,
+    entry: &Entry,
+) -> Result<Option<Bytes>, PlayError> {
+    match &entry.kind {
+        EntryKind::Data { payload, .. } if WideRecord::parse(payload).is_none() => {
+            Ok(Some(payload.clone()))
+        }
+        // The position of a wide transaction may have a record of another group, which is trimmed.
+        EntryKind::Data { .. } | EntryKind::Collected => {
+            match Box::pin(read_above(log, stream, entry)).await {
+                Err(PlayError::Trimmed(_)) => Ok(None),
+                found => found,
+            }
+        }
+        EntryKind::Junk { .. } | EntryKind::Trimmed => Ok(None),
+        EntryKind::Unknown | EntryKind::Unwritten => Err(PlayError::Lost(entry.position)),
+    }
+}
+
+/// WIDE-1.
+async fn read_above(
+    log: &Log,
+    stream: StreamId,
+    entry: &Entry,
+) -> Result<Option<Bytes>, PlayError> {
+    if let Some(record) = StreamRecord::of(entry)
+        && !matches!(WideRecord::peek(&record.payload), Some(WideRecord::Hold(_)))
+    {
+        return parts::read(log, stream, &record).await;
+    }
+    let is_here = |outcome: &WideOutcome, _: &[StreamId]| outcome.is_at(entry.position);
+    let share = groups::find_share(log, stream, entry.position, is_here).await?;
+    Ok(share.map(|it| it.writes).filter(|it| !it.is_empty()))
+}
