@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Identity, Incarnation, Position, ServerName, SpaceClass, Term};
+use crate::{Identity, Incarnation, Position, ServerName, Term};
 
 /// Kind of a server.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
@@ -47,6 +47,19 @@ impl fmt::Display for ServerState {
             Self::Failed => "failed",
         })
     }
+}
+
+/// The class of space that a new record may use. A disk that fills up refuses the classes in this
+/// order.
+#[derive(Copy, Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
+pub enum SpaceClass {
+    /// Ordinary appends, such as the messages of producers.
+    #[default]
+    Bulk,
+    /// Small records that keep services running, such as leases, locks and offsets.
+    Essential,
+    /// Records that lead to free space, such as deletions and the snapshots that a trim needs.
+    Reserve,
 }
 
 /// Requests for tokens that a sequencer has served since its start.

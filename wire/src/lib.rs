@@ -27,7 +27,9 @@ mod versioned;
 
 pub use access::{Caller, RequiredRole, admit};
 pub use codec::{DecodeError, FORMAT_VERSION, Payload, decode_head, encode_frame, next_frame};
-pub use description::{CaretakerStatus, ServerDescription, ServerKind, ServerState, TokenRequests};
+pub use description::{
+    CaretakerStatus, ServerDescription, ServerKind, ServerState, SpaceClass, TokenRequests,
+};
 pub use entry::{BatchSlice, EntryHead, PositionHolder, Session, Stamp};
 pub use identity::{Address, ClusterId, Identity, Incarnation, InvalidName, ServerName, TraceId};
 pub use layout::{
@@ -41,8 +43,8 @@ pub use message::sequencer::{
     BootstrapPage, SequencerReply, SequencerRequest, StreamTail, Token, TokenHolder,
 };
 pub use message::unit::{
-    ConfirmedEnd, FillOutcome, FillRequest, ReadAnswer, SealReply, SpaceClass, UnitReply,
-    UnitRequest, WriteKind, WriteOutcome,
+    ConfirmedEnd, FillOutcome, FillRequest, ReadAnswer, SealReply, UnitReply, UnitRequest,
+    WriteKind, WriteOutcome,
 };
 pub use message::{
     Reply, ReplyHead, Request, RequestHead, RequestTarget, TraceableRequest, TracedRequest,

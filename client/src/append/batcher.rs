@@ -10,7 +10,8 @@
 //! well. A single append thus costs as much as without batching, and concurrent ones share the
 //! calls. Each keeps its own records, deadline and outcome.
 //!
-//! - G1 A batch holds whole appends of one class to the same streams, in the order of their arrival.
+//! - G1 A batch holds whole appends of one class to the same streams, in the order of their
+//!   arrival.
 //! - G2 The outcome of an append depends on its own records alone.
 
 use bytes::Bytes;

@@ -4,21 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Backpointers, BatchSlice, EntryHead, Identity, Incarnation, Position, PositionHolder,
-    ServerName, Span, Stamp, StreamId, StreamTrim, StreamUsage, Stripes, Term, WriteMode,
+    ServerName, SpaceClass, Span, Stamp, StreamId, StreamTrim, StreamUsage, Stripes, Term,
+    WriteMode,
 };
-
-/// The class of space that a new record may use. A disk that fills up refuses the classes in this
-/// order.
-#[derive(Copy, Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Serialize, Deserialize)]
-pub enum SpaceClass {
-    /// Ordinary appends, such as the messages of producers.
-    #[default]
-    Bulk,
-    /// Small records that keep services running, such as leases, locks and offsets.
-    Essential,
-    /// Records that lead to free space, such as deletions and the snapshots that a trim needs.
-    Reserve,
-}
 
 /// Role of a write in its chain.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
