@@ -248,7 +248,10 @@ async fn check_same_log(
         match slot {
             SlotContent::Data => (last_record, last_junk) = (last, None),
             SlotContent::Junk(_) => last_junk = last,
-            SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {}
+            SlotContent::Absent
+            | SlotContent::Trimmed
+            | SlotContent::Collected
+            | SlotContent::Damaged => {}
         }
         rest.start = run.end;
     }

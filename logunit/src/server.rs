@@ -62,7 +62,11 @@ const PROBE_BYTES_MAX: usize = 64 << 10;
 /// Interval of housekeeping steps while there is more to do, and otherwise.
 const HOUSEKEEPING_BUSY: Duration = Duration::from_millis(20);
 const HOUSEKEEPING_IDLE: Duration = Duration::from_secs(1);
-/// Times that housekeeping may be postponed for waiting commands.
+/// Collection is never postponed, since it must keep up with writers. It rests this many times as
+/// long as its last step took, or just as long while the disk is full, and within these limits.
+const COLLECTION_REST: u32 = 3;
+const COLLECTION_PAUSES: (Duration, Duration) = (Duration::from_millis(1), HOUSEKEEPING_IDLE);
+/// Times that other housekeeping may be postponed for waiting commands.
 const POSTPONED_MAX: u32 = 10;
 
 const DISTRUSTED: &str = "this client wrote to positions that were not issued to it; its writes are refused until this unit is restarted";
@@ -75,6 +79,8 @@ const SMALL_READ: u64 = 8;
 /// Time after which a read ends with the records that it has. Commits and probes wait for it, and
 /// each scattered record may cost a seek.
 const READ_TIME_MAX: Duration = Duration::from_millis(100);
+/// The same for a count of records by stream, which caretakers repeat every few seconds.
+const USAGE_TIME_MAX: Duration = Duration::from_millis(2);
 /// After a read that took this long, small ones leave the network's thread as well.
 const SLOW_READ: Duration = Duration::from_millis(10);
 /// Time after which a waiting read gives way to later ones: by default, its caller has given up.
@@ -134,6 +140,7 @@ struct UnitStatus {
     trimmed: Position,
     condition: ServerState,
     refused_space: Option<SpaceClass>,
+    writable_bytes: u64,
     has_failed: bool,
     damaged: u64,
     free_bytes: Option<u64>,
@@ -155,6 +162,7 @@ impl UnitStatus {
             trimmed: unit.trimmed(),
             condition: unit.condition(room),
             refused_space: room.refused(),
+            writable_bytes: storage.writable_bytes(),
             has_failed: unit.failure().is_some(),
             damaged: storage.damaged(),
             free_bytes: storage.free_bytes(),
@@ -183,13 +191,13 @@ impl UnitService {
     pub fn start(
         host: &Host,
         disk: Option<&DiskThread>,
-        mut storage: Box<dyn Storage>,
+        storage: Box<dyn Storage>,
         cluster: ClusterId,
         config: UnitConfig,
     ) -> Arc<Self> {
         let incarnation = Incarnation(host.random.next());
         let metrics = UnitMetrics::new(&config.name);
-        let latest_record_ms = AtomicU64::new(storage.latest_ms());
+        let latest_record_ms = AtomicU64::new(storage.durable().latest_ms);
         let unit = Unit::new(&*storage, incarnation, config.entry_bytes_max);
         let core = UnitCore { unit, storage };
         let service = Arc::new(Self {
@@ -381,6 +389,7 @@ impl UnitService {
             reads: self.reads.load(Ordering::Relaxed),
             state: status.condition,
             refused_space: status.refused_space,
+            free_bytes: status.writable_bytes,
             version: self.config.version.clone(),
             damaged: status.damaged,
             busy_per_mille: self.load.lock().per_mille(self.clock.now()),
@@ -555,7 +564,12 @@ impl UnitService {
         let UnitCore { unit, storage } = core;
         let damages = unit.damages();
         let began = self.clock.now();
-        let is_late = || self.clock.now().since(began) >= READ_TIME_MAX;
+        let time_max = if is_read {
+            READ_TIME_MAX
+        } else {
+            USAGE_TIME_MAX
+        };
+        let is_late = || self.clock.now().since(began) >= time_max;
         let answer = recipient
             .check(unit)
             .and_then(|()| unit.answer(&mut **storage, term, query, trusted, &is_late));
@@ -697,11 +711,19 @@ impl UnitService {
             let busy = !self.queue.lock().is_idle();
             if busy && postponed < POSTPONED_MAX {
                 postponed += 1;
+                pause = HOUSEKEEPING_BUSY;
                 continue;
             }
-            postponed = 0;
             let core = self.core.lock().await;
-            pause = if self.housekeep(core) {
+            let began = self.clock.now();
+            let (has_more, is_collecting) = self.housekeep(core);
+            postponed = if is_collecting { POSTPONED_MAX } else { 0 };
+            pause = if is_collecting {
+                let is_full = self.status.lock().refused_space.is_some();
+                let rest =
+                    self.clock.now().since(began) * if is_full { 1 } else { COLLECTION_REST };
+                rest.clamp(COLLECTION_PAUSES.0, COLLECTION_PAUSES.1)
+            } else if has_more {
                 HOUSEKEEPING_BUSY
             } else {
                 HOUSEKEEPING_IDLE
@@ -709,12 +731,15 @@ impl UnitService {
         }
     }
 
-    fn housekeep(&self, core: CoreGuard<'_>) -> bool {
+    /// Performs one step. Returns whether there is more to do, and whether that is collection.
+    fn housekeep(&self, core: CoreGuard<'_>) -> (bool, bool) {
         self.with_busy_core(core, |core| {
             let UnitCore { unit, storage } = core;
-            let more = unit.housekeep(&mut **storage);
+            let has_more = unit.housekeep(&mut **storage);
+            let collection = storage.collection();
             self.metrics.set_storage(storage.bytes(), storage.damaged());
-            more
+            self.metrics.set_collection(collection);
+            (has_more, has_more && collection.is_busy)
         })
     }
 }

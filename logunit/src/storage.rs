@@ -6,17 +6,18 @@
 //!   that, none of it is visible.
 //! - S2 After it returns `Err`, nothing of the batch is visible, and every later commit fails.
 //!   Reads continue.
-//! - S3 A position keeps its entry until it is trimmed, through any crash, unless the disk lies. If
-//!   that shows, the position is [`SlotContent::Damaged`] or [`SlotContent::Absent`], never another
-//!   entry.
+//! - S3 A position keeps its entry until it is trimmed or collected, through any crash, unless the
+//!   disk lies. If that shows, the position is [`SlotContent::Damaged`] or [`SlotContent::Absent`],
+//!   never another entry.
 //!
 //! All calls block, and one thread at a time makes them.
 
 pub use milonga_host::disk::CommitError;
 use milonga_wire::{
     Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, SpaceClass, Span,
-    StreamId, Stripes, Term,
+    StreamId, StreamTrim, StreamUsage, Stripes, Term,
 };
+use serde::{Deserialize, Serialize};
 
 /// One durable change. The changes of a batch are applied in order.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -45,6 +46,47 @@ pub enum StorageChange {
     Listed,
     /// A durable write that changes nothing: a probe.
     Probe,
+    /// A change of trim points or tombstones. These apply after the other changes of their batch.
+    Streams(StreamChange),
+}
+
+/// A durable change that concerns trims of single streams.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum StreamChange {
+    /// Raises a trim point, and adds the positions below it of another store's tail. The records
+    /// that die become [`SlotContent::Collected`]: some thousands at once, the rest by
+    /// [`Storage::housekeep`].
+    Trim(StreamTrim, Backpointers),
+    /// Tombstones of another store, at positions that hold nothing or are damaged. The trim points
+    /// of that store must come first (GC-6).
+    Tombstones(Span),
+    /// Drops a trim point and the tail below it, unless the trim point is another one, or a record
+    /// of the stream is held below it (GC-10).
+    Forget(StreamTrim),
+}
+
+/// Trim points of streams, in the order in which they last changed.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct TrimPage {
+    /// The trim points, each with the tail of its stream.
+    pub trims: Vec<(StreamTrim, Backpointers)>,
+    /// Start of the next page, and of later changes.
+    pub next: u64,
+    /// True if there are more now.
+    pub more: bool,
+}
+
+/// State of collection, and its totals since the start. Bytes include the heads of records.
+#[derive(Copy, Clone, Debug, Default, Eq, PartialEq)]
+pub struct CollectionStatus {
+    /// Bytes of trimmed and dead records that are still in files.
+    pub dead_bytes: u64,
+    /// Bytes of such records whose files were collected.
+    pub collected_bytes: u64,
+    /// Bytes of live records that were written again for that.
+    pub moved_bytes: u64,
+    /// True if the last step of housekeeping collected.
+    pub is_busy: bool,
 }
 
 /// Content of a position according to the index, without access to the disk.
@@ -60,6 +102,8 @@ pub enum SlotContent {
     Trimmed,
     /// A record that cannot be read: its checksum is wrong, or the disk refuses.
     Damaged,
+    /// A tombstone, in place of a dead record or of junk. It counts as held.
+    Collected,
 }
 
 /// State that survives a restart, besides entries.
@@ -82,6 +126,9 @@ pub struct DurableState {
     pub lacks: bool,
     /// Number of the last known batch. Rises with every batch.
     pub batch: u64,
+    /// The time of the highest record ever held, in milliseconds since 1970; lower records have no
+    /// later time. 0 without such a record.
+    pub latest_ms: u64,
 }
 
 /// Space left on the disk.
@@ -135,9 +182,6 @@ pub struct ScrubResult {
     pub done: bool,
 }
 
-/// Number of unreadable records after which the search for the latest time ends.
-const TIME_SEARCH_RECORDS: u32 = 64;
-
 /// A log unit's store.
 pub trait Storage: Send + 'static {
     /// The server's identity, written in the directory.
@@ -154,7 +198,7 @@ pub trait Storage: Send + 'static {
     /// positions at most.
     fn run(&self, span: Span) -> (SlotContent, Span);
 
-    /// The stamp at `position`, or junk; `None` if the slot holds neither.
+    /// The stamp at `position`, junk or a tombstone; `None` if the slot holds none of them.
     ///
     /// # Errors
     /// [`ReadError::Damaged`].
@@ -210,8 +254,31 @@ pub trait Storage: Send + 'static {
         count_max: usize,
     ) -> (Vec<Position>, Option<Position>);
 
+    /// The trim point of `stream`.
+    fn stream_trim(&self, stream: StreamId) -> Position;
+
+    /// At most `count_max` trim points. `from` is 0, or the `next` of a page since the start.
+    fn stream_trims(&self, from: u64, count_max: usize) -> TrimPage;
+
+    /// True unless every record of `stream` is known to be trimmed or collected.
+    fn holds_stream(&self, stream: StreamId) -> bool;
+
+    /// The usage within `span` of the first stream at or after `from`, in the order of ids.
+    fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage>;
+
+    /// State of collection.
+    fn collection(&self) -> CollectionStatus;
+
     /// Space left.
-    fn room(&self) -> FreeSpace;
+    fn room(&self) -> FreeSpace {
+        self.room_after(0)
+    }
+
+    /// Space left after a batch of about `bytes`.
+    fn room_after(&self, bytes: u64) -> FreeSpace;
+
+    /// Bytes that records of [`SpaceClass::Reserve`] may still take.
+    fn writable_bytes(&self) -> u64;
 
     /// Free bytes of the disk, if known.
     fn free_bytes(&self) -> Option<u64> {
@@ -222,7 +289,7 @@ pub trait Storage: Send + 'static {
     /// advance.
     fn bytes(&self) -> u64;
 
-    /// Does one step of the background work: prepares the next file, frees trimmed ones, writes
+    /// Does one step of the background work: prepares the next file, collects dead records, writes
     /// footers. Returns true if there is more to do soon.
     fn housekeep(&mut self) -> bool;
 
@@ -253,33 +320,4 @@ pub trait Storage: Send + 'static {
     /// # Errors
     /// [`CommitError::Failed`]: the store must not be used any more.
     fn reset(&mut self, identity: Identity) -> Result<(), CommitError>;
-
-    /// The time of the last readable record, in milliseconds since 1970; lower records have no
-    /// later time. 0 without such a record.
-    fn latest_ms(&mut self) -> u64 {
-        let DurableState { trimmed, end, .. } = self.durable();
-        let mut to = end;
-        let mut step = 1_024;
-        let mut searched = 0;
-        while to > trimmed && searched < TIME_SEARCH_RECORDS {
-            let from = Position(to.0.saturating_sub(step)).max(trimmed);
-            let mut records = vec![];
-            let mut rest = Span::new(from, to);
-            while !rest.is_empty() {
-                let (slot, run) = self.run(rest);
-                if slot == SlotContent::Data {
-                    records.extend(run.positions());
-                }
-                rest.start = run.end;
-            }
-            for position in records.into_iter().rev() {
-                if let Ok((head, _)) = self.read(position) {
-                    return head.time_ms;
-                }
-                searched += 1;
-            }
-            (to, step) = (from, step * 2);
-        }
-        0
-    }
 }

@@ -15,8 +15,8 @@
 //!   refused and nothing has changed.
 //! - U2 The term never falls. A command needs exactly the unit's term; a seal raises it, by more
 //!   than one only if the layout servers confirm.
-//! - U3 The first durable entry at a position stays until it is trimmed. A slice is stored
-//!   completely or not at all, and a refused request changes nothing.
+//! - U3 The first durable entry at a position stays until it is trimmed, or a tombstone replaces it
+//!   (GC-3). A slice is stored completely or not at all, and a refused request changes nothing.
 //! - U4 Only durable entries are read, counted or reported.
 //! - U5 Unknown positions are never reported as unwritten, and only copies decide them.
 //! - U6 A unit accepts entries and junk only in a term that was announced to it, and an
@@ -50,6 +50,7 @@
 mod batch;
 mod fences;
 mod read;
+mod trims;
 mod work;
 mod write;
 
@@ -515,6 +516,14 @@ impl Unit {
             UnitRequest::Announce { start, writes } => announce(batch, term, start, writes),
             UnitRequest::Fence { spans, end } => self.fence(batch, term, &spans, end),
             UnitRequest::Trim { to, watermark } => trim(batch, term, to, watermark),
+            UnitRequest::TrimStreams { trims, watermark } => {
+                batch.trim_streams(term, trims, watermark)
+            }
+            UnitRequest::LearnTrims { trims } => batch.learn_trims(term, trims),
+            UnitRequest::CopyTombstones { spans } => batch.copy_tombstones(term, &spans),
+            UnitRequest::ForgetStreams { trims, check_only } => {
+                batch.forget_streams(term, trims, check_only)
+            }
             UnitRequest::Probe => {
                 batch.changes.push(StorageChange::Probe);
                 Ok(UnitReply::Probed)
@@ -526,10 +535,6 @@ impl Unit {
             | UnitRequest::Lacking { .. }
             | UnitRequest::Missing { .. }
             | UnitRequest::Reset { .. }
-            | UnitRequest::TrimStreams { .. }
-            | UnitRequest::LearnTrims { .. }
-            | UnitRequest::CopyTombstones { .. }
-            | UnitRequest::ForgetStreams { .. }
             | UnitRequest::StreamTrims { .. }
             | UnitRequest::StreamUsage { .. }
             | UnitRequest::LearnStreams { .. }

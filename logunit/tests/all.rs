@@ -5,6 +5,7 @@
     reason = "helpers of tests are no tests to the lint"
 )]
 
+mod collection;
 mod common;
 mod damage;
 mod store;

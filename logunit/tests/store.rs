@@ -121,7 +121,7 @@ fn files_grow_with_the_log() {
             .map(|name| disk.bytes(&name).unwrap().len() as u64)
             .collect()
     };
-    let disk = MemoryDisk::new(256 << 20);
+    let disk = MemoryDisk::new(1 << 30);
     let large = || StoreOptions {
         file_bytes: 32 << 20,
         ..options()
@@ -134,15 +134,15 @@ fn files_grow_with_the_log() {
     // Larger than the prepared file.
     let batch: Vec<StorageChange> = (1..7).map(|at| entry(at, 1, 1 << 20)).collect();
     store.commit(&batch).unwrap();
-    for position in 7..30 {
+    for position in 7..70 {
         store.commit(&[entry(position, 1, 1 << 20)]).unwrap();
         while store.housekeep() {}
     }
-    assert_eq!(sizes(&disk).into_iter().max(), Some(32 << 20));
+    assert_eq!(sizes(&disk).into_iter().max(), Some(8 << 20));
     drop(store);
     disk.crash(0, &mut |_, _| false);
     let mut store = UnitStore::open(disk.attach(), large(), &Random::seeded(2)).unwrap();
-    for position in 0..30 {
+    for position in 0..70 {
         store.read(Position(position)).unwrap();
     }
 }
@@ -151,9 +151,9 @@ fn files_grow_with_the_log() {
 /// of small files, which counted as none once the unit was idle.
 #[test]
 fn the_reserve_grows_while_housekeeping_is_behind() {
-    let disk = MemoryDisk::new(256 << 20);
+    let disk = MemoryDisk::new(1 << 30);
     let large = StoreOptions {
-        file_bytes: 8 << 20,
+        file_bytes: 4 << 20,
         ..options()
     };
     let mut store = UnitStore::open(disk.attach(), large, &Random::seeded(1)).unwrap();
@@ -169,7 +169,7 @@ fn the_reserve_grows_while_housekeeping_is_behind() {
         .names()
         .into_iter()
         .filter(|name| name.contains("spare"));
-    assert!(spares.any(|name| disk.bytes(&name).unwrap().len() == 8 << 20));
+    assert!(spares.any(|name| disk.bytes(&name).unwrap().len() == 4 << 20));
 }
 
 /// A new sequencer must not issue an earlier time.
@@ -177,7 +177,7 @@ fn the_reserve_grows_while_housekeeping_is_behind() {
 fn a_store_knows_the_latest_time_whatever_stands_above_it() {
     let disk = disk(8);
     let mut store = open(&disk);
-    assert_eq!(store.latest_ms(), 0);
+    assert_eq!(store.durable().latest_ms, 0);
     let timed = |position: u64, time_ms| {
         let mut change = entry(position, 1, 10);
         if let StorageChange::Entry { head, .. } = &mut change {
@@ -191,15 +191,17 @@ fn a_store_knows_the_latest_time_whatever_stands_above_it() {
     };
     let batch = [timed(3, 70), timed(20, 90), junk];
     store.commit(&batch[..1]).unwrap();
-    assert_eq!(store.latest_ms(), 70);
+    assert_eq!(store.durable().latest_ms, 70);
     store.commit(&batch[1..]).unwrap();
     drop(store);
     disk.crash(0, &mut |_, _| false);
     let mut store = open(&disk);
-    assert_eq!(store.latest_ms(), 90);
+    assert_eq!(store.durable().latest_ms, 90);
     assert_eq!(store.read(Position(20)).unwrap().0.time_ms, 90);
     store.commit(&[StorageChange::Trim(Position(21))]).unwrap();
-    assert_eq!(store.latest_ms(), 0);
+    tidy(&mut store);
+    drop(store);
+    assert_eq!(open(&disk).durable().latest_ms, 90);
 }
 
 /// S1, H22: unsynced records are not readable; after a crash in between the batch is there
@@ -460,7 +462,7 @@ fn no_flipped_bit_makes_a_record_vanish() {
     let end = store.bytes();
     drop(store);
     let name = data_files(&whole)[0].clone();
-    for at in 4_096..end - 80 {
+    for at in 4_096..end - 104 {
         let disk = whole.snapshot();
         disk.flip(&name, at, 1);
         let store = open(&disk);
@@ -664,9 +666,9 @@ fn a_full_disk_keeps_a_reserve_and_recovers() {
         write(&mut store).unwrap();
         tidy(&mut store);
     }
-    assert_eq!(store.room(), FreeSpace::Reserve);
+    assert_eq!(store.room(), FreeSpace::Essential);
     let mut reserve = 0_u64;
-    while store.room() == FreeSpace::Reserve {
+    while store.room() >= FreeSpace::Reserve {
         write(&mut store).unwrap();
         reserve += 1_000;
     }
@@ -763,7 +765,7 @@ fn a_directory_that_is_not_this_servers_is_refused() {
     assert!(matches!(try_open(&disk), Err(OpenError::DamagedIdentity)));
     disk.flip("identity", 40, 1);
     let mut page = disk.bytes("identity").unwrap();
-    page[16] = 3;
+    page[16] = 4;
     let sum = crc32fast::hash(&page[..4_092]).to_le_bytes();
     page[4_092..].copy_from_slice(&sum);
     let copy = disk.snapshot();
@@ -773,7 +775,7 @@ fn a_directory_that_is_not_this_servers_is_refused() {
     drop(process);
     assert!(matches!(
         try_open(&copy),
-        Err(OpenError::Format(UnreadableFormat { found: 3, known: 2 }))
+        Err(OpenError::Format(UnreadableFormat { found: 4, known: 3 }))
     ));
     assert_eq!(bytes_of(&mut open(&disk), 1)[8..], [1]);
 }
@@ -988,7 +990,7 @@ fn a_stream_all_of_which_was_trimmed_is_not_taken_for_a_new_one() {
 /// complete.
 #[test]
 fn of_too_many_trimmed_streams_the_oldest_are_dropped() {
-    let disk = disk(8);
+    let disk = disk(10);
     let options = StoreOptions {
         streams_kept: 3,
         ..options()
@@ -1041,7 +1043,7 @@ fn of_too_many_trimmed_streams_the_oldest_are_dropped() {
 /// its entries, and guesses nothing.
 #[test]
 fn a_damaged_file_of_trimmed_streams_is_noticed_and_not_believed() {
-    let disk = disk(8);
+    let disk = disk(10);
     let mut store = open(&disk);
     let first = [
         in_stream(0, 1, &[]),
@@ -1560,7 +1562,7 @@ fn files_are_relocated_if_most_of_their_bytes_are_trimmed() {
 
         trim_and_tidy(&mut store, 600);
 
-        assert_eq!(store.durable().batch > 61, is_relocated, "{old:?}");
+        assert_eq!(store.collection().moved_bytes > 0, is_relocated, "{old:?}");
     }
 }
 
@@ -1631,9 +1633,9 @@ fn a_closed_file_gets_its_footer_before_the_next_one_is_prepared() {
     );
 }
 
-/// Relocation would write half of all records twice.
+/// Moving survivors that the next trims reach would write half of all records twice.
 #[test]
-fn a_log_in_order_is_not_relocated() {
+fn a_log_in_order_is_hardly_moved() {
     let disk = disk(60);
     let mut store = open(&disk);
     for position in 0..400 {
@@ -1642,6 +1644,11 @@ fn a_log_in_order_is_not_relocated() {
         tidy(&mut store);
     }
     assert_eq!(store.durable().batch, 400);
+    let status = store.collection();
+    assert!(
+        16 * status.moved_bytes < status.collected_bytes,
+        "{status:?}"
+    );
 }
 
 /// Regression: without inodes, appends failed while the unit reported plenty of room.
@@ -1660,7 +1667,7 @@ fn a_disk_that_refuses_new_files_is_full_whatever_space_it_reports() {
         tidy(&mut store);
         position += 1;
     }
-    assert_eq!(store.room(), FreeSpace::Reserve);
+    assert_eq!(store.room(), FreeSpace::Essential);
 
     disk.set_faults(None);
     tidy(&mut store);

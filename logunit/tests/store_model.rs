@@ -1,17 +1,21 @@
 //! The store compared with a plain map, through crashes, torn writes, full disks, flipped bits and
 //! lying disks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::common::*;
 use milonga_host::memory_disk::{DiskOperation, OperationOutcome};
 use milonga_host::{MemoryDisk, Random};
-use milonga_logunit::storage::{CommitError, ReadError, SlotContent, Storage, StorageChange};
+use milonga_logunit::storage::{
+    CommitError, ReadError, SlotContent, Storage, StorageChange, StreamChange,
+};
+use milonga_logunit::store::inspect::inspect;
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{
-    Backpointers, EntryHead, Payload, Position, PositionHolder, Span, StreamLink, Stripes, Term,
+    Backpointers, EntryHead, Payload, Position, PositionHolder, Span, StreamId, StreamLink,
+    Stripes, Term,
 };
 use proptest::prelude::*;
 
@@ -32,6 +36,11 @@ struct Model {
     term: u64,
     watermark: u64,
     listed: bool,
+    trims: BTreeMap<StreamId, u64>,
+    /// Dead records, and junk that the store has collected.
+    dead: BTreeSet<u64>,
+    /// Copied tombstones, with the trim points that they came with.
+    copied: BTreeMap<u64, BTreeMap<StreamId, u64>>,
 }
 
 impl Model {
@@ -57,13 +66,52 @@ impl Model {
                 StorageChange::Watermark(to) => self.watermark = self.watermark.max(to.0),
                 StorageChange::Listed => self.listed = true,
                 StorageChange::Probe => {}
+                StorageChange::Streams(StreamChange::Trim(trim, _)) => {
+                    self.trims
+                        .insert(trim.stream, self.trim_of(trim.stream).max(trim.to.0));
+                }
+                StorageChange::Streams(StreamChange::Tombstones(span)) => self
+                    .copied
+                    .extend(span.positions().map(|it| (it.0, self.trims.clone()))),
+                StorageChange::Streams(StreamChange::Forget(_)) => unreachable!("never generated"),
             }
         }
+        for (position, item) in self.items.range(..self.highest_trim()) {
+            if let Item::Data(head, _) = item
+                && streams_of(head).all(|stream| self.trim_of(stream) > *position)
+            {
+                self.dead.insert(*position);
+            }
+        }
+    }
+
+    fn trim_of(&self, stream: StreamId) -> u64 {
+        self.trims.get(&stream).copied().unwrap_or(0)
+    }
+
+    fn highest_trim(&self) -> u64 {
+        self.trims.values().copied().max().unwrap_or(0)
+    }
+
+    /// The model after the store's choice of junk to collect, as far as GC-3 allows it.
+    fn with_junk_of(&self, store: &UnitStore) -> Self {
+        let mut model = self.clone();
+        for (position, item) in self.items.range(..self.highest_trim()) {
+            if matches!(item, Item::Junk(_))
+                && store.slot(Position(*position)) == SlotContent::Collected
+            {
+                model.dead.insert(*position);
+            }
+        }
+        model
     }
 
     fn slot(&self, position: u64) -> SlotContent {
         if position < self.trimmed {
             return SlotContent::Trimmed;
+        }
+        if self.dead.contains(&position) || self.copied.contains_key(&position) {
+            return SlotContent::Collected;
         }
         match self.items.get(&position) {
             Some(Item::Data(..)) => SlotContent::Data,
@@ -75,7 +123,7 @@ impl Model {
     fn is_held(&self, position: u64) -> bool {
         matches!(
             self.slot(position),
-            SlotContent::Data | SlotContent::Junk(_)
+            SlotContent::Data | SlotContent::Junk(_) | SlotContent::Collected
         )
     }
 
@@ -91,6 +139,11 @@ impl Model {
         }
         own
     }
+}
+
+fn streams_of(head: &EntryHead) -> impl Iterator<Item = StreamId> {
+    let none = head.streams.is_empty().then_some(StreamId::NONE);
+    head.streams.iter().map(|link| link.stream).chain(none)
 }
 
 /// A change to be generated, relative to the content of the store.
@@ -116,6 +169,12 @@ enum Slice {
         count: u8,
     },
     TrimBy(u8),
+    TrimStream {
+        stream: u8,
+        keep: u8,
+    },
+    /// Copies tombstones into the lowest holes.
+    Tombstones(u8),
     Trim {
         keep: u8,
     },
@@ -212,6 +271,31 @@ fn trimming() -> impl Strategy<Value = Action> {
     ]
 }
 
+/// Interleaved streams that are trimmed one by one, with crashes at any step of collection. Streams
+/// from 4 on stand for two: see [`Machine::entry`].
+fn collecting() -> impl Strategy<Value = Action> {
+    let batch = || {
+        let stream = prop_oneof![3 => Just(1), 2 => 0_u8..6];
+        let slice = prop_oneof![
+            10 => (1_u8..5, 200_u16..1_200, stream.clone()).prop_map(|(count, len, stream)| Slice::Run { skip: 0, count, len, stream }),
+            3 => (stream, 0_u8..20).prop_map(|(stream, keep)| Slice::TrimStream { stream: stream % 4, keep }),
+            1 => (any::<u16>(), 0_u8..6).prop_map(|(pick, stream)| Slice::Old { pick, stream }),
+            1 => (1_u8..3).prop_map(Slice::Tombstones),
+            3 => slice(),
+        ];
+        prop::collection::vec(slice, 1..6)
+    };
+    let crash = (0_u8..50, 0_u16..9_000, any::<u64>(), 0_u8..6, batch());
+    prop_oneof![
+        12 => batch().prop_map(Action::Commit),
+        5 => (1_u8..12).prop_map(Action::Tidy),
+        1 => Just(Action::Kill),
+        2 => crash.prop_map(|(operations, stop, survivors, names, during)| {
+            Action::Crash { operations, stop, survivors, names, during }
+        }),
+    ]
+}
+
 /// A machine with a store, and the map for comparison.
 struct Machine {
     disk: MemoryDisk,
@@ -290,6 +374,15 @@ impl Machine {
                     .take(usize::from(*count));
                 holes.map(|p| self.entry(model, p, 700, *stream)).collect()
             }
+            Slice::TrimStream { stream, keep } => vec![trim_stream(
+                *stream,
+                model.end.saturating_sub((*keep).into()),
+            )],
+            Slice::Tombstones(count) => (model.trimmed..model.highest_trim())
+                .filter(|p| !model.is_held(*p))
+                .take(usize::from(*count))
+                .map(|p| tombstones(p, p + 1))
+                .collect(),
             Slice::TrimBy(count) => {
                 let to = model.end.min(model.trimmed + u64::from(*count));
                 vec![StorageChange::Trim(Position(to))]
@@ -317,7 +410,12 @@ impl Machine {
         let mark = self.attempt as u8;
         let mut head = head(position, mark, len);
         head.term = Term(self.attempt);
-        if stream > 0 {
+        let streams = match stream {
+            0 => vec![],
+            1..4 => vec![stream],
+            _ => vec![1, stream - 2],
+        };
+        for stream in streams {
             let own = model.stream(stream);
             let before = own
                 .iter()
@@ -421,10 +519,17 @@ impl Machine {
         let durable = self.store().durable();
         let before = self.model.trimmed.min(after.trimmed);
         let end = after.end;
-        let is_after = (before..end).all(|position| {
-            let slot = self.store.as_ref().unwrap().slot(Position(position));
-            slot == after.slot(position)
-        });
+        let store = self.store.as_ref().unwrap();
+        let seen = after.with_junk_of(store);
+        let has_trims = after
+            .trims
+            .iter()
+            .all(|(stream, to)| store.stream_trim(*stream).0 == *to);
+        let is_after = has_trims
+            && (before..end).all(|position| {
+                let slot = store.slot(Position(position));
+                slot == seen.slot(position)
+            });
         let same_state = (durable.term.0, durable.watermark.0) == (after.term, after.watermark);
         if is_after && same_state && durable.trimmed.0 == after.trimmed {
             after.listed |= self.model.listed;
@@ -437,7 +542,7 @@ impl Machine {
 
     /// Compares the store with the model.
     fn check(&mut self) {
-        let model = self.model.clone();
+        let model = self.model.with_junk_of(self.store.as_ref().unwrap());
         let crashed = self.crashed;
         let store = self.store();
         let durable = store.durable();
@@ -466,6 +571,7 @@ impl Machine {
         }
         check_runs(store, &model);
         check_streams(store, &model);
+        check_trims(store, &model);
     }
 }
 
@@ -535,7 +641,7 @@ fn check_streams(store: &UnitStore, model: &Model) {
         let kept: Vec<Position> = own
             .iter()
             .copied()
-            .filter(|p| p.0 >= model.trimmed)
+            .filter(|p| model.slot(p.0) == SlotContent::Data)
             .collect();
         let everything = span(0, u64::MAX);
         let mut found = Vec::new();
@@ -560,6 +666,75 @@ fn check_streams(store: &UnitStore, model: &Model) {
             }
         }
     }
+}
+
+fn check_trims(store: &UnitStore, model: &Model) {
+    for stream in (0..4).map(stream_id) {
+        assert_eq!(store.stream_trim(stream).0, model.trim_of(stream));
+    }
+}
+
+/// Compares the counts of each stream, at a time when no record is in two files.
+fn check_counts(store: &UnitStore, model: &Model, within: Span) {
+    for stream in (0..4).map(stream_id) {
+        let items = model
+            .items
+            .range(model.trimmed.max(model.trim_of(stream))..);
+        let heads: Vec<_> = items
+            .filter_map(|(_, item)| match item {
+                Item::Data(head, _) => Some(head),
+                Item::Junk(_) => None,
+            })
+            .filter(|head| {
+                within.contains(head.position) && streams_of(head).any(|it| it == stream)
+            })
+            .collect();
+        let Some(usage) = store
+            .stream_usage(stream, within)
+            .filter(|it| it.stream == stream)
+        else {
+            assert!(heads.is_empty());
+            continue;
+        };
+        assert_eq!(usage.records, heads.len() as u64);
+        assert_eq!(
+            usage.bytes,
+            heads.iter().map(|head| u64::from(head.len)).sum::<u64>()
+        );
+        assert_eq!(usage.first, heads.first().map(|head| head.position));
+        assert_eq!(usage.last, heads.last().map(|head| head.position));
+    }
+}
+
+/// GC-4 after a loss: no live record has a tombstone, the trim points explain every tombstone, and
+/// the store knows if anything is missing.
+fn check_loss(store: &mut UnitStore, model: &Model) {
+    let mut is_whole = model
+        .trims
+        .iter()
+        .all(|(stream, to)| store.stream_trim(*stream).0 == *to);
+    for position in model.trimmed..model.end {
+        let at = Position(position);
+        match (store.slot(at), model.items.get(&position)) {
+            (SlotContent::Collected, Some(Item::Data(head, _))) => {
+                assert!(model.dead.contains(&position));
+                assert!(streams_of(head).all(|stream| store.stream_trim(stream) > at));
+            }
+            (SlotContent::Collected, None) => {
+                for (stream, to) in &model.copied[&position] {
+                    assert!(store.stream_trim(*stream).0 >= *to);
+                }
+            }
+            (SlotContent::Data, item) => {
+                if let Ok((head, payload)) = store.read(at) {
+                    assert_eq!(Some(&Item::Data(head, payload)), item);
+                }
+            }
+            (SlotContent::Absent, _) => is_whole &= !model.is_held(position),
+            (slot, _) => assert_ne!(slot, SlotContent::Trimmed),
+        }
+    }
+    assert!(is_whole || store.durable().lacks, "the loss is not noticed");
 }
 
 /// Few cases, to be fast; `PROPTEST_CASES` asks for more.
@@ -602,6 +777,68 @@ proptest! {
             if !matches!(action, Action::Commit(_) | Action::Tidy(_)) {
                 machine.check();
                 prop_assert!(!machine.store().durable().lacks);
+            }
+        }
+    }
+
+    /// GC-2, GC-3, FILE-5, FILE-9: just the dead records are collected, whenever the power fails,
+    /// and also on a full disk.
+    #[test]
+    fn a_store_is_a_plain_map_while_it_collects(
+        files in 6_u64..30,
+        actions in prop::collection::vec(collecting(), 20..70),
+    ) {
+        let mut machine = Machine::new(files);
+        for action in &actions {
+            machine.run(action);
+            if !matches!(action, Action::Commit(_) | Action::Tidy(_)) {
+                machine.check();
+                prop_assert!(!machine.store().durable().lacks);
+            }
+        }
+        tidy(machine.store());
+        machine.check();
+        let model = machine.model.clone();
+        for within in [span(0, u64::MAX), span(model.end / 2, model.end * 7 / 8)] {
+            check_counts(machine.store(), &model, within);
+        }
+        machine.store = None;
+        let mut violations = inspect(&*machine.disk.attach(), false).unwrap().violations;
+        violations.retain(|it| it.what != "the footer is damaged" || !machine.crashed);
+        prop_assert_eq!(violations, []);
+    }
+
+    /// GC-4, FILE-7, FILE-10: any one file is removed, cut, damaged, or replaced by an older copy.
+    #[test]
+    fn a_lost_file_never_reads_as_collected(
+        actions in prop::collection::vec(collecting(), 20..60),
+        offset in any::<usize>(),
+    ) {
+        let mut machine = Machine::new(60);
+        let mut older = None;
+        for (index, action) in actions.iter().enumerate() {
+            machine.run(action);
+            if index == actions.len() * 2 / 3 {
+                older = machine.disk.bytes("streams");
+            }
+        }
+        machine.store = None;
+        for name in data_files(&machine.disk).iter().map(String::as_str).chain(["streams"]) {
+            let Some(bytes) = machine.disk.bytes(name) else { continue };
+            let at = offset % (1 + bytes.iter().rposition(|byte| *byte != 0).unwrap());
+            for fault in 0..3 {
+                let disk = machine.disk.snapshot();
+                match (fault, &older) {
+                    (0, _) => disk.attach().remove(name).unwrap(),
+                    (1, Some(older)) if name == "streams" => put_file(&disk, name, older),
+                    (1, _) => put_file(&disk, name, &bytes[..at]),
+                    _ => disk.flip(name, at as u64, 1),
+                }
+                let open = || UnitStore::open(disk.attach(), options_small(), &machine.random);
+                let mut store = open().unwrap();
+                check_loss(&mut store, &machine.model);
+                tidy(&mut store);
+                check_loss(&mut store, &machine.model);
             }
         }
     }
@@ -747,6 +984,7 @@ fn observe(machine: &mut Machine, model: &Model) -> BTreeMap<u64, Item> {
             },
             SlotContent::Junk(term) => Item::Junk(term),
             SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => continue,
+            SlotContent::Collected => panic!("no stream was trimmed"),
         };
         let expected = model.items.get(&position);
         assert!(
@@ -769,7 +1007,7 @@ fn stays(machine: &mut Machine, known: &BTreeMap<u64, Item>, again: &[Vec<Slice>
         end: durable.end.0,
         term: durable.term.0,
         watermark: durable.watermark.0,
-        listed: false,
+        ..Model::default()
     };
     for slices in again {
         machine.run(&Action::Commit(slices.clone()));

@@ -54,9 +54,10 @@ impl StoredBackup {
             let missing = match slot {
                 SlotContent::Data => run.positions().find(|it| self.view.read(*it).is_err()),
                 SlotContent::Junk(_) => None,
-                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
-                    Some(run.start)
-                }
+                SlotContent::Absent
+                | SlotContent::Trimmed
+                | SlotContent::Collected
+                | SlotContent::Damaged => Some(run.start),
             };
             if let Some(position) = missing {
                 return Err(OpenBackupError::Incomplete {
@@ -136,7 +137,10 @@ impl SavedLog for StoredBackup {
                     }));
                     rest.start = entries.last().map_or(run.end, |last| last.position.next());
                 }
-                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
+                SlotContent::Absent
+                | SlotContent::Trimmed
+                | SlotContent::Collected
+                | SlotContent::Damaged => {
                     return Err(missing("it is missing"));
                 }
             }

@@ -137,7 +137,7 @@ impl StoppedCluster {
             SlotContent::Absent if view.lacks && position < view.end => UnitAnswer::Unknown,
             SlotContent::Absent => UnitAnswer::Unwritten,
             SlotContent::Junk(term) => UnitAnswer::Junk(term),
-            SlotContent::Trimmed => UnitAnswer::Trimmed,
+            SlotContent::Trimmed | SlotContent::Collected => UnitAnswer::Trimmed,
             SlotContent::Damaged => UnitAnswer::Damaged,
             SlotContent::Data => match view.read(position) {
                 Ok((head, payload)) => {

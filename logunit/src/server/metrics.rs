@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 use milonga_host::ServerMetrics;
+use milonga_host::sync::Mutex;
 use milonga_host::sync::atomic::{AtomicU64, Ordering};
 use milonga_wire::{Refusal, ServerName, UnitReply, WriteOutcome};
 
-use crate::storage::ScrubResult;
+use crate::storage::{CollectionStatus, ScrubResult};
 use crate::unit::{CommandBatch, Unit};
 
 /// Handles of one unit, with its name in the label `server`.
@@ -33,6 +34,10 @@ pub(super) struct UnitMetrics {
     end: Gauge,
     term: Gauge,
     disk_bytes: Gauge,
+    dead_bytes: Gauge,
+    collected_bytes: Counter,
+    moved_bytes: Counter,
+    collection: Mutex<CollectionStatus>,
     totals: UnitTotals,
 }
 
@@ -142,6 +147,19 @@ impl UnitMetrics {
             ),
             term: unit.term(),
             disk_bytes: unit.gauge("milonga_logunit_disk_bytes", "Bytes of the unit's files."),
+            dead_bytes: unit.gauge(
+                "milonga_logunit_dead_bytes",
+                "Bytes of trimmed records that are still in files.",
+            ),
+            collected_bytes: unit.counter(
+                "milonga_logunit_collected_bytes_total",
+                "Bytes of trimmed records whose files were collected.",
+            ),
+            moved_bytes: unit.counter(
+                "milonga_logunit_moved_bytes_total",
+                "Bytes of live records that collection wrote again.",
+            ),
+            collection: Mutex::default(),
             totals: UnitTotals::default(),
         }
     }
@@ -163,6 +181,10 @@ impl UnitMetrics {
             |(name, count): (&str, &AtomicU64)| (name.to_owned(), count.load(Ordering::Relaxed));
         let mut totals = BTreeMap::from(counts.map(load));
         totals.insert("commit-p99-us".to_owned(), recent.p99());
+        let collection = *self.collection.lock();
+        totals.insert("dead-bytes".to_owned(), collection.dead_bytes);
+        totals.insert("collected-bytes".to_owned(), collection.collected_bytes);
+        totals.insert("moved-bytes".to_owned(), collection.moved_bytes);
         totals
     }
 
@@ -219,6 +241,16 @@ impl UnitMetrics {
 
     pub(super) fn count_damaged(&self, count: u64) {
         self.crc_errors.increment(count);
+    }
+
+    #[allow(clippy::cast_precision_loss)]
+    pub(super) fn set_collection(&self, now: CollectionStatus) {
+        let before = std::mem::replace(&mut *self.collection.lock(), now);
+        self.dead_bytes.set(now.dead_bytes as f64);
+        self.collected_bytes
+            .increment(now.collected_bytes.saturating_sub(before.collected_bytes));
+        self.moved_bytes
+            .increment(now.moved_bytes.saturating_sub(before.moved_bytes));
     }
 
     /// Counts a scrub step.

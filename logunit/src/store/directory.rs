@@ -11,10 +11,12 @@ use super::scan::read;
 
 pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
-/// Last positions of trimmed streams.
+/// The checkpoint: trim points of streams, their tails, and tombstones.
 pub(super) const STREAMS: &str = "streams";
 /// The same, incomplete.
 pub(super) const STREAMS_NEW: &str = "streams.new";
+/// The checkpoint before, while the two swap names.
+pub(super) const STREAMS_OLD: &str = "streams.old";
 /// Progress of the store at the last save.
 pub(super) const PROGRESS: &str = "progress";
 /// The same, incomplete.
@@ -120,6 +122,7 @@ pub(super) fn is_known(name: &str) -> bool {
         IDENTITY_NEW,
         STREAMS,
         STREAMS_NEW,
+        STREAMS_OLD,
         PROGRESS,
         PROGRESS_NEW,
         RESET,
@@ -292,7 +295,8 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
         disk.sync_names()?;
     }
     let ours = |name: &&String| {
-        let kept = [STREAMS, STREAMS_NEW, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
+        let kept =
+            [STREAMS, STREAMS_NEW, STREAMS_OLD, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
         kept || FileName::parse(name).is_some()
     };
     for name in names.iter().filter(ours) {

@@ -11,11 +11,12 @@ use milonga_wire::{EntryHead, Payload, Position};
 use super::directory::FileName;
 use super::footer::{self, FileSummary, FooterTrailer, TRAILER};
 use super::format::{
-    ALIGN, FileKey, Owner, PAGE, RECORD_HEAD, RecordHead, RecordKind, decode_links, file_header,
+    BatchBuffer, FileKey, Owner, PAGE, RECORD_HEAD, RecordHead, RecordKind, StreamNote,
+    decode_links, file_header,
 };
 use super::index::{FileIndex, Index, RecordPlace};
 use super::scan::read;
-use crate::storage::{ReadError, SlotContent};
+use crate::storage::{ReadError, SlotContent, StorageChange};
 
 /// Bytes read ahead by sequential reads.
 const AHEAD: u64 = 64 << 10;
@@ -66,7 +67,42 @@ impl DataFile {
         trailer.footer(key, &bytes)
     }
 
-    /// Writes the index at the end of the file, if there is space.
+    /// Writes `batch`, as `buffer` has it, behind the last one.
+    pub(super) fn write_batch(
+        &self,
+        buffer: &BatchBuffer,
+        batch: &[StorageChange],
+    ) -> io::Result<()> {
+        let at = self.summary.data_end;
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        for (slice, change) in buffer.parts() {
+            parts.push(IoSlice::new(slice));
+            bytes += slice.len() as u64;
+            if let Some(StorageChange::Entry { payload, .. }) = change.map(|number| &batch[number])
+            {
+                parts.extend(payload.chunks().iter().map(|chunk| IoSlice::new(chunk)));
+                bytes += payload.len() as u64;
+            }
+        }
+        // Whole pages are written, so that the operating system need not read the last one first.
+        let end = at + bytes;
+        parts.push(zeros(
+            end.next_multiple_of(PAGE).min(self.file.size()) - end,
+        ));
+        self.file.write_at(at, &parts)
+    }
+
+    /// The note at offset `at`, if it verifies.
+    pub(super) fn read_note(&self, window: &mut ReadWindow, at: u64) -> Option<StreamNote> {
+        let bytes = window.record(self, at, true).ok()?;
+        let head = RecordHead::decode(&self.key, &bytes)?;
+        let payload = &bytes[head.payload_at() as usize..];
+        let is_valid = head.kind == RecordKind::Note && head.verifies(payload);
+        is_valid.then(|| postcard::from_bytes(payload).ok())?
+    }
+
+    /// Writes the index at the end of the file, if there is space, and syncs the file.
     pub(super) fn write_footer(&mut self, index: &FileIndex) -> io::Result<()> {
         let size = self.file.size();
         let footer = footer::encode(&self.key, size, &self.summary, index);
@@ -74,7 +110,7 @@ impl DataFile {
             footer.filter(|bytes| size - bytes.len() as u64 >= self.summary.data_end)
         else {
             self.footer = FooterState::NoRoom;
-            return Ok(());
+            return self.file.sync();
         };
         self.file
             .write_at(size - footer.len() as u64, &[IoSlice::new(&footer)])?;
@@ -93,6 +129,14 @@ pub(super) struct ReadWindow {
 }
 
 impl ReadWindow {
+    /// The unverified record at `at`, completely or without the payload.
+    fn record(&mut self, file: &DataFile, at: u64, whole: bool) -> io::Result<Bytes> {
+        let (bytes, start) = self.load(file, at, RECORD_HEAD as u64)?;
+        let len = RecordHead::bytes_at(&bytes[start..], whole);
+        let (bytes, start) = self.load(file, at, len)?;
+        Ok(bytes.slice(start..start + len as usize))
+    }
+
     /// Loads `len` bytes of `file` from `at`. Returns a buffer and their index in it.
     pub(super) fn load(
         &mut self,
@@ -139,7 +183,11 @@ pub(super) fn read_record(
         (SlotContent::Data, Some(place)) => place,
         (SlotContent::Damaged, _) => return Err(ReadError::Damaged("found earlier".to_owned())),
         (
-            SlotContent::Data | SlotContent::Absent | SlotContent::Junk(_) | SlotContent::Trimmed,
+            SlotContent::Data
+            | SlotContent::Absent
+            | SlotContent::Junk(_)
+            | SlotContent::Trimmed
+            | SlotContent::Collected,
             _,
         ) => return Err(ReadError::NotData),
     };
@@ -159,12 +207,10 @@ fn read_at(
 ) -> Result<(RecordHead, Bytes), String> {
     let file = files.get(&place.file).ok_or("its file is missing")?;
     let key = file.key;
-    let at = u64::from(place.slot) * ALIGN;
-    let failed = |error: io::Error| error.to_string();
-    let (bytes, start) = window.load(file, at, RECORD_HEAD as u64).map_err(failed)?;
-    let len = RecordHead::bytes_at(&bytes[start..], whole);
-    let (bytes, start) = window.load(file, at, len).map_err(failed)?;
-    let bytes = bytes.slice(start..start + len as usize);
+    let at = place.slot.offset();
+    let bytes = window
+        .record(file, at, whole)
+        .map_err(|error| error.to_string())?;
     let head = RecordHead::decode(&key, &bytes).ok_or("its head does not verify")?;
     if head.position != position || !matches!(head.kind, RecordKind::Data(..)) {
         return Err("another record is in its place".to_owned());

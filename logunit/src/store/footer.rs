@@ -35,7 +35,8 @@ pub(super) struct FileSummary {
     pub(super) data_end: u64,
     /// True if all batches between them are present and undamaged.
     pub(super) whole: bool,
-    /// The data files that existed when this one was begun.
+    /// The files of appends that existed when this one was begun, or the files whose survivors it
+    /// holds.
     pub(super) listed: Vec<ListedFile>,
 }
 
@@ -56,7 +57,7 @@ impl FileSummary {
 
 /// Upper bound for the size of footer and trailer.
 pub(super) fn bytes_max(index_bytes: u64, files: usize) -> u64 {
-    (FIXED + TRAILER + files * LISTED_BYTES + 16) as u64 + index_bytes
+    (FIXED + TRAILER + files * LISTED_BYTES + 20) as u64 + index_bytes
 }
 
 /// Encodes footer and trailer, which end with the file.
@@ -84,6 +85,8 @@ pub(super) fn encode(
     out.extend_from_slice(&encode_listed(&summary.listed));
     out.extend_from_slice(&(index.junk.len() as u32).to_le_bytes());
     out.extend_from_slice(&(index.damaged.len() as u32).to_le_bytes());
+    out.extend_from_slice(&(index.notes.len() as u32).to_le_bytes());
+    put(&mut out, &index.notes);
     for (span, term) in index.junk.iter() {
         put(&mut out, &[span.start.0, span.end.0, term.0]);
     }
@@ -152,9 +155,13 @@ impl FooterTrailer {
             Some(taken)
         };
         let listed = decode_listed(take(u32_at(numbers, 44) as usize * LISTED_BYTES)?);
-        let counts = take(8)?;
+        let counts = take(12)?;
         let mut index = FileIndex {
             end: Position(u64_at(numbers, 24)),
+            notes: take(u32_at(counts, 8) as usize * 8)?
+                .chunks_exact(8)
+                .map(|note| u64_at(note, 0))
+                .collect(),
             ..FileIndex::default()
         };
         for junk in take(u32_at(counts, 0) as usize * 24)?.chunks_exact(24) {

@@ -22,15 +22,18 @@ use milonga_wire::{
     Backpointers, ClusterId, EntryHead, Identity, Payload, Position, Session, Span, Stamp,
     StreamId, StreamLink, Term,
 };
+use serde::{Deserialize, Serialize};
+
+use crate::storage::{StorageChange, StreamChange};
 
 /// Version of all files in a directory.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
 
 /// Size of a file's header. Writes are rounded up to multiples of it.
 pub(super) const PAGE: u64 = 4_096;
 /// Alignment of batches and records.
 pub(super) const ALIGN: u64 = 8;
-pub(super) const BATCH_HEAD: usize = 80;
+pub(super) const BATCH_HEAD: usize = 104;
 pub(super) const RECORD_HEAD: usize = 72;
 
 const FILE_MAGIC: [u8; 8] = *b"mlngdata";
@@ -53,6 +56,11 @@ pub(super) fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&bytes[at..at + N]);
     out
+}
+
+/// Appends `value` as postcard.
+pub(super) fn put_encoded(out: &mut Vec<u8>, value: &impl Serialize) {
+    postcard::to_io(value, out).expect("a vector takes any plain value");
 }
 
 pub(super) fn aligned(len: u64) -> u64 {
@@ -85,6 +93,9 @@ pub(super) struct Owner {
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) struct FileKey {
     pub(super) number: u64,
+    /// Place among the files (INDEX-1): its number, or for a file of survivors the highest rank of
+    /// those that it replaces.
+    pub(super) rank: u64,
     pub(super) salt: u64,
     seed: u32,
     tag: u32,
@@ -99,10 +110,20 @@ impl FileKey {
         bytes.extend_from_slice(&salt.to_le_bytes());
         Self {
             number,
+            rank: number,
             salt,
             seed: crc(0, &bytes),
             tag: (salt >> 32) as u32 ^ salt as u32,
         }
+    }
+
+    pub(super) fn with_rank(self, rank: u64) -> Self {
+        Self { rank, ..self }
+    }
+
+    /// True for a file of survivors.
+    pub(super) fn is_moved(&self) -> bool {
+        self.rank != self.number
     }
 
     /// Checksum of `bytes` in this file.
@@ -206,7 +227,7 @@ pub(super) fn head_page(head: &FileHead, magic: [u8; 8]) -> Vec<u8> {
 /// Header of a data file: one page, synced before the first batch.
 pub(super) fn file_header(owner: Owner, key: &FileKey, size: u64) -> Vec<u8> {
     let numbers = [key.number, key.salt, size];
-    let word = 0;
+    let word = u32::try_from(key.number - key.rank).unwrap_or(u32::MAX);
     head_page(
         &FileHead {
             word,
@@ -219,8 +240,12 @@ pub(super) fn file_header(owner: Owner, key: &FileKey, size: u64) -> Vec<u8> {
 
 /// Returns the key in the header `page` of file `number` of `owner`.
 pub(super) fn read_file_header(page: &[u8], owner: Owner, number: u64) -> Result<FileKey, BadFile> {
-    match FileHead::decode(page, FILE_MAGIC, FileHead::BYTES, owner)?.numbers {
-        [found, salt, _] if found == number => Ok(FileKey::new(owner, number, salt)),
+    let head = FileHead::decode(page, FILE_MAGIC, FileHead::BYTES, owner)?;
+    let rank = number.saturating_sub(head.word.into());
+    match head.numbers {
+        [found, salt, _] if found == number => {
+            Ok(FileKey::new(owner, number, salt).with_rank(rank))
+        }
         [other, ..] => Err(BadFile::Number(other)),
     }
 }
@@ -232,19 +257,25 @@ pub(super) fn created_size(page: &[u8], owner: Owner) -> Option<u64> {
 }
 
 /// State that survives a restart, besides entries.
-#[derive(Copy, Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Copy, Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct StoreState {
     pub(super) term: Term,
     pub(super) trimmed: Position,
     pub(super) watermark: Position,
     pub(super) end: Position,
     pub(super) listed: bool,
+    /// Time of the highest record.
+    pub(super) latest_ms: u64,
+    /// Number of the last batch with a note.
+    pub(super) noted: u64,
+    /// Number of the last checkpoint.
+    pub(super) checkpoint: u64,
 }
 
 impl StoreState {
-    pub(super) const BYTES: usize = 36;
+    pub(super) const BYTES: usize = 60;
 
-    /// The maximum of both, since none of the values ever falls.
+    /// The maximum of both, since no value ever falls, except the time as the end rises.
     pub(super) fn merge(self, other: Self) -> Self {
         Self {
             term: self.term.max(other.term),
@@ -252,13 +283,26 @@ impl StoreState {
             watermark: self.watermark.max(other.watermark),
             end: self.end.max(other.end),
             listed: self.listed || other.listed,
+            latest_ms: (self.end, self.latest_ms)
+                .max((other.end, other.latest_ms))
+                .1,
+            noted: self.noted.max(other.noted),
+            checkpoint: self.checkpoint.max(other.checkpoint),
         }
     }
 
     pub(super) fn encode(self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
         out[0..4].copy_from_slice(&u32::from(self.listed).to_le_bytes());
-        let numbers = [self.term.0, self.trimmed.0, self.watermark.0, self.end.0];
+        let numbers = [
+            self.term.0,
+            self.trimmed.0,
+            self.watermark.0,
+            self.end.0,
+            self.latest_ms,
+            self.noted,
+            self.checkpoint,
+        ];
         for (slot, number) in out[4..].chunks_exact_mut(8).zip(numbers) {
             slot.copy_from_slice(&number.to_le_bytes());
         }
@@ -272,6 +316,9 @@ impl StoreState {
             trimmed: Position(u64_at(bytes, 12)),
             watermark: Position(u64_at(bytes, 20)),
             end: Position(u64_at(bytes, 28)),
+            latest_ms: u64_at(bytes, 36),
+            noted: u64_at(bytes, 44),
+            checkpoint: u64_at(bytes, 52),
         }
     }
 }
@@ -300,8 +347,8 @@ impl BatchHead {
         out[24..28].copy_from_slice(&self.bytes.to_le_bytes());
         out[28..32].copy_from_slice(&self.count.to_le_bytes());
         out[32..36].copy_from_slice(&self.digest.to_le_bytes());
-        out[36..72].copy_from_slice(&self.state.encode());
-        out[72..80].copy_from_slice(&key.number.to_le_bytes());
+        out[36..96].copy_from_slice(&self.state.encode());
+        out[96..104].copy_from_slice(&key.number.to_le_bytes());
         let sum = key.crc(&out[8..BATCH_HEAD]);
         out[4..8].copy_from_slice(&sum.to_le_bytes());
     }
@@ -333,11 +380,24 @@ pub(super) enum RecordKind {
     Junk(Position),
     /// The data files that exist, with their ends: part of the first batch of a file.
     Files,
+    /// A [`StreamNote`].
+    Note,
+}
+
+/// The changes of streams in one batch.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct StreamNote {
+    /// Number of its batch.
+    pub(super) batch: u64,
+    /// Number of the batch with the note before.
+    pub(super) previous: u64,
+    pub(super) changes: Vec<StreamChange>,
 }
 
 const KIND_DATA: u8 = 1;
 const KIND_JUNK: u8 = 2;
 const KIND_FILES: u8 = 3;
+const KIND_NOTE: u8 = 4;
 
 /// Head of a record, without its streams. The offsets of its fields:
 ///
@@ -374,7 +434,7 @@ impl RecordHead {
         match self.kind {
             RecordKind::Data(..) => Span::one(self.position),
             RecordKind::Junk(end) => Span::new(self.position, end),
-            RecordKind::Files => Span::default(),
+            RecordKind::Files | RecordKind::Note => Span::default(),
         }
     }
 
@@ -406,6 +466,7 @@ impl RecordHead {
             }
             KIND_JUNK => RecordKind::Junk(Position(u64_at(bytes, 24))),
             KIND_FILES => RecordKind::Files,
+            KIND_NOTE => RecordKind::Note,
             _ => return None,
         };
         Some(Self {
@@ -516,7 +577,7 @@ pub(super) fn decode_links(mut bytes: &[u8]) -> Option<Vec<StreamLink>> {
 }
 
 /// A data file with the end of its positions, as in [`RecordKind::Files`].
-#[derive(Copy, Clone, Debug, Eq, PartialEq)]
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub(super) struct ListedFile {
     pub(super) number: u64,
     pub(super) end: Position,
@@ -561,23 +622,28 @@ pub(super) struct BatchBuffer {
 const COPY_BYTES_MAX: usize = 512;
 
 impl BatchBuffer {
-    pub(super) fn clear(&mut self) {
+    /// Begins a batch with the list of files, if any, and the records and junk of `batch`.
+    pub(super) fn begin(&mut self, key: &FileKey, batch: &[StorageChange], listed: &[ListedFile]) {
         self.buffer.clear();
         self.buffer.resize(BATCH_HEAD, 0);
         self.cuts.clear();
         self.starts.clear();
         self.bytes = BATCH_HEAD as u64;
         self.digest = Hasher::new();
+        if !listed.is_empty() {
+            self.metadata(key, KIND_FILES, &encode_listed(listed));
+        }
+        for (number, change) in batch.iter().enumerate() {
+            if let StorageChange::Entry { head, payload } = change {
+                self.entry(key, number, head, payload);
+            } else if let StorageChange::Junk { span, term } = change {
+                self.junk(key, *span, *term);
+            }
+        }
     }
 
     /// Adds the record of the change with the number `change`.
-    pub(super) fn entry(
-        &mut self,
-        key: &FileKey,
-        change: usize,
-        head: &EntryHead,
-        payload: &Payload,
-    ) {
+    fn entry(&mut self, key: &FileKey, change: usize, head: &EntryHead, payload: &Payload) {
         assert_eq!(head.len as usize, payload.len(), "a head is its payload's");
         assert!(
             head.streams.len() <= STREAMS_PER_ENTRY_MAX,
@@ -608,26 +674,24 @@ impl BatchBuffer {
         }
     }
 
-    pub(super) fn junk(&mut self, key: &FileKey, span: Span, term: Term) {
+    fn junk(&mut self, key: &FileKey, span: Span, term: Term) {
         let at = self.start();
         self.buffer[at + 24..at + 32].copy_from_slice(&span.end.0.to_le_bytes());
         self.seal(key, at, KIND_JUNK, (span.start, term), (0, 0));
     }
 
-    pub(super) fn files(&mut self, key: &FileKey, files: &[ListedFile]) {
-        let payload = encode_listed(files);
+    /// Adds an encoded [`StreamNote`].
+    pub(super) fn note(&mut self, key: &FileKey, note: &[u8]) {
+        self.metadata(key, KIND_NOTE, note);
+    }
+
+    fn metadata(&mut self, key: &FileKey, kind: u8, payload: &[u8]) {
         let at = self.start();
         let len = payload.len() as u32;
-        let crc = crc(0, &payload);
-        self.seal(
-            key,
-            at,
-            KIND_FILES,
-            (Position::FIRST, Term::GENESIS),
-            (len, crc),
-        );
+        let crc = crc(0, payload);
+        self.seal(key, at, kind, (Position::FIRST, Term::GENESIS), (len, crc));
         self.bytes += payload.len() as u64;
-        self.buffer.extend_from_slice(&payload);
+        self.buffer.extend_from_slice(payload);
     }
 
     /// Aligns, reserves a head and returns its offset in the buffer.

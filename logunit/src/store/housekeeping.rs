@@ -1,38 +1,41 @@
-//! Background work of the store: prepares, closes and frees data files, and saves trimmed streams.
+//! Background work of the store: prepares, closes and frees data files, and writes checkpoints.
 
-use std::io::{self, IoSlice};
-use std::sync::Arc;
+use std::io;
 
-use milonga_host::File;
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_wire::{Backpointers, StreamId};
 
 use super::UnitStore;
-use super::directory::{FileName, STREAMS, STREAMS_NEW};
+use super::checkpoint::{self, CheckpointSummary, PendingCheckpoint};
+use super::directory::{FileName, STREAMS_NEW};
 use super::file::{DataFile, FooterState, SpareFile};
-use super::format::{FileKey, LISTED_BYTES, ListedFile, PAGE};
+use super::format::{FileKey, LISTED_BYTES, ListedFile, PAGE, StoreState};
 use super::index::FileIndex;
-use super::space::{POOL_FILES_MAX, size_after};
-use super::trimmed_streams::{self, PendingSave};
-use crate::storage::{CommitError, Storage};
-
-/// Bytes of the file of trimmed streams written per step.
-const SAVE_BYTES: usize = 1 << 20;
+use super::space::POOL_FILES_MAX;
+use crate::storage::CommitError;
 
 impl UnitStore {
-    fn new_key(&mut self) -> FileKey {
+    pub(super) fn new_key(&mut self) -> FileKey {
         let number = self.space.take_number();
         FileKey::new(self.owner, number, self.random.next())
     }
 
-    /// All data files except `number`, with their ends.
+    pub(super) fn list_entry(&self, number: u64) -> Option<ListedFile> {
+        let end = self.index.file(number)?.end;
+        Some(ListedFile { number, end })
+    }
+
+    /// All files of appends except `number` that a start needs, with their ends.
     pub(super) fn listed(&self, number: u64) -> Vec<ListedFile> {
-        let others = self.files.keys().copied().filter(|other| *other != number);
-        others
-            .filter_map(|number| {
-                let end = self.index.file(number)?.end;
-                let end = self.relocation.end_of(number).unwrap_or(end);
-                Some(ListedFile { number, end })
-            })
+        let retired = |number| {
+            self.collection
+                .retired
+                .get(&number)
+                .map(|&end| ListedFile { number, end })
+        };
+        self.files
+            .iter()
+            .filter(|(other, file)| **other != number && !file.key.is_moved())
+            .filter_map(|(other, _)| self.list_entry(*other).or(retired(*other)))
             .collect()
     }
 
@@ -56,10 +59,11 @@ impl UnitStore {
 
     /// The next data file, prepared now if necessary; `None` if the disk is full.
     fn next_file(&mut self, needed: u64) -> io::Result<Option<DataFile>> {
+        // Only housekeeping raises it, which also finds out whether a quota withholds it.
+        let free = self.disk.free_bytes()?.min(self.space.free_bytes);
+        self.space.measure(free, &self.options, &self.files);
         // A file prepared when the log was shorter may be too small.
-        let ready = self.space.next.as_ref().map(|next| next.file.size());
-        let spares = self.space.preparing.iter().chain(&self.space.spares);
-        let ready = ready.or(spares.map(|spare| spare.file.size()).next());
+        let ready = self.space.unused().next();
         if needed > ready.unwrap_or(self.space.size) {
             let size = needed.next_multiple_of(PAGE).max(self.space.size);
             return self.large_file(size);
@@ -80,10 +84,9 @@ impl UnitStore {
 
     /// Creates a file for a batch that exceeds the usual size.
     fn large_file(&mut self, size: u64) -> io::Result<Option<DataFile>> {
-        if !self.space.create(&*self.disk, size)? {
+        let Some(spare) = self.take_space(size)? else {
             return Ok(None);
-        }
-        let spare = self.space.spares.pop().expect("it was just made");
+        };
         // File numbers must ascend, so the number of the prepared file cannot be used any more.
         if let Some(ready) = self.space.next.take() {
             self.recycle(ready)?;
@@ -92,8 +95,25 @@ impl UnitStore {
         spare.begin(&*self.disk, self.owner, key).map(Some)
     }
 
+    /// Creates a file of `size`, if need be in place of unused ones; `None` if the disk is full.
+    pub(super) fn take_space(&mut self, size: u64) -> io::Result<Option<SpareFile>> {
+        while !self.space.create(&*self.disk, size)? {
+            let free = self.disk.free_bytes()?;
+            let may_help =
+                free < size && free + self.space.unused_bytes() >= size && !self.space.is_overdrawn;
+            // Without any free space, removing the last unused file may just lose it.
+            let is_too_risky = free == 0 && self.space.unused().count() < 2;
+            if !may_help || is_too_risky || !self.remove_spare()? {
+                return Ok(None);
+            }
+            self.space.free_bytes = self.disk.free_bytes()?;
+            self.space.is_overdrawn = self.space.free_bytes == 0;
+        }
+        Ok(self.space.spares.pop())
+    }
+
     /// Removes an unused file; false if there is none.
-    pub(super) fn remove_spare(&mut self) -> io::Result<bool> {
+    fn remove_spare(&mut self) -> io::Result<bool> {
         if self.space.spares.is_empty() {
             self.space.spares.extend(self.space.preparing.take());
         }
@@ -109,7 +129,7 @@ impl UnitStore {
         Ok(true)
     }
 
-    fn remove_file(&self, name: &str) -> io::Result<()> {
+    pub(super) fn remove_file(&self, name: &str) -> io::Result<()> {
         self.disk.remove(name)?;
         self.disk.sync_names()
     }
@@ -131,65 +151,49 @@ impl UnitStore {
 
     /// Performs one step of background work. Returns true if there may be more.
     pub(super) fn housekeep_step(&mut self) -> io::Result<bool> {
-        self.space.free_bytes = self.disk.free_bytes()?;
+        self.space
+            .measure(self.disk.free_bytes()?, &self.options, &self.files);
+        if self.resize_unused()? {
+            return Ok(true);
+        }
+        let is_collecting = self.collect()?;
         // Under load there is always a file to prepare, so that comes last.
-        let has_more = self.free_one()?
-            || self.grow()?
-            || self.reserve()?
-            || self.close_one()?
-            || self.prepare()?;
-        Ok(self.relocate() || has_more)
+        let has_more =
+            self.reserve()? || self.close_one()? || self.prepare_checkpoint()? || self.prepare()?;
+        Ok(is_collecting || has_more)
     }
 
-    /// Raises the file size as the log grows, and replaces the reserve by larger files if the disk
-    /// has space.
-    fn grow(&mut self) -> io::Result<bool> {
-        self.space.size = self.space.size.max(size_after(self.bytes(), &self.options));
+    /// Replaces an unused file whose size is no longer the usual one.
+    fn resize_unused(&mut self) -> io::Result<bool> {
         let size = self.space.size;
-        let small = |spare: &SpareFile| spare.file.size() < size;
-        let Some(number) = self.space.spares.iter().position(small) else {
+        if let Some(next) = self.space.next.take_if(|it| it.file.size() > size) {
+            self.recycle(next)?;
+        }
+        let preparing = self.space.preparing.take_if(|it| it.file.size() > size);
+        self.space.spares.extend(preparing);
+        let Some(index) = self
+            .space
+            .spares
+            .iter()
+            .position(|it| it.file.size() != size)
+        else {
             return Ok(false);
         };
-        if self.space.free_bytes < 2 * size || !self.space.create(&*self.disk, size)? {
+        let is_needed = self.space.spares.len() <= self.options.reserve_files;
+        if self.space.free_bytes < size || is_needed && !self.space.create(&*self.disk, size)? {
             return Ok(false);
         }
-        let SpareFile { name, .. } = self.space.spares.remove(number);
+        let SpareFile { name, .. } = self.space.spares.remove(index);
         self.remove_file(&name)?;
         Ok(true)
     }
 
-    /// The oldest file whose positions are all trimmed or relocated (FILE-3), and its end.
-    fn trimmed_file(&self) -> Option<(u64, Position)> {
-        let newest = self.files.keys().next_back().copied();
-        let with_batch = self.files.iter().rfind(|(_, file)| file.summary.last > 0);
-        let state_at = with_batch
-            .map(|(number, _)| *number)
-            .max(self.current)
-            .or(newest);
-        let trimmed = self.state.trimmed;
-        self.files
-            .keys()
-            .copied()
-            .take_while(|number| Some(*number) < state_at)
-            .filter_map(|number| {
-                let end = self.index.file(number)?.end;
-                Some((number, self.relocated_end(number).unwrap_or(end)))
-            })
-            .find(|(_, end)| *end <= trimmed)
-    }
-
-    /// Frees a file whose positions are all trimmed (FILE-3), after its streams were saved
-    /// (FILE-5).
-    fn free_one(&mut self) -> io::Result<bool> {
-        let trimmed = self.trimmed_file();
-        if self.save_streams(trimmed.map(|(_, end)| end))? {
-            return Ok(true);
-        }
-        let Some((number, _)) = trimmed else {
+    /// Frees a file that the checkpoint no longer lists (FILE-3).
+    pub(super) fn free_one(&mut self) -> io::Result<bool> {
+        let unlisted = self.collection.unlisted.pop();
+        let Some((number, file)) = unlisted.and_then(|it| self.files.remove_entry(&it)) else {
             return Ok(false);
         };
-        let file = self.files.remove(&number).expect("it was just found");
-        self.index.remove(number);
         let usual = file.file.size() == self.space.size;
         let pool = self.options.reserve_files + POOL_FILES_MAX;
         if usual && self.space.spares.len() < pool {
@@ -206,8 +210,9 @@ impl UnitStore {
         if self.space.next.is_some() {
             return Ok(false);
         }
+        let wants_zeros = self.space.wants_zeros();
         if let Some(spare) = &mut self.space.preparing {
-            if spare.fill()? {
+            if wants_zeros && spare.fill()? {
                 return Ok(true);
             }
             let key = self.new_key();
@@ -249,126 +254,105 @@ impl UnitStore {
         Ok(missing && self.space.create(&*self.disk, self.space.size)?)
     }
 
-    /// Saves the streams of a file that ends at `end`, so that it may be freed (FILE-5). Returns
-    /// true while there is more to write.
-    pub(super) fn save_streams(&mut self, end: Option<Position>) -> io::Result<bool> {
-        let end = end.unwrap_or_default().max(self.trimmed_streams.owed);
-        if let Some(writing) = self.trimmed_streams.writing.take() {
-            return self.continue_save(writing).map(|()| true);
-        }
-        if end <= self.trimmed_streams.upto {
-            return Ok(false);
-        }
-        let trimmed = self.state.trimmed;
-        let since = Span::new(
-            self.trimmed_streams.upto,
-            trimmed.max(self.trimmed_streams.upto),
-        );
-        if !self.index.tails().any_within(since) {
-            self.trimmed_streams.upto = trimmed;
-            return Ok(false);
-        }
-        if !self.begin_save()? {
-            return self.make_space(end);
-        }
-        Ok(true)
-    }
-
-    /// Adds tails of trimmed streams from other units (FILE-5). Returns false if the disk has no
-    /// space to save them.
-    pub(super) fn learn(
-        &mut self,
-        tails: &[(StreamId, Backpointers)],
-        durably: bool,
-    ) -> io::Result<bool> {
-        let trimmed = self.state.trimmed;
+    /// Adds tails of trimmed streams from other units (FILE-5).
+    pub(super) fn learn(&mut self, tails: &[(StreamId, Backpointers)]) {
         for (stream, tail) in tails {
-            self.trimmed_streams.is_behind |= self.index.tails().learn(*stream, tail, trimmed);
+            let upto = self.index.trims.of(*stream).to.max(self.state.trimmed);
+            self.owes_checkpoint |= self.index.tails.learn(*stream, tail, upto);
         }
-        if !durably || !self.trimmed_streams.is_behind {
-            return Ok(true);
-        }
-        self.finish_save()?;
-        if !self.begin_save()? {
-            return Ok(false);
-        }
-        self.finish_save()?;
-        self.trimmed_streams.is_behind = false;
-        Ok(true)
     }
 
-    fn finish_save(&mut self) -> io::Result<()> {
-        while let Some(writing) = self.trimmed_streams.writing.take() {
-            self.continue_save(writing)?;
-        }
-        Ok(())
-    }
-
-    /// Starts the next version with everything below the current trim point; false if the disk is
-    /// full.
-    fn begin_save(&mut self) -> io::Result<bool> {
-        let upto = self.state.trimmed;
-        self.index
-            .tails()
-            .drop_oldest(upto, self.options.streams_kept);
-        let bytes = trimmed_streams::encode(self.owner, upto, self.index.tails());
-        let Some(file) = self.streams_file_for(bytes.len() as u64)? else {
-            return Ok(false);
-        };
-        self.trimmed_streams.writing = Some(PendingSave {
-            file,
-            bytes,
-            done: 0,
-            upto,
-        });
-        Ok(true)
-    }
-
-    /// The second file, replaced by a larger one if it has no space for `bytes`; `None` if the disk
-    /// is full.
-    fn streams_file_for(&mut self, bytes: u64) -> io::Result<Option<Arc<dyn File>>> {
-        match self.trimmed_streams.spare.take() {
-            Some(file) if file.size() >= bytes => return Ok(Some(file)),
-            Some(_) => self.disk.remove(STREAMS_NEW)?,
-            None => {}
-        }
-        trimmed_streams::create_file(&*self.disk, bytes.next_multiple_of(PAGE))
-    }
-
-    /// Performs one step.
-    fn continue_save(&mut self, mut writing: PendingSave) -> io::Result<()> {
-        let rest = &writing.bytes[writing.done..];
-        if !rest.is_empty() {
-            let some = &rest[..rest.len().min(SAVE_BYTES)];
-            writing
-                .file
-                .write_at(writing.done as u64, &[IoSlice::new(some)])?;
-            writing.done += some.len();
-            self.trimmed_streams.writing = Some(writing);
+    /// Writes a whole checkpoint now, if one is owed.
+    pub(super) fn write_owed_checkpoint(&mut self) -> Result<(), CommitError> {
+        self.check()?;
+        if !self.owes_checkpoint {
             return Ok(());
         }
-        writing.file.sync()?;
-        self.disk.rename(STREAMS_NEW, STREAMS)?;
-        self.disk.sync_names()?;
-        self.trimmed_streams.upto = writing.upto;
-        // Twice the size, if there is space now: the disk may be full when there are more streams.
-        let bytes = writing.bytes.len() as u64;
-        self.trimmed_streams.spare =
-            trimmed_streams::create_file(&*self.disk, (2 * bytes).next_multiple_of(PAGE))?;
-        if self.trimmed_streams.spare.is_none() {
-            self.trimmed_streams.spare =
-                trimmed_streams::create_file(&*self.disk, bytes.next_multiple_of(PAGE))?;
+        let before = self.state.checkpoint;
+        self.checkpoint = Some(PendingCheckpoint::new(self.state.noted));
+        while self
+            .continue_checkpoint()
+            .map_err(|error| self.fail(&error))?
+        {}
+        if self.state.checkpoint == before {
+            return Err(CommitError::Full);
         }
+        self.owes_checkpoint = false;
         Ok(())
     }
 
-    /// Makes space on a full disk by removing an unused file. If there is none, a file that ends at
-    /// `end` may be freed first; its streams are saved right after.
-    fn make_space(&mut self, end: Position) -> io::Result<bool> {
-        if self.remove_spare()? {
+    /// Keeps the second file large enough while there is space: the disk may be full when it is
+    /// needed.
+    fn prepare_checkpoint(&mut self) -> io::Result<bool> {
+        let bytes = checkpoint::estimate_bytes(&self.index, self.files.len());
+        let size = (2 * bytes).next_multiple_of(PAGE);
+        let fits = (bytes..=8 * size).contains(&self.checkpoint_files.spare_bytes());
+        Ok(!fits
+            && self.checkpoint.is_none()
+            && self.space.free_bytes >= size
+            && self.resize_checkpoint(size)?)
+    }
+
+    fn resize_checkpoint(&mut self, size: u64) -> io::Result<bool> {
+        let Some(spare) = self.take_space(size)? else {
+            return Ok(false);
+        };
+        self.disk.rename(&spare.name, STREAMS_NEW)?;
+        self.disk.sync_names()?;
+        self.checkpoint_files.spare = Some(spare.file);
+        Ok(true)
+    }
+
+    /// Begins a checkpoint; false if the disk has no space for it.
+    pub(super) fn begin_checkpoint(&mut self) -> io::Result<bool> {
+        self.checkpoint = Some(PendingCheckpoint::new(self.state.noted));
+        self.continue_checkpoint()
+    }
+
+    /// Performs one step of the checkpoint in progress; false without one, or without space.
+    pub(super) fn continue_checkpoint(&mut self) -> io::Result<bool> {
+        let Some(mut pending) = self.checkpoint.take() else {
+            return Ok(false);
+        };
+        if pending.from.is_some() {
+            if !pending.encode_tombstones(&self.index) && !self.complete_encoding(&mut pending)? {
+                return Ok(false);
+            }
+        } else if let Some(file) = &self.checkpoint_files.spare
+            && !pending.write(&**file)?
+        {
+            self.checkpoint_files.swap(&*self.disk)?;
+            self.state.checkpoint += 1;
+            let retired = std::mem::take(&mut self.collection.retired);
+            self.collection.unlisted.extend(retired.into_keys().rev());
             return Ok(true);
         }
-        self.trimmed_streams.owed = self.trimmed_streams.owed.max(end);
-        Ok(false)
+        self.checkpoint = Some(pending);
+        Ok(true)
+    }
+
+    /// Encodes the rest of a checkpoint, and provides a file for it; false if the disk is full.
+    fn complete_encoding(&mut self, pending: &mut PendingCheckpoint) -> io::Result<bool> {
+        let summary = CheckpointSummary {
+            state: StoreState {
+                noted: pending.noted,
+                checkpoint: self.state.checkpoint + 1,
+                ..self.state
+            },
+            batch: self.last,
+            newest: self.newest_file(),
+            files: self
+                .files
+                .keys()
+                .filter_map(|it| self.list_entry(*it))
+                .collect(),
+        };
+        self.index
+            .tails
+            .drop_oldest(self.state.trimmed, self.options.streams_kept);
+        pending.encode_rest(self.owner, &summary, &self.index);
+        let bytes = pending.bytes.len() as u64;
+        Ok(bytes <= self.checkpoint_files.spare_bytes()
+            || self.resize_checkpoint(bytes.next_multiple_of(PAGE))?)
     }
 }

@@ -2,21 +2,26 @@
 //! access the disk.
 //!
 //! - INDEX-1 If two files hold a record of a position, the newer one counts. That happens only
-//!   after the older one was damaged, or relocated.
+//!   after the older one was damaged, or moved. A file of survivors is just newer than those that
+//!   it replaces, so it hides no repair.
 //! - INDEX-2 Junk and damage are spans over all files. They hide older records and are replaced by
-//!   later entries.
+//!   later entries. Tombstones hide all of them, and are never replaced.
 //! - INDEX-3 The page directory lists, for every range of positions, the files with records in it,
 //!   oldest first.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+mod by_stream;
+
+use std::collections::BTreeMap;
 
 use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink, Term};
 use smallvec::SmallVec;
 
-use super::slots::{self, Slots};
+use super::format::FileKey;
+use super::slots::{self, RecordSlot, RecordTally, Slots};
 use super::spans::SpanMap;
 use super::streams::{self, Streams, Tails};
+use super::tombstones::Tombstones;
+use super::trim_points::TrimPoints;
 use crate::storage::SlotContent;
 
 /// Positions per page of the directory, as a power of two.
@@ -32,6 +37,14 @@ pub(super) struct FileIndex {
     pub(super) damaged: SpanMap<()>,
     /// The first position above all entries in this file.
     pub(super) end: Position,
+    /// Offsets of its notes.
+    pub(super) notes: Vec<u64>,
+    /// The lowest position with a record. The footer has neither this nor the fields below.
+    pub(super) start: Position,
+    pub(super) rank: u64,
+    pub(super) all: RecordTally,
+    /// Records that are neither trimmed nor collected.
+    pub(super) live: RecordTally,
 }
 
 impl Default for FileIndex {
@@ -42,6 +55,11 @@ impl Default for FileIndex {
             junk: SpanMap::default(),
             damaged: SpanMap::default(),
             end: Position::FIRST,
+            notes: Vec::new(),
+            start: Position(u64::MAX),
+            rank: 0,
+            all: RecordTally::default(),
+            live: RecordTally::default(),
         }
     }
 }
@@ -56,20 +74,37 @@ impl FileIndex {
         }
     }
 
-    pub(super) fn put_record(&mut self, position: Position, slot: u32, links: &[StreamLink]) {
+    pub(super) fn put_record(
+        &mut self,
+        position: Position,
+        slot: RecordSlot,
+        links: &[StreamLink],
+    ) {
+        if position < self.end
+            && (self.slots.find(position).is_some() || self.damaged.at(position).is_some())
+        {
+            // Only the streams of the new record may decide that it is dead.
+            self.growing().1.remove(position);
+        }
+        self.all.add(slot);
+        self.live.add(slot);
+        self.start = self.start.min(position);
         self.end = self.end.max(position.next());
         self.junk.remove(Span::one(position));
         self.damaged.remove(Span::one(position));
         self.growing().0.put(position, slot);
-        self.put_links(position, links);
+        self.put_links(position, slot.payload(), links);
     }
 
     /// Also for a damaged record: if the tail of its stream omitted it, readers would skip it
     /// (TAIL-1).
-    pub(super) fn put_links(&mut self, position: Position, links: &[StreamLink]) {
+    pub(super) fn put_links(&mut self, position: Position, len: u32, links: &[StreamLink]) {
         let (_, streams) = self.growing();
         for link in links {
-            streams.put(link.stream, position, &link.backpointers);
+            streams.put(link.stream, position, len, &link.backpointers);
+        }
+        if links.is_empty() {
+            streams.put(StreamId::NONE, position, len, &Backpointers::Unknown);
         }
     }
 
@@ -87,13 +122,38 @@ impl FileIndex {
 
     /// Upper bound for the size of its footer.
     pub(super) fn bytes_max(&self) -> u64 {
-        let spans = 24 * (self.junk.len() + self.damaged.len()) as u64;
+        let spans = (24 * (self.junk.len() + self.damaged.len()) + 8 * self.notes.len()) as u64;
         match (&self.slots, &self.streams) {
             (Slots::Growing(slots), Streams::Growing(streams)) => {
                 spans + slots.bytes_max() + streams.bytes_max()
             }
             (Slots::Frozen(_), _) | (_, Streams::Frozen(_)) => spans,
         }
+    }
+
+    /// Upper bound for the part of a footer with its live records and so many spans of junk.
+    pub(super) fn moved_index_bytes_max(&self, junk: u64) -> u64 {
+        let RecordTally { records, links, .. } = self.live;
+        8 + 24 * junk + 20 * records + self.streams.part_bytes_max(records + links)
+    }
+
+    pub(super) fn dead_bytes(&self) -> u64 {
+        self.all.without(self.live).bytes_max()
+    }
+
+    /// Sums over its records within `span` that are not `collected`.
+    fn tally(&self, span: Span, collected: &Tombstones) -> RecordTally {
+        let mut tally = RecordTally::default();
+        for gap in self
+            .slots
+            .runs_within(span)
+            .flat_map(|run| collected.gaps(run))
+        {
+            for slot in self.slots.within(gap) {
+                tally.add(*slot);
+            }
+        }
+        tally
     }
 
     /// The compact, immutable form.
@@ -111,7 +171,8 @@ impl FileIndex {
             streams: Streams::Frozen(streams),
             junk: self.junk.clone(),
             damaged: self.damaged.clone(),
-            end: self.end,
+            notes: self.notes.clone(),
+            ..*self
         }
     }
 
@@ -132,8 +193,7 @@ impl FileIndex {
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) struct RecordPlace {
     pub(super) file: u64,
-    /// Offset divided by the alignment.
-    pub(super) slot: u32,
+    pub(super) slot: RecordSlot,
 }
 
 /// Content of a position, and the end of the range for which it is known to be the same.
@@ -145,7 +205,11 @@ pub(super) struct Index {
     pages: BTreeMap<u64, SmallVec<[u64; 2]>>,
     junk: SpanMap<Term>,
     damaged: SpanMap<()>,
-    tails: Tails,
+    pub(super) tails: Tails,
+    pub(super) trims: TrimPoints,
+    pub(super) tombstones: Tombstones,
+    /// Rises whenever records die, or files come or go.
+    pub(super) version: u64,
     trimmed: Position,
     /// The last page that was updated, and its file: positions mostly ascend.
     entered: Option<(u64, u64)>,
@@ -153,12 +217,7 @@ pub(super) struct Index {
 
 impl Index {
     /// Adds a file at the start. Files come oldest first.
-    pub(super) fn load(&mut self, number: u64, file: FileIndex) {
-        debug_assert!(self.files.keys().all(|older| *older < number), "INDEX-1");
-        let spans: Vec<Span> = file.slots.runs().collect();
-        for span in spans {
-            self.enter_span(number, span);
-        }
+    pub(super) fn load(&mut self, key: FileKey, file: FileIndex) {
         let bounds = Span::new(Position::FIRST, file.end);
         let hiding: Vec<Span> = {
             let junk = self.junk.overlapping(bounds).map(|(span, _)| span);
@@ -174,8 +233,25 @@ impl Index {
         for (span, ()) in file.damaged.iter() {
             self.damaged.insert(span, ());
         }
-        file.streams.add_to(&mut self.tails);
-        self.files.insert(number, file);
+        file.streams.add_to(&mut self.tails, &self.tombstones);
+        self.add(key, file);
+    }
+
+    /// Adds a file whose junk, damage and tails are known already.
+    pub(super) fn add(&mut self, key: FileKey, mut file: FileIndex) {
+        file.rank = key.rank;
+        file.start = file
+            .slots
+            .first_from(Position::FIRST)
+            .unwrap_or(Position(u64::MAX));
+        file.all = file.tally(Span::new(file.start, file.end), &Tombstones::default());
+        file.live = file.tally(Span::new(self.trimmed, file.end), &self.tombstones);
+        let spans: Vec<Span> = file.slots.runs().collect();
+        self.files.insert(key.number, file);
+        for span in spans {
+            self.enter_span(key.number, span);
+        }
+        self.version += 1;
     }
 
     /// Removes junk and damage where the newer `file` has records (INDEX-2).
@@ -197,17 +273,15 @@ impl Index {
     /// Completes loading with the trim point.
     pub(super) fn loaded(&mut self, trimmed: Position) {
         self.tails.loaded();
+        self.junk = outside(&self.junk, &self.tombstones);
+        self.damaged = outside(&self.damaged, &self.tombstones);
         self.trim(trimmed);
-    }
-
-    /// Last positions of every stream.
-    pub(super) fn tails(&mut self) -> &mut Tails {
-        &mut self.tails
     }
 
     /// Adds a file that will be written.
     pub(super) fn begin(&mut self, number: u64) {
-        self.files.insert(number, FileIndex::default());
+        self.files.entry(number).or_default().rank = number;
+        self.version += 1;
     }
 
     pub(super) fn file(&self, number: u64) -> Option<&FileIndex> {
@@ -238,10 +312,87 @@ impl Index {
         if !self.damaged.is_empty() {
             self.damaged.remove(Span::one(position));
         }
+        if position < self.trims.highest {
+            self.sweep_late(position, links);
+        }
+    }
+
+    pub(super) fn put_note(&mut self, number: u64, offset: u64) {
+        self.growing(number).notes.push(offset);
+    }
+
+    pub(super) fn put_tombstones(&mut self, span: Span) {
+        self.release(span);
+        self.tombstones.insert(span);
+    }
+
+    /// Drops all that is known about the entries of `span`, which are about to be hidden forever.
+    fn release(&mut self, span: Span) {
+        let span = Span::new(span.start.max(self.trimmed), span.end);
+        if span.is_empty() {
+            return;
+        }
+        let pages = self
+            .pages
+            .range(span.start.0 >> PAGE_BITS..=span.end.0 >> PAGE_BITS);
+        let mut numbers: SmallVec<[u64; 8]> = pages.flat_map(|(_, files)| files).copied().collect();
+        numbers.sort_unstable();
+        numbers.dedup();
+        for number in numbers {
+            let Some(file) = self.files.get_mut(&number) else {
+                continue;
+            };
+            if span.start <= file.start.max(self.trimmed) && file.end <= span.end {
+                file.live = RecordTally::default();
+            } else if file.start < span.end && span.start < file.end {
+                file.live = file.live.without(file.tally(span, &self.tombstones));
+            }
+        }
+        self.junk.remove(span);
+        self.damaged.remove(span);
+        self.trims.release(span);
+        self.version += 1;
+    }
+
+    /// Bytes of trimmed and dead records in all files.
+    pub(super) fn dead_bytes(&self) -> u64 {
+        self.files.values().map(FileIndex::dead_bytes).sum()
+    }
+
+    /// The junk in `file` that still counts, from `from` on.
+    pub(super) fn junk_of(
+        &self,
+        file: &FileIndex,
+        from: Position,
+    ) -> impl Iterator<Item = (Span, Term)> {
+        file.junk
+            .overlapping(Span::new(from, file.end))
+            .flat_map(|(span, _)| self.junk.overlapping(span))
+    }
+
+    /// True if `position` holds a record, readable or not, and the one in file `number` counts.
+    pub(super) fn is_served_by(&self, position: Position, number: u64) -> bool {
+        matches!(
+            self.slot(position),
+            SlotContent::Data | SlotContent::Damaged
+        ) && self
+            .find(position)
+            .is_some_and(|place| place.file == number)
+    }
+
+    /// True if file `number` has a damaged record that was not replaced yet.
+    pub(super) fn has_damage(&self, number: u64) -> bool {
+        self.files.get(&number).is_some_and(|file| {
+            self.damaged.iter().any(|(span, ())| {
+                file.damaged.overlapping(span).next().is_some()
+                    || file.slots.runs_within(span).next().is_some()
+            })
+        })
     }
 
     pub(super) fn put_junk(&mut self, number: u64, span: Span, term: Term) {
         self.growing(number).put_junk(span, term);
+        self.trims.release(span);
         self.cover_with_junk(span, term);
     }
 
@@ -261,10 +412,9 @@ impl Index {
     }
 
     pub(super) fn trim(&mut self, to: Position) {
+        self.release(Span::new(Position::FIRST, to));
         self.trimmed = self.trimmed.max(to);
-        let below = Span::new(Position::FIRST, self.trimmed);
-        self.junk.remove(below);
-        self.damaged.remove(below);
+        self.tombstones.trim(to);
         self.pages = self.pages.split_off(&(self.trimmed.0 >> PAGE_BITS));
         self.entered = None;
     }
@@ -274,14 +424,15 @@ impl Index {
         self.files.insert(number, frozen);
     }
 
-    /// Removes a file that holds only trimmed or relocated positions.
-    pub(super) fn remove(&mut self, number: u64) {
-        self.files.remove(&number);
-        for files in self.pages.values_mut() {
+    /// Removes a file whose entries are all trimmed, collected or moved.
+    pub(super) fn remove(&mut self, number: u64) -> Option<FileIndex> {
+        self.pages.retain(|_, files| {
             files.retain(|file| *file != number);
-        }
-        self.pages.retain(|_, files| !files.is_empty());
+            !files.is_empty()
+        });
         self.entered = None;
+        self.version += 1;
+        self.files.remove(&number)
     }
 
     fn enter_span(&mut self, number: u64, span: Span) {
@@ -296,9 +447,9 @@ impl Index {
         }
         self.entered = Some((page, number));
         let files = self.pages.entry(page).or_default();
-        if files.last() != Some(&number) {
-            debug_assert!(files.last().is_none_or(|last| *last < number), "INDEX-3");
-            files.push(number);
+        let age = |number: &u64| (self.files.get(number).map(|file| file.rank), *number);
+        if let Err(at) = files.binary_search_by_key(&age(&number), age) {
+            files.insert(at, number);
         }
     }
 
@@ -329,6 +480,9 @@ impl Index {
         if position < self.trimmed {
             return (SlotContent::Trimmed, None);
         }
+        if self.tombstones.contains(position) {
+            return (SlotContent::Collected, None);
+        }
         if self.damaged.at(position).is_some() {
             return (SlotContent::Damaged, None);
         }
@@ -347,11 +501,16 @@ impl Index {
         if position < self.trimmed {
             return (SlotContent::Trimmed, self.trimmed);
         }
+        let collected = self.tombstones.next_from(position);
+        if let Some(span) = collected.filter(|span| span.contains(position)) {
+            return (SlotContent::Collected, span.end);
+        }
         if let Some((span, ())) = self.damaged.at(position) {
             return (SlotContent::Damaged, span.end);
         }
         let damage = self.damaged.first_from(position);
         let hidden = damage.unwrap_or(Position(u64::MAX));
+        let hidden = collected.map_or(hidden, |span| span.start.min(hidden));
         if let Some((span, term)) = self.junk.at(position) {
             return (SlotContent::Junk(term), span.end.min(hidden));
         }
@@ -377,9 +536,11 @@ impl Index {
     fn next_record(&self, from: Position) -> Option<Position> {
         self.pages
             .range(from.0 >> PAGE_BITS..)
-            .find_map(|(_, files)| {
+            .find_map(|(page, files)| {
                 let files = files.iter().filter_map(|number| self.files.get(number));
-                files.filter_map(|file| file.slots.first_from(from)).min()
+                let next = files.filter_map(|file| file.slots.first_from(from)).min();
+                // Other files may have lower records in the pages between.
+                next.filter(|next| next.0 >> PAGE_BITS == *page)
             })
     }
 
@@ -400,7 +561,9 @@ impl Index {
         let mut at = from;
         while at < limit {
             match self.step(at) {
-                (SlotContent::Data | SlotContent::Junk(_), end) => at = end,
+                (SlotContent::Data | SlotContent::Junk(_) | SlotContent::Collected, end) => {
+                    at = end;
+                }
                 (SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged, _) => break,
             }
         }
@@ -412,7 +575,9 @@ impl Index {
         let mut at = from.max(self.trimmed);
         while at < limit {
             match self.step(at) {
-                (SlotContent::Data | SlotContent::Junk(_), _) => return Some(at),
+                (SlotContent::Data | SlotContent::Junk(_) | SlotContent::Collected, _) => {
+                    return Some(at);
+                }
                 (SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged, end) => {
                     at = end;
                 }
@@ -429,6 +594,7 @@ impl Index {
                 (SlotContent::Data, _) => return Some(at),
                 (
                     SlotContent::Junk(_)
+                    | SlotContent::Collected
                     | SlotContent::Absent
                     | SlotContent::Trimmed
                     | SlotContent::Damaged,
@@ -439,45 +605,13 @@ impl Index {
             }
         }
     }
+}
 
-    pub(super) fn stream_tails(
-        &self,
-        after: Option<StreamId>,
-        count_max: usize,
-    ) -> (Vec<(StreamId, Backpointers)>, bool) {
-        self.tails.page(after, count_max)
+/// The parts of `spans` that are not `collected`.
+fn outside<V: Copy + Eq>(spans: &SpanMap<V>, collected: &Tombstones) -> SpanMap<V> {
+    let mut left = SpanMap::default();
+    for (span, value) in spans.iter() {
+        collected.gaps(span).for_each(|gap| left.insert(gap, value));
     }
-
-    pub(super) fn stream_positions(
-        &self,
-        stream: StreamId,
-        span: Span,
-        count_max: usize,
-    ) -> (Vec<Position>, Option<Position>) {
-        let from = span.start.max(self.trimmed);
-        let files = self.files.values().filter(|file| file.end > from);
-        let mut sources: Vec<_> = files
-            .map(|file| file.streams.positions(stream, from))
-            .collect();
-        let mut next: BinaryHeap<Reverse<(Position, usize)>> = sources
-            .iter_mut()
-            .enumerate()
-            .filter_map(|(index, source)| Some(Reverse((source.next()?, index))))
-            .collect();
-        let mut positions = Vec::new();
-        while let Some(Reverse((position, source))) = next.pop()
-            && position < span.end
-        {
-            if positions.last() != Some(&position) && self.slot(position) == SlotContent::Data {
-                if positions.len() == count_max {
-                    return (positions, Some(position));
-                }
-                positions.push(position);
-            }
-            if let Some(later) = sources[source].next() {
-                next.push(Reverse((later, source)));
-            }
-        }
-        (positions, None)
-    }
+    left
 }

@@ -11,6 +11,7 @@ use milonga_wire::{ClusterId, Identity, Position, Span, Term};
 use serde::Serialize;
 
 use super::OpenError;
+use super::checkpoint;
 use super::directory::{self, FileName};
 use super::file::{DataFile, FooterState};
 use super::footer::FileSummary;
@@ -18,10 +19,9 @@ use super::format::{
     BatchHead, FORMAT_VERSION, FileKey, ListedFile, Owner, PAGE, RecordKind, StoreState,
     read_file_header,
 };
-use super::recovery::{FileContents, is_truncated};
+use super::progress;
+use super::recovery::{self, AccessMode, FileContents, is_truncated};
 use super::scan::{ScanStep, ScannedRecord, Scanner, read};
-use super::streams::Tails;
-use super::{progress, trimmed_streams};
 
 /// Content and damage of a directory.
 #[derive(Clone, Debug, Serialize)]
@@ -42,6 +42,10 @@ pub struct InspectionReport {
     pub end: Position,
     /// The last watermark.
     pub watermark: Position,
+    /// Streams with a trim point of their own.
+    pub trimmed_streams: usize,
+    /// Bytes of trimmed and dead records that are still in the files.
+    pub dead_bytes: u64,
     /// Data files, oldest first.
     pub files: Vec<FileReport>,
     /// Files without data.
@@ -59,6 +63,9 @@ pub struct InspectionReport {
 pub struct FileReport {
     /// File number.
     pub number: u64,
+    /// True if collection wrote it, with the survivors of other files. Its batches have numbers of
+    /// their own.
+    pub survivors: bool,
     /// File size.
     pub bytes: u64,
     /// Size of the batches.
@@ -166,6 +173,8 @@ impl<'a> Inspection<'a> {
                 trimmed: Position::FIRST,
                 end: Position::FIRST,
                 watermark: Position::FIRST,
+                trimmed_streams: 0,
+                dead_bytes: 0,
                 files: Vec::new(),
                 spares: 0,
                 checked: 0,
@@ -204,17 +213,36 @@ impl<'a> Inspection<'a> {
             self.file(number, name, &file)?;
         }
         self.report.files.reverse();
+        self.streams(names)?;
         self.missing();
         let saved = progress::load(self.disk, self.owner, names)?.batch;
-        let last = self.report.files.last().map_or(0, |file| file.last_batch);
+        let newest = self.report.files.iter().rfind(|file| !file.survivors);
+        let last = newest.map_or(0, |file| file.last_batch);
         if saved > last {
             let what = format!("batches after {last} are missing or damaged; there were {saved}");
             self.violation(directory::PROGRESS, 0, what);
         }
-        let tails = &mut Tails::default();
-        if let Err(why) = trimmed_streams::load(self.disk, self.owner, names, tails)? {
+        Ok(())
+    }
+
+    /// Verifies the checkpoint and the notes after it (FILE-10).
+    fn streams(&mut self, names: &[String]) -> Result<(), OpenError> {
+        let damage = checkpoint::load(self.disk, self.owner, names)?.err();
+        let found = match recovery::recover(self.disk, self.owner, names, AccessMode::ReadOnly) {
+            // A data file of another format is among the violations already.
+            Err(OpenError::Format(_)) => return Ok(()),
+            found => found?,
+        };
+        if let Some(why) = damage {
             self.violation(directory::STREAMS, 0, why.to_string());
+        } else if found.state.checkpoint > found.checkpoint.state.checkpoint {
+            self.violation(directory::STREAMS, 0, "the file is missing or old");
+        } else if found.lacks_trims {
+            self.violation(directory::STREAMS, 0, "later trims of streams are missing");
         }
+        self.listed = found.checkpoint.expected_files(&self.listed);
+        self.report.trimmed_streams = found.index.trims.len();
+        self.report.dead_bytes = found.index.dead_bytes();
         Ok(())
     }
 
@@ -238,6 +266,7 @@ impl<'a> Inspection<'a> {
         };
         let mut found = FileReport {
             number,
+            survivors: key.is_moved(),
             bytes: file.size(),
             footer: "missing",
             ..FileReport::default()
@@ -253,7 +282,13 @@ impl<'a> Inspection<'a> {
                 what: what.to_owned(),
             });
         }
-        if scanned.summary.last > 0 {
+        if key.is_moved() {
+            if scanned.summary.listed.is_empty() || is_truncated(&**file, self.owner) {
+                self.violation(name, scanned.summary.data_end, "the file is truncated");
+            }
+            self.footer(name, file, &scanned, &mut found, key)?;
+            self.report.files.push(found);
+        } else if scanned.summary.last > 0 {
             if self.newer.is_none() {
                 self.listed.clone_from(&scanned.summary.listed);
             }
@@ -323,7 +358,7 @@ impl<'a> Inspection<'a> {
             let (kind, stamp) = match record.head.kind {
                 RecordKind::Data(stamp, _) => ("data", Some(stamp.to_string())),
                 RecordKind::Junk(_) => ("junk", None),
-                RecordKind::Files => continue,
+                RecordKind::Files | RecordKind::Note => continue,
             };
             self.report.checked += 1;
             found.records += u64::from(stamp.is_some());
@@ -374,8 +409,11 @@ impl<'a> Inspection<'a> {
             self.violation(name, file.size(), "the footer is damaged");
         }
         // A new footer would hide the loss of the last batches from a start (RECOVERY-4).
-        let is_complete =
-            self.newer.as_ref().map(|newer| newer.after) == Some(scanned.summary.last);
+        let is_complete = if key.is_moved() {
+            !scanned.summary.listed.is_empty()
+        } else {
+            self.newer.as_ref().map(|newer| newer.after) == Some(scanned.summary.last)
+        };
         if self.repair && is_complete && scanned.summary.whole {
             let mut data = DataFile::new(key, Arc::clone(file), scanned.summary.clone());
             data.write_footer(&frozen)

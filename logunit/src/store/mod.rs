@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! commit ────▶ one write, one sync, of the current file ──▶ index ──▶ visible
-//! housekeep ─▶ next file, footers, relocation, freed files   (in the background)
+//! housekeep ─▶ next file, footers, collection, checkpoints   (in the background)
 //! ```
 //! The store relies on the guarantees of `host::Disk` (D1 to D3) and gives those of
 //! [`crate::storage`] (S1 to S3).
@@ -12,10 +12,10 @@
 //!   After a failed write or sync nothing is written any more.
 //! - FILE-2 Header and name of a data file are durable before its first batch, which lists the
 //!   existing data files.
-//! - FILE-3 A file is freed when all its positions are trimmed or relocated (FILE-9), and a newer
-//!   file has a batch.
-//! - FILE-4 The reserve consists of existing files: `room` stops deciding writes before they use
-//!   it.
+//! - FILE-3 A file is freed when all its positions are trimmed, collected or moved (FILE-9), and a
+//!   newer file has a batch.
+//! - FILE-4 Each class of space stops before it uses that of the next. The last part consists of
+//!   existing files, and has room for the survivors of any one file.
 //! - FILE-8 A file in which a read meets damage is closed: after a restart its footer locates the
 //!   record, which a scan cannot if the head is damaged. The footer does not call it damaged, since
 //!   a read error may pass.
@@ -23,6 +23,8 @@
 //! The store does not compare terms, knows no chains, and never refuses a request for its content.
 //! That is up to `unit.rs`.
 
+mod checkpoint;
+mod collection;
 mod directory;
 mod file;
 mod footer;
@@ -33,15 +35,17 @@ pub mod inspect;
 mod options;
 mod progress;
 mod recovery;
-mod relocation;
 mod scan;
+mod selection;
 mod slots;
 mod space;
 mod spans;
 mod streams;
+mod survivors;
 #[cfg(test)]
 pub(crate) mod testing;
-mod trimmed_streams;
+mod tombstones;
+mod trim_points;
 pub mod view;
 
 pub use directory::OpenError;
@@ -51,33 +55,35 @@ pub use space::FIRST_FILE_BYTES;
 pub(crate) use spans::SpanMap;
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::disk::is_full;
 use milonga_host::{Disk, Random};
 use milonga_wire::{
-    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId, Stripes,
+    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
+    StreamUsage, Stripes,
 };
 
 use crate::storage::{
-    CommitError, DurableState, FreeSpace, ReadError, ScrubResult, SlotContent, Storage,
-    StorageChange,
+    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, ScrubResult, SlotContent,
+    Storage, StorageChange, StreamChange, TrimPage,
 };
-use file::{DataFile, ReadWindow, zeros};
+use checkpoint::{CheckpointFiles, PendingCheckpoint};
+use collection::{Collection, SWEEP_RECORDS};
+use file::{DataFile, ReadWindow};
 use format::{
-    ALIGN, BatchBuffer, FileKey, ListedFile, Owner, PAGE, RECORD_HEAD, RecordHead, RecordKind,
-    StoreState,
+    BatchBuffer, ListedFile, Owner, RECORD_HEAD, RecordHead, RecordKind, StoreState, StreamNote,
 };
 use index::{Index, RecordPlace};
 use progress::SavedProgress;
 use recovery::AccessMode;
-use relocation::Relocation;
+use slots::RecordSlot;
 use space::Space;
-use trimmed_streams::TrimmedStreams;
 
 /// An open directory.
+#[allow(clippy::struct_excessive_bools)] // They are independent facts.
 pub struct UnitStore {
     disk: Arc<dyn Disk>,
     options: StoreOptions,
@@ -102,11 +108,14 @@ pub struct UnitStore {
     /// The first failure (FILE-1).
     failed: Option<String>,
     space: Space,
-    trimmed_streams: TrimmedStreams,
+    checkpoint_files: CheckpointFiles,
+    checkpoint: Option<PendingCheckpoint>,
+    /// True if tails were learnt or notes were lost since the last checkpoint that was waited for.
+    owes_checkpoint: bool,
     buffer: BatchBuffer,
     window: ReadWindow,
     scrub: ScrubProgress,
-    relocation: Relocation,
+    collection: Collection,
     /// Another store of this process has taken over the directory.
     is_replaced: bool,
 }
@@ -153,6 +162,8 @@ impl UnitStore {
         let names = list()?;
         let owner = Owner { cluster, identity };
         let mut found = recovery::recover(&*disk, owner, &names, AccessMode::Write)?;
+        let checkpoint_files = CheckpointFiles::open(&*disk, &names)
+            .map_err(OpenError::io("prepare a file for trimmed streams"))?;
         let space = Space::collect(&*disk, &options, &names, &mut found)
             .map_err(OpenError::io("prepare files"))?;
         let mut before = progress::load(&*disk, owner, &names)?;
@@ -176,7 +187,7 @@ impl UnitStore {
         }
         let mut store = Self {
             scrub: ScrubProgress::default(),
-            relocation: Relocation::after(found.state.trimmed),
+            collection: Collection::default(),
             is_replaced: false,
             disk,
             options,
@@ -194,19 +205,22 @@ impl UnitStore {
             known: before,
             failed: None,
             space,
-            trimmed_streams: found.trimmed_streams,
+            checkpoint_files,
+            checkpoint: None,
+            owes_checkpoint: found.lacks_trims,
             buffer: BatchBuffer::default(),
             window: ReadWindow::default(),
         };
         if found.hides_records {
             store.close_damaged_file();
         }
+        store.resume_collection();
         Ok(store)
     }
 
     /// Closes the current file (FILE-8), unless the unit would be full without the rest of it.
     fn close_damaged_file(&mut self) {
-        if self.space.room(&self.options, 0) == FreeSpace::Plenty {
+        if self.space.room(&self.options, 0, 0) == FreeSpace::Plenty {
             self.current = None;
         }
     }
@@ -251,6 +265,9 @@ impl UnitStore {
         for change in batch {
             match change {
                 StorageChange::Entry { head, .. } => {
+                    if head.position >= state.end || head.time_ms > state.latest_ms {
+                        state.latest_ms = head.time_ms;
+                    }
                     state.end = state.end.max(head.position.next());
                 }
                 StorageChange::Junk { span, .. } => state.end = state.end.max(span.end),
@@ -261,61 +278,36 @@ impl UnitStore {
                 }
                 StorageChange::Watermark(to) => state.watermark = state.watermark.max(*to),
                 StorageChange::Listed => state.listed = true,
+                StorageChange::Streams(change) => {
+                    state.noted = self.sequence + 1;
+                    if let StreamChange::Tombstones(span) = change {
+                        state.end = state.end.max(span.end);
+                    }
+                }
                 StorageChange::Probe => {}
             }
         }
         state
     }
 
-    /// Encodes the batch for the file of `key` and returns its size.
-    fn lay_out(
-        &mut self,
-        key: &FileKey,
-        batch: &[StorageChange],
-        listed: &[ListedFile],
-        state: StoreState,
-    ) -> u64 {
-        self.buffer.clear();
-        if !listed.is_empty() {
-            self.buffer.files(key, listed);
+    /// The encoded note of the next batch; empty if that changes no streams.
+    fn note_of(&self, batch: &[StorageChange]) -> Vec<u8> {
+        let note = StreamNote {
+            batch: self.sequence + 1,
+            previous: self.state.noted,
+            changes: stream_changes(batch).cloned().collect(),
+        };
+        let mut bytes = Vec::new();
+        if !note.changes.is_empty() {
+            format::put_encoded(&mut bytes, &note);
         }
-        for (number, change) in batch.iter().enumerate() {
-            match change {
-                StorageChange::Entry { head, payload } => {
-                    self.buffer.entry(key, number, head, payload);
-                }
-                StorageChange::Junk { span, term } => self.buffer.junk(key, *span, *term),
-                StorageChange::Term(_)
-                | StorageChange::Trim(_)
-                | StorageChange::Watermark(_)
-                | StorageChange::Listed
-                | StorageChange::Probe => {}
-            }
-        }
-        self.buffer.finish(key, self.sequence + 1, self.last, state)
+        bytes
     }
 
     /// Writes and syncs the batch (FILE-1).
     fn write_and_sync(&mut self, number: u64, batch: &[StorageChange]) -> io::Result<()> {
         let file = &self.files[&number];
-        let at = file.summary.data_end;
-        let mut parts = Vec::new();
-        let mut bytes = 0;
-        for (slice, change) in self.buffer.parts() {
-            parts.push(IoSlice::new(slice));
-            bytes += slice.len() as u64;
-            if let Some(StorageChange::Entry { payload, .. }) = change.map(|number| &batch[number])
-            {
-                parts.extend(payload.chunks().iter().map(|chunk| IoSlice::new(chunk)));
-                bytes += payload.len() as u64;
-            }
-        }
-        // Whole pages are written, so that the operating system need not read the last one first.
-        let end = at + bytes;
-        parts.push(zeros(
-            end.next_multiple_of(PAGE).min(file.file.size()) - end,
-        ));
-        file.file.write_at(at, &parts)?;
+        file.write_batch(&self.buffer, batch)?;
         file.file.sync()
     }
 
@@ -347,7 +339,8 @@ impl UnitStore {
             match change {
                 StorageChange::Entry { head, .. } => {
                     let start = starts.next().expect("every record has a start");
-                    let slot = ((at + u64::from(*start)) / ALIGN) as u32;
+                    let slot =
+                        RecordSlot::new(at + u64::from(*start), head.len, head.streams.len());
                     let place = RecordPlace { file: number, slot };
                     self.index.put_record(place, head.position, &head.streams);
                 }
@@ -359,6 +352,7 @@ impl UnitStore {
                 | StorageChange::Trim(_)
                 | StorageChange::Watermark(_)
                 | StorageChange::Listed
+                | StorageChange::Streams(_)
                 | StorageChange::Probe => {}
             }
         }
@@ -366,17 +360,35 @@ impl UnitStore {
             self.index.trim(state.trimmed);
         }
         self.state = state;
+        if let Some(start) = starts.next() {
+            self.index.put_note(number, at + u64::from(*start));
+            self.apply_note(batch);
+        }
+        self.space.count_batch(bytes);
+        self.collection.may_commit = true;
+    }
+
+    fn apply_note(&mut self, batch: &[StorageChange]) {
+        for change in stream_changes(batch) {
+            self.index.apply(change);
+            if matches!(change, StreamChange::Forget(_)) {
+                // It could end with neither the stream's tombstones nor its trim point.
+                self.checkpoint.take_if(|pending| pending.from.is_some());
+            }
+        }
+        self.index.sweep(SWEEP_RECORDS);
     }
 
     /// Size of the batch, and of its part of the footer.
     fn size_of(batch: &[StorageChange]) -> (u64, u64) {
         let mut bytes = format::BATCH_HEAD as u64;
-        let mut footer = 0;
+        // One more chunk of records without a stream.
+        let mut footer = 88;
         for change in batch {
             match change {
                 StorageChange::Entry { head, payload } => {
                     bytes += RecordHead::bytes_for(head, payload);
-                    footer += 16 + 80 * head.streams.len() as u64;
+                    footer += 26 + 88 * head.streams.len() as u64;
                 }
                 StorageChange::Junk { .. } => {
                     bytes += RECORD_HEAD as u64;
@@ -386,6 +398,7 @@ impl UnitStore {
                 | StorageChange::Trim(_)
                 | StorageChange::Watermark(_)
                 | StorageChange::Listed
+                | StorageChange::Streams(_)
                 | StorageChange::Probe => {}
             }
         }
@@ -435,7 +448,7 @@ impl UnitStore {
             return;
         };
         let start = self.scrub.evicted.entry(place.file).or_default();
-        let end = (u64::from(place.slot) * ALIGN + BLOCK).next_multiple_of(BLOCK);
+        let end = (place.slot.offset() + BLOCK).next_multiple_of(BLOCK);
         if let Some(file) = self.files.get(&place.file).filter(|_| end > *start) {
             file.file.evict(*start, end - *start);
             *start = end;
@@ -465,6 +478,13 @@ impl UnitStore {
     }
 }
 
+fn stream_changes(batch: &[StorageChange]) -> impl Iterator<Item = &StreamChange> {
+    batch.iter().filter_map(|change| match change {
+        StorageChange::Streams(change) => Some(change),
+        _ => None,
+    })
+}
+
 impl Drop for UnitStore {
     fn drop(&mut self) {
         if self.is_replaced {
@@ -489,9 +509,13 @@ impl Storage for UnitStore {
             watermark,
             end,
             listed,
+            latest_ms,
+            checkpoint,
+            ..
         } = self.state;
         let untouched = StoreState {
             listed,
+            checkpoint,
             ..StoreState::default()
         };
         DurableState {
@@ -503,6 +527,7 @@ impl Storage for UnitStore {
             synced: self.synced,
             lacks: self.lacks,
             batch: self.last,
+            latest_ms,
         }
     }
 
@@ -517,13 +542,14 @@ impl Storage for UnitStore {
     fn holder(&mut self, position: Position) -> Result<Option<PositionHolder>, ReadError> {
         match self.index.slot(position) {
             SlotContent::Junk(_) => return Ok(Some(PositionHolder::Junk)),
+            SlotContent::Collected => return Ok(Some(PositionHolder::Collected)),
             SlotContent::Absent | SlotContent::Trimmed => return Ok(None),
             SlotContent::Data | SlotContent::Damaged => {}
         }
         let (head, _) = self.fetch_data(position, false, false)?;
         match head.kind {
             RecordKind::Data(stamp, _) => Ok(Some(PositionHolder::Data(stamp))),
-            RecordKind::Junk(_) | RecordKind::Files => Ok(None),
+            RecordKind::Junk(_) | RecordKind::Files | RecordKind::Note => Ok(None),
         }
     }
 
@@ -537,7 +563,11 @@ impl Storage for UnitStore {
         if batch.is_empty() {
             return Ok(());
         }
-        let (bytes, footer) = Self::size_of(batch);
+        let note = self.note_of(batch);
+        let (mut bytes, footer) = Self::size_of(batch);
+        if !note.is_empty() {
+            bytes += (RECORD_HEAD + note.len() + 16) as u64;
+        }
         if self.remaining() < bytes + footer {
             self.roll(bytes + footer)?;
         }
@@ -551,7 +581,13 @@ impl Storage for UnitStore {
         } else {
             Vec::new()
         };
-        let bytes = self.lay_out(&key, batch, &listed, state);
+        self.buffer.begin(&key, batch, &listed);
+        if !note.is_empty() {
+            self.buffer.note(&key, &note);
+        }
+        let bytes = self
+            .buffer
+            .finish(&key, self.sequence + 1, self.last, state);
         self.write_and_sync(number, batch)
             .map_err(|error| self.fail(&error))?;
         self.apply(number, batch, listed, bytes, state);
@@ -561,7 +597,11 @@ impl Storage for UnitStore {
     fn first_lacking(&self, stripes: &Stripes, from: Position) -> Position {
         let mut at = from.max(self.state.trimmed).max(stripes.span.start);
         while let Some(run) = stripes.run_from(at) {
-            let held = self.index.held_until(run.start, Position(u64::MAX));
+            let held = self
+                .index
+                .tombstones
+                .skip_stripes(stripes, run.start)
+                .unwrap_or_else(|| self.index.held_until(run.start, Position(u64::MAX)));
             if held < run.end {
                 return held;
             }
@@ -597,11 +637,11 @@ impl Storage for UnitStore {
         durably: bool,
     ) -> Result<(), CommitError> {
         self.check()?;
-        match self.learn(tails, durably) {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(CommitError::Full),
-            Err(error) => Err(self.fail(&error)),
+        self.learn(tails);
+        if durably {
+            self.write_owed_checkpoint()?;
         }
+        Ok(())
     }
 
     fn stream_positions(
@@ -613,8 +653,35 @@ impl Storage for UnitStore {
         self.index.stream_positions(stream, span, count_max)
     }
 
-    fn room(&self) -> FreeSpace {
-        self.space.room(&self.options, self.remaining())
+    fn stream_trim(&self, stream: StreamId) -> Position {
+        self.index.trims.of(stream).to
+    }
+
+    fn stream_trims(&self, from: u64, count_max: usize) -> TrimPage {
+        self.index.stream_trims(from, count_max)
+    }
+
+    fn holds_stream(&self, stream: StreamId) -> bool {
+        self.index.holds_stream(stream)
+    }
+
+    fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage> {
+        self.index.stream_usage(from, span)
+    }
+
+    fn collection(&self) -> CollectionStatus {
+        CollectionStatus {
+            dead_bytes: self.index.dead_bytes(),
+            ..self.collection.status
+        }
+    }
+
+    fn room_after(&self, bytes: u64) -> FreeSpace {
+        self.space.room(&self.options, self.remaining(), bytes)
+    }
+
+    fn writable_bytes(&self) -> u64 {
+        self.space.writable_bytes(&self.options, self.remaining())
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -669,6 +736,8 @@ impl Storage for UnitStore {
     }
 
     fn accept_lacking(&mut self) -> Result<(), CommitError> {
+        // Otherwise every start would miss the same notes, and drop later tombstones (FILE-10).
+        self.write_owed_checkpoint()?;
         self.known.accepted = self.missing;
         self.set_lacks(false)
     }

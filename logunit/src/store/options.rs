@@ -19,8 +19,8 @@ pub struct StoreOptions {
     /// Size of a new data file: a multiple of 4,096, from 16 KiB to 16 GiB. The first ones are
     /// smaller ([`FIRST_FILE_BYTES`](super::FIRST_FILE_BYTES)).
     pub file_bytes: u64,
-    /// Files reserved for entries that are decided already, fills, seals and trims. Their total
-    /// size must exceed the data in flight.
+    /// Unused files that always exist, so that other users of the disk cannot take all its space.
+    /// All but half a file of that space is only for collection, fills, seals and trims.
     pub reserve_files: usize,
     /// Trimmed streams that are remembered (FILE-6): more than any sequencer holds.
     pub streams_kept: usize,

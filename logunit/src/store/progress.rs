@@ -37,6 +37,8 @@ impl SavedProgress {
             || self.batch > found.last
             || found.missing & !self.accepted != 0
             || found.hides_records
+            || found.lacks_trims
+            || found.checkpoint.batch > found.last
     }
 }
 

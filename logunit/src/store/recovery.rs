@@ -15,6 +15,7 @@
 //! footer verifies                         the footer
 //! no footer, not the newest               a scan, up to the first batch of the next file
 //! no footer, the newest with batches      a scan; the file is continued unless it is torn
+//! no footer, of survivors                 a scan; it is a loss unless its last batch is found
 //! no batch                                none: it is prepared as the next file
 //! header damaged, or of another file      none: it is ignored, and its content counts as missing
 //! ```
@@ -26,16 +27,18 @@ use std::sync::Arc;
 use milonga_host::{Disk, File};
 use milonga_wire::Span;
 
+use super::checkpoint::{self, CheckpointSummary};
 use super::directory::{FileName, OpenError};
-use super::file::{DataFile, FooterState};
+use super::file::{DataFile, FooterState, ReadWindow};
 use super::footer::FileSummary;
 use super::format::{
-    ALIGN, BadFile, FileKey, Owner, PAGE, RecordKind, StoreState, created_size, read_file_header,
+    BadFile, FileKey, Owner, PAGE, RecordKind, StoreState, created_size, read_file_header,
 };
 use super::index::{FileIndex, Index};
 use super::progress::file_bit;
 use super::scan::{ScanStep, ScannedRecord, Scanner, read};
-use super::trimmed_streams::{self, TrimmedStreams};
+use super::slots::RecordSlot;
+use crate::storage::StreamChange;
 
 /// Content of a directory.
 pub(super) struct RecoveredDirectory {
@@ -57,8 +60,9 @@ pub(super) struct RecoveredDirectory {
     pub(super) hides_records: bool,
     /// Highest number of a data file.
     pub(super) number: u64,
-    /// Last positions of trimmed streams.
-    pub(super) trimmed_streams: TrimmedStreams,
+    pub(super) checkpoint: CheckpointSummary,
+    /// True if the checkpoint or a later note is missing (FILE-10).
+    pub(super) lacks_trims: bool,
 }
 
 pub(super) struct FileContents {
@@ -98,19 +102,25 @@ pub(super) fn recover(
             Some(FileName::Spare(_)) | None => None,
         })
         .collect();
+    let loaded = checkpoint::load(disk, owner, names)?
+        .inspect_err(|why| tracing::warn!(%why, "the file of trimmed streams is ignored"));
+    let is_sound = loaded.is_ok();
+    let (checkpoint, index) = loaded.unwrap_or_default();
+    let listed = checkpoint.files.iter().map(|file| file.number);
     let mut recovered = RecoveredDirectory {
-        index: Index::default(),
+        index,
         files: BTreeMap::new(),
         current: None,
         unused: Vec::new(),
-        state: StoreState::default(),
+        state: checkpoint.state,
         last: 0,
-        sequence: 0,
+        sequence: checkpoint.batch,
         synced: true,
         missing: 0,
         hides_records: false,
-        number: numbers.last().copied().unwrap_or(0),
-        trimmed_streams: TrimmedStreams::default(),
+        number: listed.chain(numbers.last().copied()).max().unwrap_or(0),
+        checkpoint,
+        lacks_trims: false,
     };
     let mut candidates = Vec::new();
     for number in &numbers {
@@ -121,41 +131,35 @@ pub(super) fn recover(
             recovered.missing |= file_bit(*number);
         }
     }
+    candidates.sort_by_key(|(key, _)| (key.rank, key.number));
     // Newest first: a file's batches end where those of the next one begin.
     let mut before = u64::MAX;
     let mut scans = Vec::new();
     for (key, file) in candidates.into_iter().rev() {
         let scanned = contents(&*file, key, before);
-        if scanned.summary.last > 0 {
+        if scanned.summary.last > 0 && !key.is_moved() {
             before = before.min(scanned.summary.first);
         }
         scans.push((key, file, scanned));
     }
     let newest = scans
         .iter()
-        .find(|(_, _, scanned)| scanned.summary.last > 0)
+        .find(|(key, _, scanned)| scanned.summary.last > 0 && !key.is_moved())
         .map(|(key, _, _)| key.number);
     let states = scans.iter().map(|(_, _, scanned)| scanned.summary.state);
-    recovered.state = states.fold(StoreState::default(), StoreState::merge);
+    recovered.state = states.fold(recovered.state, StoreState::merge);
     for (key, file, scanned) in scans.into_iter().rev() {
         recovered.take(key, file, scanned, newest, access)?;
     }
     recovered.note_missing_files(owner);
-    match access {
-        AccessMode::Write => {
-            let (trimmed_streams, is_sound) =
-                trimmed_streams::recover(disk, owner, names, &mut recovered.index)?;
-            recovered.trimmed_streams = trimmed_streams;
-            recovered.synced &= is_sound;
-        }
-        AccessMode::ReadOnly => {
-            let trimmed_streams =
-                trimmed_streams::load(disk, owner, names, recovered.index.tails())?;
-            recovered.synced &= trimmed_streams.is_ok();
-        }
+    if !is_sound || recovered.state.checkpoint > recovered.checkpoint.state.checkpoint {
+        recovered.index.tails.mark_incomplete();
+        recovered.synced = false;
+        recovered.lacks_trims = recovered.state.noted > 0;
     }
     let state = recovered.state;
     recovered.index.loaded(state.trimmed);
+    recovered.apply_notes();
     Ok(recovered)
 }
 
@@ -216,6 +220,10 @@ impl RecoveredDirectory {
         newest: Option<u64>,
         access: AccessMode,
     ) -> Result<(), OpenError> {
+        if key.is_moved() {
+            self.add_moved(key, file, scanned);
+            return Ok(());
+        }
         self.sequence = self.sequence.max(scanned.sequence_max);
         if scanned.summary.last == 0 {
             // It has no valid batch; any remains are torn.
@@ -234,16 +242,66 @@ impl RecoveredDirectory {
         Ok(())
     }
 
+    fn add_moved(&mut self, key: FileKey, file: Arc<dyn File>, scanned: FileContents) {
+        // A file that was written on would be older than this one (INDEX-1).
+        self.current = None;
+        if scanned.summary.listed.is_empty() {
+            tracing::warn!(
+                file = key.number,
+                "the end of a file of survivors is missing"
+            );
+            self.synced = false;
+            self.missing |= file_bit(key.number);
+        }
+        self.load(key, file, scanned);
+    }
+
+    /// The files of appends, oldest first.
+    pub(super) fn appended(&self) -> impl DoubleEndedIterator<Item = (&u64, &DataFile)> {
+        self.files.iter().filter(|(_, file)| !file.key.is_moved())
+    }
+
+    /// Applies the notes after the checkpoint, and all trim points to the records (FILE-10).
+    fn apply_notes(&mut self) {
+        let mut applied = self.checkpoint.state.noted;
+        let mut window = ReadWindow::default();
+        for (number, file) in &self.files {
+            let index = self
+                .index
+                .file(*number)
+                .filter(|_| file.summary.state.noted > applied);
+            for at in index.map(|index| index.notes.clone()).unwrap_or_default() {
+                let Some(note) = file
+                    .read_note(&mut window, at)
+                    .filter(|it| it.batch > applied)
+                else {
+                    continue;
+                };
+                self.lacks_trims |= note.previous > applied;
+                applied = note.batch;
+                for change in &note.changes {
+                    if !self.lacks_trims || matches!(change, StreamChange::Trim(..)) {
+                        self.index.apply(change);
+                    }
+                }
+            }
+        }
+        self.lacks_trims |= self.state.noted > applied;
+        self.state.noted = self.state.noted.max(applied);
+        self.sequence = self.sequence.max(self.state.noted);
+        self.synced &= !self.lacks_trims;
+        self.index.sweep(usize::MAX);
+    }
+
     fn add(&mut self, key: FileKey, file: Arc<dyn File>, scanned: FileContents) {
-        let summary = scanned.summary;
+        let summary = &scanned.summary;
         let follows = summary.listed.last().map(|listed| listed.number);
-        let before = self.files.last_key_value().map(|(number, _)| *number);
+        let before = self.appended().next_back().map(|(number, _)| *number);
         let contiguous = follows != before || summary.after == self.last;
-        self.synced &= summary.whole && (contiguous || before.is_none());
+        self.synced &= contiguous || before.is_none();
         let trimmed = self.state.trimmed;
-        self.hides_records |= scanned.hides_records && summary.state.end > trimmed;
         // Batch numbers reveal a truncation even if the missing records lay below the file's end.
-        if let Some((number, previous)) = self.files.last_key_value()
+        if let Some((number, previous)) = before.and_then(|it| self.files.get_key_value(&it))
             && previous.footer == FooterState::Missing
             && let Some(listed) = summary.listed.last()
             && listed.number == *number
@@ -253,26 +311,32 @@ impl RecoveredDirectory {
             tracing::warn!(file = number, "the last batches of a data file are missing");
             self.missing |= file_bit(*number);
         }
-        self.state.end = self.state.end.max(scanned.index.end);
         self.last = self.last.max(summary.last);
+        self.load(key, file, scanned);
+    }
+
+    fn load(&mut self, key: FileKey, file: Arc<dyn File>, scanned: FileContents) {
+        let summary = scanned.summary;
+        self.synced &= summary.whole;
+        self.hides_records |= scanned.hides_records && summary.state.end > self.state.trimmed;
+        self.state.end = self.state.end.max(scanned.index.end);
         let mut found = DataFile::new(key, file, summary);
         found.footer = scanned.footer;
         self.files.insert(key.number, found);
-        self.index.load(key.number, scanned.index);
+        self.index.load(key, scanned.index);
     }
 
-    /// Notes files that the newest one lists and that are missing or end earlier, unless all their
-    /// positions are trimmed.
+    /// Notes files that the checkpoint or the newest one lists and that are missing or end earlier,
+    /// unless all their positions are trimmed.
     fn note_missing_files(&mut self, owner: Owner) {
-        let Some((_, newest)) = self.files.last_key_value() else {
-            return;
-        };
+        let newest = self.appended().next_back();
+        let listed = newest.map_or(&[][..], |(_, file)| &file.summary.listed);
+        let expected = self.checkpoint.expected_files(listed);
         let trimmed = self.state.trimmed;
         // Batch numbers reveal a truncation only while the next file exists.
         let followed: BTreeSet<u64> = self
-            .files
-            .values()
-            .filter_map(|file| file.summary.listed.last())
+            .appended()
+            .filter_map(|(_, file)| file.summary.listed.last())
             .map(|listed| listed.number)
             .collect();
         let is_cut = |number| {
@@ -282,7 +346,7 @@ impl RecoveredDirectory {
                 .filter(|it| it.footer == FooterState::Missing);
             !followed.contains(&number) && file.is_some_and(|it| is_truncated(&*it.file, owner))
         };
-        let missing = newest.summary.listed.iter().filter(|listed| {
+        let missing = expected.iter().filter(|listed| {
             let found = self.index.file(listed.number);
             listed.end > found.map_or(trimmed, |found| found.end.max(trimmed))
                 || listed.end > trimmed && is_cut(listed.number)
@@ -352,7 +416,7 @@ impl FileContents {
                 self.put(records);
                 for (position, streams) in damaged {
                     self.index.put_damaged(Span::one(*position));
-                    self.index.put_links(*position, streams);
+                    self.index.put_links(*position, 0, streams);
                 }
             }
             ScanStep::End { torn } => self.torn = *torn,
@@ -368,12 +432,13 @@ impl FileContents {
         for found in records {
             match found.head.kind {
                 RecordKind::Data(..) => {
-                    let slot = (found.at / ALIGN) as u32;
+                    let slot = RecordSlot::new(found.at, found.head.len, found.streams.len());
                     self.index
                         .put_record(found.head.position, slot, &found.streams);
                 }
                 RecordKind::Junk(_) => self.index.put_junk(found.head.span(), found.head.term),
                 RecordKind::Files => self.summary.listed.clone_from(&found.listed),
+                RecordKind::Note => self.index.notes.push(found.at),
             }
         }
     }

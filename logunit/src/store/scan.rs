@@ -84,7 +84,8 @@ impl<'a> Scanner<'a> {
         Self {
             file,
             key,
-            before,
+            // The batches of survivors have numbers of their own.
+            before: if key.is_moved() { u64::MAX } else { before },
             window: Vec::new(),
             window_at: 0,
             unreadable: false,
@@ -191,7 +192,7 @@ impl<'a> Scanner<'a> {
         }
         let listed = match head.kind {
             RecordKind::Files => decode_listed(payload),
-            RecordKind::Data(..) | RecordKind::Junk(_) => Vec::new(),
+            RecordKind::Data(..) | RecordKind::Junk(_) | RecordKind::Note => Vec::new(),
         };
         Ok(ScannedRecord {
             head,

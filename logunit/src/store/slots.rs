@@ -1,24 +1,89 @@
-//! Offset of each position's record in one data file. Pure.
+//! Offset and size of each position's record in one data file. Pure.
 //!
-//! A growing file keeps ranges that are cheap to extend. A frozen one takes 4 bytes a record, and
-//! 12 for every range of consecutive positions: 16 bytes a record at most.
+//! A growing file keeps ranges that are cheap to extend. A frozen one takes 8 bytes a record, and
+//! 12 for every range of consecutive positions: 20 bytes a record at most.
 
 use std::collections::BTreeMap;
 
+use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Position, Span};
 
-use super::format::{u32_at, u64_at};
+use super::format::{ALIGN, RECORD_HEAD, u32_at, u64_at};
+
+#[derive(Copy, Clone, Debug, Eq, PartialEq)]
+pub(super) struct RecordSlot {
+    /// Offset divided by the alignment.
+    at: u32,
+    /// Payload bytes, little-endian. The largest record needs 21 bits.
+    len: [u8; 3],
+    links: u8,
+}
+
+impl RecordSlot {
+    pub(super) fn new(offset: u64, len: u32, links: usize) -> Self {
+        let [len @ .., _] = len.min((1 << 24) - 1).to_le_bytes();
+        Self {
+            at: (offset / ALIGN) as u32,
+            len,
+            links: links as u8,
+        }
+    }
+
+    pub(super) fn offset(self) -> u64 {
+        u64::from(self.at) * ALIGN
+    }
+
+    pub(super) fn payload(self) -> u32 {
+        u32::from_le_bytes([self.len[0], self.len[1], self.len[2], 0])
+    }
+
+    /// Number of the record's streams.
+    pub(super) fn links(self) -> usize {
+        self.links.into()
+    }
+}
+
+/// Sums over some records.
+#[derive(Copy, Clone, Debug, Default)]
+pub(super) struct RecordTally {
+    pub(super) records: u64,
+    pub(super) links: u64,
+    pub(super) payload: u64,
+}
+
+impl RecordTally {
+    pub(super) fn add(&mut self, slot: RecordSlot) {
+        self.records += 1;
+        self.links += u64::from(slot.links);
+        self.payload += u64::from(slot.payload());
+    }
+
+    pub(super) fn without(self, part: Self) -> Self {
+        Self {
+            records: self.records.saturating_sub(part.records),
+            links: self.links.saturating_sub(part.links),
+            payload: self.payload.saturating_sub(part.payload),
+        }
+    }
+
+    /// Upper bound for the size of the records in a file.
+    pub(super) fn bytes_max(self) -> u64 {
+        self.payload
+            + self.records * (RECORD_HEAD as u64 + ALIGN - 1)
+            + self.links * (17 + 8 * BACKPOINTERS as u64)
+    }
+}
 
 /// Records of the file being written.
 #[derive(Debug, Default)]
 pub(super) struct OpenSlots {
-    runs: BTreeMap<Position, Vec<u32>>,
+    runs: BTreeMap<Position, Vec<RecordSlot>>,
     count: usize,
 }
 
 impl OpenSlots {
     /// Sets the slot of `position`, replacing an earlier one.
-    pub(super) fn put(&mut self, position: Position, slot: u32) {
+    pub(super) fn put(&mut self, position: Position, slot: RecordSlot) {
         if let Some((start, slots)) = self.runs.range_mut(..=position).next_back() {
             let index = position.since(*start) as usize;
             if index < slots.len() {
@@ -66,7 +131,7 @@ impl OpenSlots {
         }
     }
 
-    fn find(&self, position: Position) -> Option<u32> {
+    fn find(&self, position: Position) -> Option<RecordSlot> {
         let (start, slots) = self.runs.range(..=position).next_back()?;
         slots.get(position.since(*start) as usize).copied()
     }
@@ -106,7 +171,7 @@ impl OpenSlots {
 
     /// Upper bound for the size of the frozen form.
     pub(super) fn bytes_max(&self) -> u64 {
-        (8 + self.runs.len() * 12 + self.count * 4) as u64
+        (8 + self.runs.len() * 12 + self.count * 8) as u64
     }
 }
 
@@ -116,7 +181,7 @@ impl OpenSlots {
 pub(super) struct ClosedSlots {
     starts: Vec<u64>,
     firsts: Vec<u32>,
-    slots: Vec<u32>,
+    slots: Vec<RecordSlot>,
 }
 
 impl ClosedSlots {
@@ -137,7 +202,7 @@ impl ClosedSlots {
         (end - self.firsts[run] as usize) as u64
     }
 
-    fn find(&self, position: Position) -> Option<u32> {
+    fn find(&self, position: Position) -> Option<RecordSlot> {
         let (run, within) = self.place(position)?;
         (within < self.run_len(run))
             .then(|| self.slots[self.firsts[run] as usize + within as usize])
@@ -163,8 +228,14 @@ impl ClosedSlots {
         self.starts
             .iter()
             .for_each(|start| out.extend_from_slice(&start.to_le_bytes()));
-        let numbers = self.firsts.iter().chain(&self.slots);
-        numbers.for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
+        for first in &self.firsts {
+            out.extend_from_slice(&first.to_le_bytes());
+        }
+        for slot in &self.slots {
+            out.extend_from_slice(&slot.at.to_le_bytes());
+            out.extend_from_slice(&slot.len);
+            out.push(slot.links);
+        }
     }
 
     /// Decodes the output of [`ClosedSlots::encode`] and returns its length; `None` if it is
@@ -175,15 +246,11 @@ impl ClosedSlots {
         let records = u32_at(head, 4) as usize;
         let starts_end = 8 + runs.checked_mul(8)?;
         let firsts_end = starts_end + runs.checked_mul(4)?;
-        let end = firsts_end + records.checked_mul(4)?;
-        let numbers = |range: std::ops::Range<usize>| {
-            let bytes = bytes.get(range)?;
-            Some(
-                bytes
-                    .chunks_exact(4)
-                    .map(|number| u32_at(number, 0))
-                    .collect::<Vec<u32>>(),
-            )
+        let end = firsts_end + records.checked_mul(8)?;
+        let slot = |bytes: &[u8]| RecordSlot {
+            at: u32_at(bytes, 0),
+            len: [bytes[4], bytes[5], bytes[6]],
+            links: bytes[7],
         };
         let frozen = Self {
             starts: bytes
@@ -191,8 +258,16 @@ impl ClosedSlots {
                 .chunks_exact(8)
                 .map(|start| u64_at(start, 0))
                 .collect(),
-            firsts: numbers(starts_end..firsts_end)?,
-            slots: numbers(firsts_end..end)?,
+            firsts: bytes
+                .get(starts_end..firsts_end)?
+                .chunks_exact(4)
+                .map(|first| u32_at(first, 0))
+                .collect(),
+            slots: bytes
+                .get(firsts_end..end)?
+                .chunks_exact(8)
+                .map(slot)
+                .collect(),
         };
         frozen.is_sound().then_some((frozen, end))
     }
@@ -222,7 +297,7 @@ pub(super) enum Slots {
 
 impl Slots {
     /// Slot of the record of `position`.
-    pub(super) fn find(&self, position: Position) -> Option<u32> {
+    pub(super) fn find(&self, position: Position) -> Option<RecordSlot> {
         match self {
             Self::Growing(growing) => growing.find(position),
             Self::Frozen(frozen) => frozen.find(position),
@@ -243,6 +318,30 @@ impl Slots {
             Self::Growing(growing) => growing.first_from(from),
             Self::Frozen(frozen) => frozen.first_from(from),
         }
+    }
+
+    /// The slots of `span`, which lies within one range of records.
+    pub(super) fn within(&self, span: Span) -> &[RecordSlot] {
+        let rest = match self {
+            Self::Growing(growing) => growing
+                .runs
+                .range(..=span.start)
+                .next_back()
+                .map(|(start, slots)| &slots[span.start.since(*start) as usize..]),
+            Self::Frozen(frozen) => frozen.place(span.start).map(|(run, within)| {
+                &frozen.slots[frozen.firsts[run] as usize + within as usize..]
+            }),
+        };
+        &rest.unwrap_or_default()[..span.len() as usize]
+    }
+
+    /// The ranges of records within `rest`, ascending.
+    pub(super) fn runs_within(&self, mut rest: Span) -> impl Iterator<Item = Span> {
+        std::iter::from_fn(move || {
+            let start = self.first_from(rest.start).filter(|it| *it < rest.end)?;
+            rest.start = self.run_end(start)?.min(rest.end);
+            Some(Span::new(start, rest.start))
+        })
     }
 
     /// Ranges of consecutive positions, ascending.
@@ -279,9 +378,10 @@ mod tests {
             let mut growing = OpenSlots::default();
             for (slot, (start, len, put)) in steps.into_iter().enumerate() {
                 let span = Span::new(Position(start), Position(start + len));
+                let slot = RecordSlot::new(slot as u64 * ALIGN, 70_000, slot);
                 if put {
-                    growing.put(span.start, slot as u32);
-                    plain.insert(span.start, slot as u32);
+                    growing.put(span.start, slot);
+                    plain.insert(span.start, slot);
                 } else {
                     growing.remove(span);
                     span.positions().for_each(|position| { plain.remove(&position); });

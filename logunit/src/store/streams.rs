@@ -3,14 +3,18 @@
 //! - TAIL-1 A stream's tail holds its last K positions that this store wrote or learned from
 //!   others, trimmed (FILE-5), damaged or not. Where some were forgotten (FILE-6), the backpointers
 //!   of its lowest entry replace them; if those are unknown, so is the tail.
+//!
+//! Files list their records without a stream under [`StreamId::NONE`], which has no tail.
 
 use std::collections::BTreeMap;
 
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_wire::{Backpointers, Position, Span, StreamId, StreamTrim, StreamUsage};
 use smallvec::SmallVec;
 
 use super::format::{array, decode_before, encode_before, u32_at, u64_at};
+use super::slots::{RecordSlot, Slots};
+use super::tombstones::Tombstones;
 
 /// Positions of one stream that a frozen file stores together.
 const CHUNK: usize = 256;
@@ -27,16 +31,25 @@ pub(super) struct OpenStreams {
 struct GrowingStream {
     /// Ascending.
     positions: Vec<Position>,
+    /// Payload bytes of each.
+    lengths: Vec<u32>,
     /// Backpointers of the first position.
     before: Backpointers,
 }
 
 impl OpenStreams {
     /// Adds `position` to `stream`, unless it is there already.
-    pub(super) fn put(&mut self, stream: StreamId, position: Position, before: &Backpointers) {
+    pub(super) fn put(
+        &mut self,
+        stream: StreamId,
+        position: Position,
+        len: u32,
+        before: &Backpointers,
+    ) {
         let known = self.streams.entry(stream);
         let known = known.or_insert_with(|| GrowingStream {
             positions: Vec::new(),
+            lengths: Vec::new(),
             before: before.clone(),
         });
         let positions = &mut known.positions;
@@ -53,6 +66,18 @@ impl OpenStreams {
             known.before = before.clone();
         }
         positions.insert(at, position);
+        known.lengths.insert(at, len);
+    }
+
+    /// Removes `position` from all streams.
+    pub(super) fn remove(&mut self, position: Position) {
+        self.streams.retain(|_, known| {
+            if let Ok(at) = known.positions.binary_search(&position) {
+                known.positions.remove(at);
+                known.lengths.remove(at);
+            }
+            !known.positions.is_empty()
+        });
     }
 
     /// Upper bound for the size of the frozen form, except for gaps above 2^32 positions.
@@ -66,9 +91,13 @@ impl OpenStreams {
         let mut blob = Vec::new();
         for (stream, known) in &self.streams {
             for (index, positions) in known.positions.chunks(CHUNK).enumerate() {
+                let lengths = &known.lengths[index * CHUNK..][..positions.len()];
                 chunks.push(StreamChunk {
                     stream: *stream,
                     first: positions[0],
+                    last: positions[positions.len() - 1],
+                    count: positions.len() as u32,
+                    payload: lengths.iter().copied().fold(0, u32::saturating_add),
                     at: blob.len() as u32,
                 });
                 // Only the backpointers of a stream's first chunk are used.
@@ -78,7 +107,6 @@ impl OpenStreams {
                     &Backpointers::Unknown
                 };
                 encode_before(before, &mut blob);
-                put_varint(&mut blob, positions.len() as u64);
                 for pair in positions.windows(2) {
                     put_varint(&mut blob, pair[1].since(pair[0]));
                 }
@@ -101,10 +129,13 @@ impl OpenStreams {
 struct StreamChunk {
     stream: StreamId,
     first: Position,
+    last: Position,
+    count: u32,
+    payload: u32,
     at: u32,
 }
 
-const CHUNK_BYTES: usize = 28;
+const CHUNK_BYTES: usize = 44;
 
 /// Streams of a closed file: chunks in the order of stream and first position, each with its
 /// backpointers.
@@ -122,6 +153,9 @@ impl ClosedStreams {
             out.extend_from_slice(&chunk.stream.0);
             out.extend_from_slice(&chunk.first.0.to_le_bytes());
             out.extend_from_slice(&chunk.at.to_le_bytes());
+            out.extend_from_slice(&chunk.last.0.to_le_bytes());
+            out.extend_from_slice(&chunk.count.to_le_bytes());
+            out.extend_from_slice(&chunk.payload.to_le_bytes());
         }
         out.extend_from_slice(&self.blob);
     }
@@ -140,6 +174,9 @@ impl ClosedStreams {
                 stream: StreamId(array(chunk, 0)),
                 first: Position(u64_at(chunk, 16)),
                 at: u32_at(chunk, 24),
+                last: Position(u64_at(chunk, 28)),
+                count: u32_at(chunk, 36),
+                payload: u32_at(chunk, 40),
             })
             .collect();
         let frozen = Self {
@@ -164,8 +201,8 @@ impl ClosedStreams {
     fn open(&self, chunk: &StreamChunk) -> Option<(Backpointers, List<'_>)> {
         let bytes = self.blob.get(chunk.at as usize..)?;
         let (before, len) = decode_before(bytes)?;
-        let mut bytes = &bytes[len..];
-        let left = take_varint(&mut bytes)?;
+        let bytes = &bytes[len..];
+        let left = chunk.count.into();
         let next = Some(chunk.first);
         Some((before, List { bytes, left, next }))
     }
@@ -250,15 +287,93 @@ impl Streams {
         }
     }
 
+    pub(super) fn ids(&self) -> Box<dyn Iterator<Item = StreamId> + '_> {
+        match self {
+            Self::Growing(growing) => Box::new(growing.streams.keys().copied()),
+            Self::Frozen(frozen) => Box::new(
+                frozen
+                    .chunks
+                    .chunk_by(|a, b| a.stream == b.stream)
+                    .map(|chunks| chunks[0].stream),
+            ),
+        }
+    }
+
+    /// Upper bound for the frozen form of so many of its positions.
+    pub(super) fn part_bytes_max(&self, links: u64) -> u64 {
+        let chunks = match self {
+            Self::Growing(growing) => growing.chunks,
+            Self::Frozen(frozen) => frozen.chunks.len(),
+        };
+        8 + 5 * links + links.min(chunks as u64) * (CHUNK_BYTES + 1 + 8 * BACKPOINTERS) as u64
+    }
+
+    /// Counts the records of `stream` within `span`. Only chunks at its borders are decoded.
+    pub(super) fn usage(&self, stream: StreamId, span: Span, slots: &Slots) -> StreamUsage {
+        let mut usage = StreamUsage::empty(stream);
+        let mut add = |first, last, records: u64, bytes: u64| {
+            usage.first.get_or_insert(first);
+            usage.last = Some(last);
+            usage.records += records;
+            usage.bytes += bytes;
+        };
+        match self {
+            Self::Growing(growing) => {
+                if let Some(GrowingStream {
+                    positions, lengths, ..
+                }) = growing.streams.get(&stream)
+                {
+                    let [from, to] = [span.start, span.end]
+                        .map(|border| positions.partition_point(|it| *it < border));
+                    if from < to {
+                        let bytes = lengths[from..to].iter().copied().map(u64::from).sum();
+                        add(
+                            positions[from],
+                            positions[to - 1],
+                            (to - from) as u64,
+                            bytes,
+                        );
+                    }
+                }
+            }
+            Self::Frozen(frozen) => {
+                for chunk in frozen.chunks_of(stream) {
+                    if span.contains(chunk.first) && span.contains(chunk.last) {
+                        add(
+                            chunk.first,
+                            chunk.last,
+                            chunk.count.into(),
+                            chunk.payload.into(),
+                        );
+                    } else if chunk.first < span.end
+                        && chunk.last >= span.start
+                        && let Some((_, list)) = frozen.open(chunk)
+                    {
+                        for position in list.filter(|it| span.contains(*it)) {
+                            let bytes = slots.find(position).map_or(0, RecordSlot::payload);
+                            add(position, position, 1, bytes.into());
+                        }
+                    }
+                }
+            }
+        }
+        usage
+    }
+
     /// Adds the streams of this file to `tails`: their last positions, and the lowest with its
-    /// backpointers.
-    pub(super) fn add_to(&self, tails: &mut Tails) {
+    /// backpointers. The checkpoint has the `collected` ones, unless their stream was forgotten.
+    pub(super) fn add_to(&self, tails: &mut Tails, collected: &Tombstones) {
+        let mut load = |stream, position, before: Option<&Backpointers>| {
+            if stream != StreamId::NONE && !collected.contains(position) {
+                tails.load(stream, position, before);
+            }
+        };
         match self {
             Self::Growing(growing) => {
                 for (stream, known) in &growing.streams {
-                    tails.load(*stream, known.positions[0], Some(&known.before));
+                    load(*stream, known.positions[0], Some(&known.before));
                     for position in known.positions.iter().rev().take(BACKPOINTERS) {
-                        tails.load(*stream, *position, None);
+                        load(*stream, *position, None);
                     }
                 }
             }
@@ -266,12 +381,16 @@ impl Streams {
                 for chunks in frozen.chunks.chunk_by(|a, b| a.stream == b.stream) {
                     let stream = chunks[0].stream;
                     if let Some((before, _)) = frozen.open(&chunks[0]) {
-                        tails.load(stream, chunks[0].first, Some(&before));
+                        load(stream, chunks[0].first, Some(&before));
                     }
                     let ends = &chunks[chunks.len().saturating_sub(2)..];
+                    let count: usize = ends.iter().map(|chunk| chunk.count as usize).sum();
                     let lists = ends.iter().filter_map(|chunk| frozen.open(chunk));
-                    for position in lists.flat_map(|(_, list)| list) {
-                        tails.load(stream, position, None);
+                    for position in lists
+                        .flat_map(|(_, list)| list)
+                        .skip(count.saturating_sub(BACKPOINTERS))
+                    {
+                        load(stream, position, None);
                     }
                 }
             }
@@ -406,10 +525,28 @@ impl Tails {
         *tail != before
     }
 
-    /// True if one of the last positions of any stream lies in `span`.
-    pub(super) fn any_within(&self, span: Span) -> bool {
-        let mut positions = self.last.values().flat_map(|tail| &tail.positions);
-        positions.any(|position| span.contains(*position))
+    pub(super) fn len(&self) -> usize {
+        self.last.len()
+    }
+
+    pub(super) fn of(&self, stream: StreamId) -> Backpointers {
+        self.last
+            .get(&stream)
+            .map_or(Backpointers::Known(vec![]), Tail::before)
+    }
+
+    pub(super) fn first_from(&self, from: StreamId) -> Option<StreamId> {
+        self.last.range(from..).next().map(|(stream, _)| *stream)
+    }
+
+    /// Drops the positions of a deleted stream below its trim point.
+    pub(super) fn forget(&mut self, StreamTrim { stream, to }: StreamTrim) {
+        if let Some(tail) = self.last.get_mut(&stream) {
+            tail.positions.retain(|position| *position >= to);
+            if tail.positions.is_empty() {
+                self.last.remove(&stream);
+            }
+        }
     }
 
     /// Drops streams that end below `trimmed`, the lowest first, until at most `count_max` are left
@@ -432,11 +569,20 @@ impl Tails {
         }
     }
 
-    /// Appends the tails with positions below `upto`. Returns their number.
-    pub(super) fn encode_below(&self, upto: Position, out: &mut Vec<u8>) -> u64 {
+    /// Appends the tails with positions below `upto` of their stream. Returns their number.
+    pub(super) fn encode_below(
+        &self,
+        upto: impl Fn(StreamId) -> Position,
+        out: &mut Vec<u8>,
+    ) -> u64 {
         let mut count = 0;
-        let reaches = |tail: &Tail| tail.unknown || tail.positions.iter().any(|at| *at < upto);
-        for (stream, tail) in self.last.iter().filter(|(_, tail)| reaches(tail)) {
+        let reaches =
+            |tail: &Tail, upto| tail.unknown || tail.positions.iter().any(|at| *at < upto);
+        for (stream, tail) in self
+            .last
+            .iter()
+            .filter(|(stream, tail)| reaches(tail, upto(**stream)))
+        {
             out.extend_from_slice(&stream.0);
             let unknown = if tail.unknown { UNKNOWN } else { 0 };
             out.push(tail.positions.len() as u8 | unknown);
@@ -449,8 +595,7 @@ impl Tails {
         count
     }
 
-    /// Decodes `count` tails of [`Tails::encode_below`]; `None` if they are inconsistent. Data
-    /// files must have been loaded before.
+    /// Decodes `count` tails of [`Tails::encode_below`]; `None` if they are inconsistent.
     pub(super) fn decode_below(&mut self, mut bytes: &[u8], count: u64) -> Option<()> {
         for _ in 0..count {
             let stream = StreamId(array(bytes.get(..16)?, 0));

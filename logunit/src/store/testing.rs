@@ -80,7 +80,7 @@ impl TestStore {
         let mut inner = self.0.lock();
         if let (_, Some(place)) = inner.store.index.locate(position) {
             let name = directory::FileName::Data(place.file).of();
-            inner.disk.flip(&name, u64::from(place.slot) * ALIGN, 1);
+            inner.disk.flip(&name, place.slot.offset(), 1);
             inner.store.window = ReadWindow::default();
         }
     }
@@ -115,10 +115,15 @@ impl TestStore {
                     left.put_junk(number, Span::one(position), term);
                 }
                 (SlotContent::Damaged, _) => left.put_damaged(position),
+                (SlotContent::Collected, _) => left.put_tombstones(Span::one(position)),
                 _ => {}
             }
         }
         left.trim(store.state.trimmed);
+        for (_, trim) in store.index.trims.changed_from(0) {
+            left.trims.raise(trim);
+        }
+        left.sweep(usize::MAX);
         store.index = left;
     }
 
@@ -152,7 +157,8 @@ impl Inner {
         for change in batch {
             let span = match change {
                 StorageChange::Entry { head, .. } => Span::one(head.position),
-                StorageChange::Junk { span, .. } => *span,
+                StorageChange::Junk { span, .. }
+                | StorageChange::Streams(StreamChange::Tombstones(span)) => *span,
                 StorageChange::Trim(to) => {
                     trimmed = trimmed.max(*to);
                     continue;
@@ -258,8 +264,32 @@ impl Storage for TestStore {
             .stream_positions(stream, span, count_max)
     }
 
-    fn room(&self) -> FreeSpace {
+    fn stream_trim(&self, stream: StreamId) -> Position {
+        self.0.lock().store.stream_trim(stream)
+    }
+
+    fn stream_trims(&self, from: u64, count_max: usize) -> TrimPage {
+        self.0.lock().store.stream_trims(from, count_max)
+    }
+
+    fn holds_stream(&self, stream: StreamId) -> bool {
+        self.0.lock().store.holds_stream(stream)
+    }
+
+    fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage> {
+        self.0.lock().store.stream_usage(from, span)
+    }
+
+    fn collection(&self) -> CollectionStatus {
+        self.0.lock().store.collection()
+    }
+
+    fn room_after(&self, _: u64) -> FreeSpace {
         self.0.lock().room
+    }
+
+    fn writable_bytes(&self) -> u64 {
+        self.0.lock().store.writable_bytes()
     }
 
     fn bytes(&self) -> u64 {

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use milonga_host::Disk;
 use milonga_wire::{
-    Backpointers, ClusterId, EntryHead, Identity, Payload, Position, Span, StreamId, Term,
+    Backpointers, ClusterId, EntryHead, Identity, Payload, Position, Span, StreamId, StreamTrim,
+    Term,
 };
 
 use super::directory::{self, OpenError};
@@ -55,7 +56,7 @@ impl StoreView {
         let found = recovery::recover(disk, owned.owner, &names, AccessMode::ReadOnly)?;
         let before = progress::load(disk, owned.owner, &names)?;
         // The newest file with a batch: no later one lists its end.
-        let newest = found.files.values().rfind(|it| it.summary.last > 0);
+        let newest = found.appended().next_back().map(|(_, file)| file);
         let is_cut = newest.is_some_and(|it| recovery::is_truncated(&*it.file, owned.owner));
         Ok(Self {
             lacks: before.shows_loss(&found) || is_cut,
@@ -95,6 +96,11 @@ impl StoreView {
     /// The last positions of each stream.
     pub fn all_stream_tails(&self) -> Vec<(StreamId, Backpointers)> {
         self.index.stream_tails(None, usize::MAX).0
+    }
+
+    /// The trim point of each stream that has one, with its last positions.
+    pub fn all_stream_trims(&self) -> Vec<(StreamTrim, Backpointers)> {
+        self.index.stream_trims(0, usize::MAX).trims
     }
 
     /// Positions of `stream` held within `span`, ascending, at most `count_max`; and the position

@@ -16,6 +16,8 @@ pub struct CommandBatch<'a> {
     /// End of the durable entries: only this batch holds anything above it.
     held_end: Position,
     pub(super) changes: Vec<StorageChange>,
+    /// Approximate size of its records on the disk.
+    pub(super) disk_bytes: u64,
     /// Ranges stored by this batch, by first position. They never overlap.
     waiting: BTreeMap<Position, PendingSpan>,
     pub(super) replies: Vec<PendingReply>,
@@ -49,6 +51,8 @@ pub(super) enum PositionContent {
     Data,
     /// Junk, on the disk.
     Junk(Term),
+    /// A tombstone.
+    Collected,
     /// Stored by this batch.
     Waiting(PositionHolder),
     /// Certainly never written.
@@ -59,8 +63,8 @@ pub(super) enum PositionContent {
     Damaged,
 }
 
-/// State and number of changes before a request, to return to if that is refused.
-type BatchSavepoint = (UnitState, usize);
+/// State, changes and bytes before a request, to return to if that is refused.
+type BatchSavepoint = (UnitState, usize, u64);
 
 impl UnitState {
     /// Durable content of `span.start`, and the part of `span` for which it is the same. `held_end`
@@ -83,6 +87,7 @@ impl UnitState {
         match slot {
             SlotContent::Data => (PositionContent::Data, run),
             SlotContent::Junk(term) => (PositionContent::Junk(term), run),
+            SlotContent::Collected => (PositionContent::Collected, run),
             SlotContent::Trimmed => (PositionContent::Trimmed, run),
             SlotContent::Damaged => (PositionContent::Damaged, run),
             SlotContent::Absent if run.end == held_end => self.absent_content(span),
@@ -117,6 +122,7 @@ impl<'a> CommandBatch<'a> {
             state,
             held_end: state.end,
             changes: Vec::new(),
+            disk_bytes: 0,
             waiting: BTreeMap::new(),
             replies: Vec::new(),
             storeless: Vec::new(),
@@ -198,11 +204,11 @@ impl<'a> CommandBatch<'a> {
     }
 
     pub(super) fn savepoint(&self) -> BatchSavepoint {
-        (self.state, self.changes.len())
+        (self.state, self.changes.len(), self.disk_bytes)
     }
 
     /// Undoes all changes since `savepoint` (U3).
-    pub(super) fn roll_back(&mut self, (state, changes): BatchSavepoint) {
+    pub(super) fn roll_back(&mut self, (state, changes, disk_bytes): BatchSavepoint) {
         for change in self.changes.drain(changes..) {
             match change {
                 StorageChange::Entry { head, .. } => self.waiting.remove(&head.position),
@@ -211,10 +217,12 @@ impl<'a> CommandBatch<'a> {
                 | StorageChange::Trim(_)
                 | StorageChange::Watermark(_)
                 | StorageChange::Listed
+                | StorageChange::Streams(_)
                 | StorageChange::Probe => None,
             };
         }
         self.state = state;
+        self.disk_bytes = disk_bytes;
     }
 }
 

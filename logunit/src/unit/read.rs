@@ -4,14 +4,14 @@ use milonga_wire::limits::{
     HEAD_BYTES_MAX, READ_ANSWERS_MAX, READ_BYTES_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX,
 };
 use milonga_wire::{
-    Backpointers, EntryHead, Payload, Position, ReadAnswer, Refusal, Span, StreamLink, Stripes,
-    Term, UnitReply, UnitRequest,
+    Backpointers, EntryHead, Payload, Position, ReadAnswer, Refusal, Span, StreamId, StreamLink,
+    Stripes, Term, UnitReply, UnitRequest,
 };
 
 use super::batch::PositionContent;
 use super::write::check_spans;
 use super::{Unit, WATERMARKS_MAX, stale};
-use crate::storage::Storage;
+use crate::storage::{Storage, TrimPage};
 
 /// Space of a read's answers in the head of their frame.
 const ANSWERS_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
@@ -55,12 +55,26 @@ impl Unit {
                 self.state.check_term(term)?;
                 let count_max = (count_max as usize).clamp(1, READ_ANSWERS_MAX);
                 let (positions, next) = storage.stream_positions(stream, span, count_max);
-                let trimmed = Position::FIRST; // SEAM(store)
+                let trimmed = storage.stream_trim(stream);
                 UnitReply::StreamPositions {
                     positions,
                     next,
                     trimmed,
                 }
+            }
+            UnitRequest::StreamTrims { from, count_max } => {
+                self.state.check_term(term)?;
+                let count_max = count_max.clamp(1, STREAM_TAILS_PAGE_MAX) as usize;
+                let TrimPage { trims, next, more } = storage.stream_trims(from, count_max);
+                UnitReply::StreamTrims { trims, next, more }
+            }
+            UnitRequest::StreamUsage {
+                from,
+                count_max,
+                span,
+            } => {
+                self.state.check_term(term)?;
+                usage_page(storage, from, count_max, span, is_late)
             }
             UnitRequest::Lacking {
                 stripes,
@@ -80,8 +94,6 @@ impl Unit {
             | UnitRequest::LearnTrims { .. }
             | UnitRequest::CopyTombstones { .. }
             | UnitRequest::ForgetStreams { .. }
-            | UnitRequest::StreamTrims { .. }
-            | UnitRequest::StreamUsage { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => {
@@ -140,6 +152,7 @@ impl Unit {
                     .positions()
                     .all(|position| self.read_entry(storage, position, reply)),
                 PositionContent::Junk(term) => reply.add(ReadAnswer::Junk { span: run, term }),
+                PositionContent::Collected => reply.add(ReadAnswer::Collected(run)),
                 PositionContent::Trimmed => reply.add(ReadAnswer::Trimmed(run)),
                 PositionContent::Absent => reply.add(ReadAnswer::Unwritten(run)),
                 PositionContent::Unknown => reply.add(ReadAnswer::Unknown(run)),
@@ -220,6 +233,7 @@ impl Unit {
                 match view {
                     PositionContent::Data
                     | PositionContent::Junk(_)
+                    | PositionContent::Collected
                     | PositionContent::Trimmed
                     | PositionContent::Damaged
                     | PositionContent::Waiting(_) => {}
@@ -271,6 +285,7 @@ impl Unit {
                 PositionContent::Damaged => Some(ReadAnswer::Damaged(run)),
                 PositionContent::Data
                 | PositionContent::Junk(_)
+                | PositionContent::Collected
                 | PositionContent::Trimmed
                 | PositionContent::Absent
                 | PositionContent::Waiting(_) => None,
@@ -297,6 +312,30 @@ impl Unit {
         let held = storage.held(from.max(self.state.trimmed), 1);
         held.first().is_none_or(|held| held.start >= start)
     }
+}
+
+/// The usage of streams from `from` on: at least one, and no more once `is_late` returns true.
+fn usage_page(
+    storage: &dyn Storage,
+    from: StreamId,
+    count_max: u32,
+    span: Span,
+    is_late: &dyn Fn() -> bool,
+) -> UnitReply {
+    let mut streams = vec![];
+    let mut next = Some(from);
+    while let Some(usage) = next
+        .take()
+        .and_then(|from| storage.stream_usage(from, span))
+    {
+        let following = u128::from_be_bytes(usage.stream.0).checked_add(1);
+        next = following.map(|id| StreamId(id.to_be_bytes()));
+        streams.push(usage);
+        if streams.len() >= count_max.min(STREAM_TAILS_PAGE_MAX) as usize || is_late() {
+            break;
+        }
+    }
+    UnitReply::StreamUsage { streams, next }
 }
 
 /// A reply to a read, in progress.

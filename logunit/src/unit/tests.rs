@@ -7,8 +7,8 @@ use milonga_wire::limits::{
 use milonga_wire::{
     Backpointers, BatchSlice, ConfirmedEnd, EntryHead, FillOutcome, FillRequest, Identity,
     Incarnation, Payload, Position, PositionHolder, ReadAnswer, Refusal, ServerState, Session,
-    SpaceClass, Span, Stamp, StreamId, StreamLink, Stripes, Term, UnitProgress, UnitReply,
-    UnitRequest, WriteKind, WriteMode, WriteOutcome,
+    SpaceClass, Span, Stamp, StreamId, StreamLink, StreamTrim, Stripes, Term, UnitProgress,
+    UnitReply, UnitRequest, WriteKind, WriteMode, WriteOutcome,
 };
 use proptest::prelude::*;
 
@@ -19,6 +19,7 @@ use WriteKind::{Copy, Decide, Follow};
 use reference::Reference;
 
 mod reference;
+mod trims;
 
 const ENTRY_BYTES_MAX: u32 = 100;
 const STORED: WriteOutcome = WriteOutcome::Stored;
@@ -146,6 +147,14 @@ fn announce(start: u64) -> UnitRequest {
 fn trim(to: u64, watermark: u64) -> UnitRequest {
     UnitRequest::Trim {
         to: Position(to),
+        watermark: Position(watermark),
+    }
+}
+
+fn trim_stream(stream: StreamId, to: u64, watermark: u64) -> UnitRequest {
+    let to = Position(to);
+    UnitRequest::TrimStreams {
+        trims: vec![StreamTrim { stream, to }],
         watermark: Position(watermark),
     }
 }
@@ -1314,6 +1323,8 @@ enum Step {
     Fence(i8, Vec<(u64, u64)>, u64, i8),
     Announce(i8, u64, bool),
     Trim(i8, u64, u64),
+    TrimStream(i8, u64, u64),
+    Tombstones(i8, u64, u64),
     Probe,
     Commit,
     Fail,
@@ -1363,6 +1374,8 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (near(), prop_oneof![3 => Just(12_u64), 1 => at.clone()], any::<bool>())
             .prop_map(|(t, s, p)| Step::Announce(t, s, p)),
         2 => (near(), at.clone(), at.clone()).prop_map(|(t, a, b)| Step::Trim(t, a / 2, b)),
+        2 => (near(), at.clone(), at.clone()).prop_map(|(t, a, b)| Step::TrimStream(t, a, b)),
+        1 => (near(), at.clone(), 0_u64..5).prop_map(|(t, a, n)| Step::Tombstones(t, a, a + n)),
         1 => Just(Step::Probe),
         20 => Just(Step::Commit),
         1 => Just(Step::Fail),
@@ -1437,6 +1450,15 @@ fn command(step: &Step, current: Term) -> Option<PreparedCommand> {
             )
         }
         Step::Trim(by, to, watermark) => ask(*by, trim(*to, *watermark)),
+        Step::TrimStream(by, to, watermark) => {
+            ask(*by, trim_stream(StreamId::NONE, *to, *watermark))
+        }
+        Step::Tombstones(by, from, to) => ask(
+            *by,
+            UnitRequest::CopyTombstones {
+                spans: vec![span(*from, *to)],
+            },
+        ),
         Step::Probe => ask(0, UnitRequest::Probe),
         Step::Commit
         | Step::Fail
@@ -1538,6 +1560,7 @@ impl Pair {
             assert_eq!(replies, vec![refused; expected.len()]);
             return;
         }
+        self.reference.collect();
         let sealed = UnitReply::Sealed(self.reference.sealed().into());
         let expected: Vec<Reply> = expected
             .into_iter()

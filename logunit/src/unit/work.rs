@@ -12,14 +12,14 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::Announce { .. }
         | UnitRequest::Fence { .. }
         | UnitRequest::Trim { .. }
-        | UnitRequest::Probe => true,
-        UnitRequest::Read { .. }
-        | UnitRequest::Watermark { .. }
-        | UnitRequest::StreamTails { .. }
         | UnitRequest::TrimStreams { .. }
         | UnitRequest::LearnTrims { .. }
         | UnitRequest::CopyTombstones { .. }
         | UnitRequest::ForgetStreams { .. }
+        | UnitRequest::Probe => true,
+        UnitRequest::Read { .. }
+        | UnitRequest::Watermark { .. }
+        | UnitRequest::StreamTails { .. }
         | UnitRequest::StreamTrims { .. }
         | UnitRequest::StreamUsage { .. }
         | UnitRequest::StreamPositions { .. }
@@ -37,9 +37,12 @@ pub fn is_announcement(command: &UnitRequest) -> bool {
     matches!(command, UnitRequest::Announce { .. })
 }
 
-/// True if `command` stores entries or junk, and so needs space.
+/// True if `command` stores entries, junk or tombstones, and so needs space.
 pub fn stores(command: &UnitRequest) -> bool {
-    matches!(command, UnitRequest::Write { .. } | UnitRequest::Fill(_))
+    matches!(
+        command,
+        UnitRequest::Write { .. } | UnitRequest::Fill(_) | UnitRequest::CopyTombstones { .. }
+    )
 }
 
 /// Approximate memory of the head of `command` while it waits.
@@ -50,6 +53,11 @@ pub fn head_bytes(command: &UnitRequest) -> usize {
     match command {
         UnitRequest::Write { slices, .. } => BASE + slices.iter().map(slice).sum::<usize>(),
         UnitRequest::Fill(fill) => BASE + fill.spans.len() * size_of::<Span>(),
+        UnitRequest::CopyTombstones { spans } => BASE + size_of_val(&spans[..]),
+        UnitRequest::TrimStreams { trims, .. } | UnitRequest::ForgetStreams { trims, .. } => {
+            BASE + size_of_val(&trims[..])
+        }
+        UnitRequest::LearnTrims { trims } => BASE + trims.len() * LINK,
         _ => BASE,
     }
 }

@@ -5,7 +5,7 @@ use milonga_wire::limits::{
 };
 use milonga_wire::{
     BatchSlice, ConfirmedEnd, FillOutcome, FillRequest, Payload, Position, PositionHolder, Refusal,
-    Span, Stamp, Term, UnitReply, WriteKind, WriteMode, WriteOutcome,
+    SpaceClass, Span, Stamp, Term, UnitReply, WriteKind, WriteMode, WriteOutcome,
 };
 use smallvec::SmallVec;
 
@@ -83,15 +83,11 @@ impl Unit {
                 return Ok(WriteOutcome::Taken { position, holder });
             }
         };
-        let mut outcome = WriteOutcome::Stored;
-        if !lacking.is_empty()
-            && let Some(refused) = batch.storage.room().refused()
-        {
-            if kind.space() <= refused {
-                return Err(Refusal::DiskFull);
-            }
-            outcome = WriteOutcome::InReserve(refused);
-        }
+        let outcome = if lacking.is_empty() {
+            WriteOutcome::Stored
+        } else {
+            claim_space(batch, kind, slice)?
+        };
         let mut lacking = lacking.into_iter().peekable();
         for (index, len) in slice.lengths.iter().enumerate() {
             let position = slice.first.plus(index as u64);
@@ -140,6 +136,9 @@ impl Unit {
                 PositionContent::Trimmed => return Err(Refusal::Trimmed { to: run.end }),
                 PositionContent::Junk(_) => {
                     return Ok(SliceMatch::Taken(run.start, PositionHolder::Junk));
+                }
+                PositionContent::Collected => {
+                    return Ok(SliceMatch::Taken(run.start, PositionHolder::Collected));
                 }
                 // Stamps are consecutive in both, so the first one stands for the range.
                 PositionContent::Waiting(holder)
@@ -222,6 +221,7 @@ impl Unit {
                 }
                 PositionContent::Trimmed
                 | PositionContent::Junk(_)
+                | PositionContent::Collected
                 | PositionContent::Waiting(PositionHolder::Junk | PositionHolder::Collected) => {}
                 PositionContent::Waiting(PositionHolder::Data(stamp)) => {
                     let stamps = (0..).map(|count| stamp.plus(count));
@@ -270,6 +270,7 @@ impl Unit {
                     PositionContent::Unknown => return Err(Refusal::Unknown { span: run }),
                     PositionContent::Data
                     | PositionContent::Junk(_)
+                    | PositionContent::Collected
                     | PositionContent::Trimmed
                     | PositionContent::Damaged
                     | PositionContent::Waiting(_) => {}
@@ -320,14 +321,14 @@ enum SliceMatch {
 }
 
 /// Positions allowed for one kind of write (U7).
-struct WriteBounds {
+pub(super) struct WriteBounds {
     trimmed: Position,
     /// End of the allowed positions.
     limit: Position,
 }
 
 impl WriteBounds {
-    fn of(kind: WriteKind, state: &UnitState, start: Position) -> Self {
+    pub(super) fn of(kind: WriteKind, state: &UnitState, start: Position) -> Self {
         let limit = match kind {
             WriteKind::Decide
             | WriteKind::DecideEssential
@@ -349,7 +350,7 @@ impl WriteBounds {
         Ok(())
     }
 
-    fn check_window(&self, span: Span) -> Result<(), Refusal> {
+    pub(super) fn check_window(&self, span: Span) -> Result<(), Refusal> {
         if span.end > self.limit {
             return Err(Refusal::OutOfWindow {
                 position: span.start.max(self.limit),
@@ -444,8 +445,31 @@ fn check_below(spans: &[Span], end: ConfirmedEnd, term: Term) -> Result<(), Refu
     }
 }
 
+/// Counts `slice` against the space of its class (U11). The last slice of a class may reach into
+/// the next one, so that a unit which refuses a class also reports that. None may reach into the
+/// space of collection.
+fn claim_space(
+    batch: &mut CommandBatch<'_>,
+    kind: WriteKind,
+    slice: &BatchSlice,
+) -> Result<WriteOutcome, Refusal> {
+    const RECORD_BYTES: usize = 96;
+    const LINK_BYTES: usize = 56;
+    let heads = slice.lengths.len() * (RECORD_BYTES + LINK_BYTES * slice.streams.len());
+    let bytes = batch.disk_bytes + slice.payload_bytes() + heads as u64;
+    let after = batch.storage.room_after(bytes).refused();
+    if after == Some(SpaceClass::Reserve)
+        || after.is_some()
+            && batch.storage.room_after(batch.disk_bytes).refused() >= Some(kind.space())
+    {
+        return Err(Refusal::DiskFull);
+    }
+    batch.disk_bytes = bytes;
+    Ok(after.map_or(WriteOutcome::Stored, WriteOutcome::InReserve))
+}
+
 /// U11.
-fn check_room(batch: &CommandBatch<'_>, least: FreeSpace) -> Result<(), Refusal> {
+pub(super) fn check_room(batch: &CommandBatch<'_>, least: FreeSpace) -> Result<(), Refusal> {
     if batch.storage.room() < least {
         return Err(Refusal::DiskFull);
     }

@@ -1,11 +1,11 @@
 //! Helpers of the store's tests.
 
 use milonga_host::{MemoryDisk, Random};
-use milonga_logunit::storage::{Storage, StorageChange};
+use milonga_logunit::storage::{Storage, StorageChange, StreamChange};
 use milonga_logunit::store::{OpenError, StoreOptions, UnitStore};
 use milonga_wire::{
     Backpointers, ClusterId, EntryHead, Payload, Position, Session, Span, Stamp, StreamId,
-    StreamLink, Term,
+    StreamLink, StreamTrim, Term,
 };
 
 pub(crate) const FILE_BYTES: u64 = 32 << 10;
@@ -80,8 +80,40 @@ pub(crate) fn linked(position: u64, stream: u8, before: Backpointers) -> Storage
     }
 }
 
+/// Stream 0 stands for the records without a stream.
 pub(crate) fn stream_id(stream: u8) -> StreamId {
-    StreamId([stream; 16])
+    if stream == 0 {
+        StreamId::NONE
+    } else {
+        StreamId([stream; 16])
+    }
+}
+
+fn trim_point(stream: u8, to: u64) -> StreamTrim {
+    StreamTrim {
+        stream: stream_id(stream),
+        to: Position(to),
+    }
+}
+
+pub(crate) fn trim_stream(stream: u8, to: u64) -> StorageChange {
+    StorageChange::Streams(StreamChange::Trim(
+        trim_point(stream, to),
+        Backpointers::Known(vec![]),
+    ))
+}
+
+pub(crate) fn forget(stream: u8, to: u64) -> StorageChange {
+    StorageChange::Streams(StreamChange::Forget(trim_point(stream, to)))
+}
+
+pub(crate) fn tombstones(start: u64, end: u64) -> StorageChange {
+    StorageChange::Streams(StreamChange::Tombstones(span(start, end)))
+}
+
+/// Replaces the content of a file, or creates it.
+pub(crate) fn put_file(disk: &MemoryDisk, name: &str, bytes: &[u8]) {
+    milonga_host::disk::replace_file(&*disk.attach(), ("temporary", name), bytes).unwrap();
 }
 
 pub(crate) fn span(start: u64, end: u64) -> Span {
@@ -99,7 +131,7 @@ pub(crate) fn bytes_of(store: &mut UnitStore, position: u64) -> Vec<u8> {
 
 /// Housekeeping until there is no more to do.
 pub(crate) fn tidy(store: &mut UnitStore) {
-    while store.housekeep() {}
+    assert!((0..100_000).any(|_| !store.housekeep()), "it never ends");
 }
 
 /// The data files on the disk, oldest first.

@@ -11,13 +11,13 @@ use milonga_host::memory_disk::{DiskOperation, OperationOutcome};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{
-    CommitError, DurableState, FreeSpace, ReadError, ScrubResult, SlotContent, Storage,
-    StorageChange,
+    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, ScrubResult, SlotContent,
+    Storage, StorageChange, StreamChange, TrimPage,
 };
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
-    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId, Stripes,
-    Term,
+    Backpointers, EntryHead, Identity, Payload, Position, PositionHolder, Span, StreamId,
+    StreamTrim, StreamUsage, Stripes, Term,
 };
 
 /// Size of each disk. Only its files take memory.
@@ -53,6 +53,8 @@ pub(crate) struct DirectoryContent {
     pub(crate) state: DurableState,
     /// Records and junk, one position each.
     pub(crate) entries: Vec<(Position, Slot)>,
+    pub(crate) trims: Vec<(StreamTrim, Backpointers)>,
+    pub(crate) tombstones: Vec<Position>,
 }
 
 impl SharedDirectory {
@@ -93,7 +95,10 @@ impl Directory {
                 Some(Slot::Data(head, payload))
             }
             SlotContent::Junk(term) => Some(Slot::Junk(term)),
-            SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => None,
+            SlotContent::Absent
+            | SlotContent::Trimmed
+            | SlotContent::Damaged
+            | SlotContent::Collected => None,
         }
     }
 
@@ -143,17 +148,21 @@ impl Directory {
 
     /// The positions that the store knows as damaged.
     pub(crate) fn damaged(&self) -> Vec<Position> {
+        self.positions_of(SlotContent::Damaged)
+    }
+
+    fn positions_of(&self, wanted: SlotContent) -> Vec<Position> {
         let state = self.store.durable();
-        let mut damaged = vec![];
+        let mut found = vec![];
         let mut rest = Span::new(state.trimmed, state.end);
         while !rest.is_empty() {
             let (content, run) = self.store.run(rest);
-            if content == SlotContent::Damaged {
-                damaged.extend(run.positions());
+            if content == wanted {
+                found.extend(run.positions());
             }
             rest.start = run.end;
         }
-        damaged
+        found
     }
 
     /// Writes the directory again, with the changes of `edit`. Its last batch keeps its number, so
@@ -164,6 +173,8 @@ impl Directory {
         let mut content = DirectoryContent {
             identity: self.store.identity(),
             state,
+            trims: self.store.stream_trims(0, usize::MAX).trims,
+            tombstones: self.positions_of(SlotContent::Collected),
             entries: held
                 .into_iter()
                 .flat_map(Span::positions)
@@ -178,6 +189,8 @@ impl Directory {
             identity,
             state,
             entries,
+            trims,
+            tombstones,
         } = content;
         self.store.reset(identity).unwrap();
         if state.blank {
@@ -190,6 +203,14 @@ impl Directory {
             StorageChange::Watermark(state.watermark),
         ];
         changes.extend(entries.into_iter().map(change_of));
+        let trims = trims
+            .into_iter()
+            .map(|(trim, tail)| StreamChange::Trim(trim, tail));
+        let tombstones = tombstones
+            .into_iter()
+            .map(Span::one)
+            .map(StreamChange::Tombstones);
+        changes.extend(trims.chain(tombstones).map(StorageChange::Streams));
         // Makes the next batch take the number of the last one.
         self.store
             .note_lacking(state.batch.saturating_sub(1))
@@ -299,8 +320,32 @@ impl Storage for SharedDirectory {
         self.lock().store.stream_positions(stream, span, count_max)
     }
 
-    fn room(&self) -> FreeSpace {
+    fn stream_trim(&self, stream: StreamId) -> Position {
+        self.lock().store.stream_trim(stream)
+    }
+
+    fn stream_trims(&self, from: u64, count_max: usize) -> TrimPage {
+        self.lock().store.stream_trims(from, count_max)
+    }
+
+    fn holds_stream(&self, stream: StreamId) -> bool {
+        self.lock().store.holds_stream(stream)
+    }
+
+    fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage> {
+        self.lock().store.stream_usage(from, span)
+    }
+
+    fn collection(&self) -> CollectionStatus {
+        self.lock().store.collection()
+    }
+
+    fn room_after(&self, _: u64) -> FreeSpace {
         self.lock().room
+    }
+
+    fn writable_bytes(&self) -> u64 {
+        self.lock().store.writable_bytes()
     }
 
     fn free_bytes(&self) -> Option<u64> {

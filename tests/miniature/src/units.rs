@@ -95,9 +95,10 @@ impl Cluster {
     /// Takes `positions` from the disk of `unit`, like a [`Cluster::put`] of nothing at each.
     pub fn lose(&self, unit: &str, positions: impl IntoIterator<Item = u64>) {
         let lost: BTreeSet<u64> = positions.into_iter().collect();
-        self.directory(unit)
-            .lock()
-            .rewrite(|content| content.entries.retain(|(at, _)| !lost.contains(&at.0)));
+        self.directory(unit).lock().rewrite(|content| {
+            content.entries.retain(|(at, _)| !lost.contains(&at.0));
+            content.tombstones.retain(|at| !lost.contains(&at.0));
+        });
         self.repeat_unseen_start(unit);
     }
 
@@ -153,9 +154,11 @@ impl Cluster {
         directory.note_lacking(directory.durable().batch).unwrap();
     }
 
-    /// `unit` restarts without its trim point, on a disk that lied about it.
+    /// `unit` restarts without its trim points and tombstones, on a disk that lied about it.
     pub fn forget_trim(&self, unit: &str) {
         self.directory(unit).lock().rewrite(|content| {
+            content.trims.clear();
+            content.tombstones.clear();
             content.state.trimmed = Position::FIRST;
             content.state.watermark = Position::FIRST;
         });

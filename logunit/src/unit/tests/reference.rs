@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::limits::{FILL_POSITIONS_MAX, WINDOW_POSITIONS};
 use milonga_wire::{
     BatchSlice, ConfirmedEnd, FillOutcome, FillRequest, Identity, Incarnation, Payload, Position,
-    PositionHolder, ReadAnswer, Refusal, SealReply, Span, Stamp, Stripes, Term, UnitReply,
-    UnitRequest, WriteKind, WriteMode, WriteOutcome,
+    PositionHolder, ReadAnswer, Refusal, SealReply, Span, Stamp, StreamId, Stripes, Term,
+    UnitReply, UnitRequest, WriteKind, WriteMode, WriteOutcome,
 };
 
 use crate::storage::FreeSpace;
@@ -18,6 +18,7 @@ enum Thing {
     Data(Stamp, Term, Vec<u8>),
     Junk(Term),
     Damaged,
+    Collected,
 }
 
 /// A unit that keeps everything in one map.
@@ -41,6 +42,10 @@ pub(super) struct Reference {
     parallel: Option<Term>,
     fences: BTreeSet<Position>,
     things: BTreeMap<Position, Thing>,
+    /// The trim point of the records without a stream, which all records here are.
+    stream_trim: Position,
+    /// Damaged records whose stream is known.
+    indexed: BTreeSet<Position>,
 }
 
 impl Reference {
@@ -63,6 +68,8 @@ impl Reference {
             parallel: None,
             fences: BTreeSet::new(),
             things: BTreeMap::new(),
+            stream_trim: Position(0),
+            indexed: BTreeSet::new(),
         }
     }
 
@@ -77,12 +84,55 @@ impl Reference {
     }
 
     pub(super) fn damage(&mut self, position: Position) {
-        if let Some(thing) = self.things.get_mut(&position) {
+        if let Some(thing) = self.things.get_mut(&position)
+            && *thing != Thing::Collected
+        {
+            if matches!(thing, Thing::Data(..)) {
+                self.indexed.insert(position);
+            }
             *thing = Thing::Damaged;
         }
     }
 
+    /// Replaces the dead records by tombstones, after a whole batch.
+    pub(super) fn collect(&mut self) {
+        for (position, thing) in self.things.range_mut(..self.stream_trim) {
+            if matches!(thing, Thing::Data(..)) || self.indexed.contains(position) {
+                *thing = Thing::Collected;
+            }
+        }
+    }
+
+    fn trim_streams(
+        &mut self,
+        term: Term,
+        to: Position,
+        limit: Position,
+    ) -> Result<UnitReply, Refusal> {
+        self.exact(term)?;
+        if to > limit {
+            return Err(Refusal::AboveWatermark { asked: to, limit });
+        }
+        self.blank = false;
+        self.stream_trim = self.stream_trim.max(to);
+        Ok(UnitReply::StreamsTrimmed)
+    }
+
+    fn copy_tombstones(&mut self, term: Term, spans: &[Span]) -> Result<UnitReply, Refusal> {
+        self.start(term)?;
+        if self.room == FreeSpace::None {
+            return Err(Refusal::DiskFull);
+        }
+        for position in spans.iter().flat_map(|span| span.positions()) {
+            if position >= self.trimmed && self.is_free(position, WriteKind::Copy)? {
+                self.put(position, Thing::Collected);
+            }
+        }
+        Ok(UnitReply::TombstonesCopied)
+    }
+
     pub(super) fn lose(&mut self, span: Span) {
+        self.indexed.clear();
         self.things.retain(|position, _| !span.contains(*position));
     }
 
@@ -169,6 +219,10 @@ impl Reference {
             }
             UnitRequest::Probe => Ok(Some(UnitReply::Probed)),
             UnitRequest::Fence { spans, end } => self.fence(term, spans, *end).map(Some),
+            UnitRequest::TrimStreams { trims, watermark } if trims[0].stream == StreamId::NONE => {
+                self.trim_streams(term, trims[0].to, *watermark).map(Some)
+            }
+            UnitRequest::CopyTombstones { spans } => self.copy_tombstones(term, spans).map(Some),
             other => panic!("{other:?} is no command"),
         }
     }
@@ -242,7 +296,7 @@ impl Reference {
 
     fn is_free(&self, position: Position, kind: WriteKind) -> Result<bool, Refusal> {
         match self.things.get(&position) {
-            Some(Thing::Data(..) | Thing::Junk(_)) => Ok(false),
+            Some(Thing::Data(..) | Thing::Junk(_) | Thing::Collected) => Ok(false),
             None if self.is_member(position) => Ok(true),
             Some(Thing::Damaged) | None if kind == WriteKind::Copy => Ok(true),
             Some(Thing::Damaged) | None => Err(Refusal::Unknown {
@@ -338,6 +392,10 @@ impl Reference {
                     let holder = PositionHolder::Data(*stamp);
                     return Ok(WriteOutcome::Taken { position, holder });
                 }
+                Some(Thing::Collected) => {
+                    let holder = PositionHolder::Collected;
+                    return Ok(WriteOutcome::Taken { position, holder });
+                }
                 Some(Thing::Junk(_)) => {
                     let holder = PositionHolder::Junk;
                     return Ok(WriteOutcome::Taken { position, holder });
@@ -365,6 +423,7 @@ impl Reference {
     }
 
     fn put(&mut self, position: Position, thing: Thing) {
+        self.indexed.remove(&position);
         self.things.insert(position, thing);
         self.end = self.end.max(position.next());
     }
@@ -444,6 +503,7 @@ impl Reference {
                     (ReadAnswer::Junk { span, term }, term, vec![])
                 }
                 None if self.is_member(position) => (ReadAnswer::Unwritten(one), current, vec![]),
+                Some(Thing::Collected) => (ReadAnswer::Collected(one), Term(0), vec![]),
                 Some(Thing::Damaged) => (ReadAnswer::Damaged(one), current, vec![]),
                 None => (ReadAnswer::Unknown(one), current, vec![]),
             };

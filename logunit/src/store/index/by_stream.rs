@@ -1,0 +1,230 @@
+//! The index by stream: listings, usage, and the sweeps that turn dead records into tombstones.
+//! Pure.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink, StreamTrim, StreamUsage};
+
+use super::{FileIndex, Index};
+use crate::storage::{SlotContent, StreamChange, TrimPage};
+
+impl Index {
+    /// Applies a change that is durable (GC-2). Sweeps follow by [`Index::sweep`].
+    pub(crate) fn apply(&mut self, change: &StreamChange) {
+        match change {
+            StreamChange::Trim(trim, tail) => {
+                self.trims.raise(*trim);
+                if self.tails.learn(trim.stream, tail, trim.to) {
+                    self.trims.note_change(trim.stream);
+                }
+            }
+            StreamChange::Tombstones(span) => self.put_tombstones(*span),
+            StreamChange::Forget(trim) => {
+                if self.trims.of(trim.stream).held_from() < trim.to {
+                    self.sweep(usize::MAX);
+                }
+                if self.trims.forget(*trim) {
+                    self.tails.forget(*trim);
+                }
+            }
+        }
+    }
+
+    /// Passes about `budget` records below the trim points, and puts tombstones in place of the
+    /// dead ones. Returns true if there was anything to do.
+    pub(crate) fn sweep(&mut self, budget: usize) -> bool {
+        let mut left = budget;
+        while left > 0
+            && let Some((stream, span)) = self.trims.next_sweep()
+        {
+            let count_max = left.min(1 << 16);
+            let found: Vec<_> = self.links(stream, span).take(count_max).collect();
+            left = left.saturating_sub(1 + found.len() + self.files.len() / 16);
+            let last = found.last().filter(|_| found.len() == count_max);
+            self.trims
+                .note_swept(last.map_or(span.end, |(position, _)| position.next()));
+            let mut dead = vec![];
+            for (position, links) in found {
+                if links.is_some_and(|links| self.trims.pass(stream, position, links)) {
+                    Span::one(position).add_to(&mut dead);
+                }
+            }
+            for span in dead {
+                self.put_tombstones(span);
+            }
+        }
+        left < budget
+    }
+
+    /// Sweeps a record that arrives behind the sweeps of its streams, as a copy may.
+    pub(super) fn sweep_late(&mut self, position: Position, links: &[StreamLink]) {
+        self.trims.release(Span::one(position));
+        let none = links.is_empty().then_some(StreamId::NONE);
+        for stream in links.iter().map(|link| link.stream).chain(none) {
+            let point = self.trims.of(stream);
+            if position < point.to {
+                self.trims.note_change(stream);
+            }
+            if position < point.swept && self.trims.pass(stream, position, links.len()) {
+                self.put_tombstones(Span::one(position));
+            }
+        }
+    }
+
+    /// The positions that any file lists for `stream` within `span`, ascending. Each has the number
+    /// of its record's streams, unless the record was collected or replaced.
+    fn links(
+        &self,
+        stream: StreamId,
+        span: Span,
+    ) -> impl Iterator<Item = (Position, Option<usize>)> {
+        let from = span.start.max(self.trimmed);
+        let mut sources: Vec<_> = self
+            .files_within(Span::new(from, span.end.max(from)))
+            .map(|(number, file)| (*number, file.streams.positions(stream, from)))
+            .collect();
+        let mut next: BinaryHeap<_> = sources
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(index, (_, source))| Some(Reverse((source.next()?, index))))
+            .collect();
+        std::iter::from_fn(move || {
+            let position = next.peek().map(|it| it.0.0).filter(|it| *it < span.end)?;
+            let is_hidden = self.tombstones.contains(position) || self.junk.at(position).is_some();
+            let place = if is_hidden { None } else { self.find(position) };
+            let mut links = None;
+            while let Some(&Reverse((at, index))) = next.peek()
+                && at == position
+            {
+                next.pop();
+                let (number, source) = &mut sources[index];
+                let own = place.filter(|place| place.file == *number);
+                links = links.or(own.map(|place| place.slot.links()));
+                next.extend(source.next().map(|later| Reverse((later, index))));
+            }
+            Some((position, links))
+        })
+    }
+
+    fn files_within(&self, span: Span) -> impl Iterator<Item = (&u64, &FileIndex)> {
+        self.files
+            .iter()
+            .filter(move |(_, file)| file.start.max(span.start) < file.end.min(span.end))
+    }
+
+    pub(crate) fn stream_tails(
+        &self,
+        after: Option<StreamId>,
+        count_max: usize,
+    ) -> (Vec<(StreamId, Backpointers)>, bool) {
+        self.tails.page(after, count_max)
+    }
+
+    pub(crate) fn stream_positions(
+        &self,
+        stream: StreamId,
+        span: Span,
+        count_max: usize,
+    ) -> (Vec<Position>, Option<Position>) {
+        let from = span.start.max(self.trims.of(stream).held_from());
+        let mut held = self
+            .links(stream, Span::new(from, span.end.max(from)))
+            .filter(|(position, links)| links.is_some() && self.damaged.at(*position).is_none())
+            .map(|(position, _)| position);
+        (held.by_ref().take(count_max).collect(), held.next())
+    }
+
+    /// True unless every record of `stream` is known to be collected.
+    pub(crate) fn holds_stream(&self, stream: StreamId) -> bool {
+        let point = self.trims.of(stream);
+        let is_held = |position| {
+            matches!(
+                self.slot(position),
+                SlotContent::Data | SlotContent::Damaged
+            )
+        };
+        point.held_from() < point.to
+            || self
+                .links(stream, Span::new(point.to, Position(u64::MAX)))
+                .any(|(position, _)| is_held(position))
+    }
+
+    pub(crate) fn stream_trims(&self, from: u64, count_max: usize) -> TrimPage {
+        let mut changed = self.trims.changed_from(from);
+        let mut next = from;
+        let with_tail = |(change, trim): (u64, StreamTrim)| {
+            next = change + 1;
+            (trim, self.tails.of(trim.stream))
+        };
+        let trims = changed.by_ref().take(count_max).map(with_tail).collect();
+        let more = changed.next().is_some();
+        TrimPage { trims, next, more }
+    }
+
+    /// The usage within `span` of the first stream at or after `from`.
+    pub(crate) fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage> {
+        let known = self
+            .tails
+            .first_from(from)
+            .into_iter()
+            .chain(self.trims.first_from(from))
+            .min();
+        let is_none_next = from <= StreamId::NONE
+            && known.is_none_or(|known| known > StreamId::NONE)
+            && self.files.values().any(|file| {
+                file.streams
+                    .positions(StreamId::NONE, Position::FIRST)
+                    .next()
+                    .is_some()
+            });
+        let stream = if is_none_next { StreamId::NONE } else { known? };
+        let mut usage = StreamUsage::empty(stream);
+        usage.trimmed = self.trims.of(stream).to;
+        let start = span.start.max(usage.trimmed).max(self.trimmed);
+        let span = Span::new(start, span.end.max(start));
+        for (_, file) in self.files_within(span) {
+            usage.add(&self.usage_in(file, stream, span));
+        }
+        Some(usage)
+    }
+
+    fn usage_in(&self, file: &FileIndex, stream: StreamId, span: Span) -> StreamUsage {
+        let usage = file.streams.usage(stream, span, &file.slots);
+        if !usage
+            .first
+            .is_some_and(|first| self.tombstones.contains(first))
+        {
+            return usage;
+        }
+        // The stream was forgotten, and its name is used again.
+        let first = file
+            .streams
+            .positions(stream, span.start)
+            .find(|it| !self.tombstones.contains(*it));
+        let start = first.unwrap_or(span.end).min(span.end);
+        file.streams
+            .usage(stream, Span::new(start, span.end), &file.slots)
+    }
+
+    /// Records and payload bytes in `file` of the streams whose trim point is passing through it.
+    pub(crate) fn expiring(&self, file: &FileIndex) -> (u64, u64) {
+        let mut expiring = (0, 0);
+        for stream in file.streams.ids() {
+            let to = self.trims.of(stream).to.max(self.trimmed);
+            if to <= file.start || to >= file.end {
+                continue;
+            }
+            let usage = self.usage_in(file, stream, Span::new(to, file.end));
+            // The file of a healed unit has old copies, and new records far above them.
+            if usage
+                .first
+                .is_some_and(|first| first.since(to) <= file.end.since(first))
+            {
+                expiring.0 += usage.records;
+                expiring.1 += usage.bytes;
+            }
+        }
+        expiring
+    }
+}
