@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! DIR/backup.json   what is in it: written last, when all of it is there
-//! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga inspect` reads and checks it
+//! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga
+//! inspect` reads and checks it DIR/trims.json    trim points of streams whose dead records it
+//! still keeps (`trims.rs`)
 //! ```
-//! A backup into the same directory continues the earlier one. By default it keeps what has been
-//! trimmed since. It copies records again that it finds damaged. If the log was trimmed beyond it,
-//! the new one replaces it, on request only.
+//! A backup into the same directory continues the earlier one. By default it keeps the prefix that
+//! the log has trimmed since. It copies records again that it finds damaged. If the log was trimmed
+//! beyond it, the new one replaces it, on request only.
 //!
 //! - BACKUP-1 Once a backup has finished, its directory can be restored at any time: the summary
 //!   names new records after they are durable, and before the earlier ones are trimmed.
@@ -17,18 +19,21 @@
 mod mapped;
 pub mod offline;
 mod outcome;
+mod pin;
 pub(crate) mod stored;
+mod trims;
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use milonga_client::control::{SourceBatch, SourceReader, SourceTrims};
 use milonga_client::{
-    Backpointers, Entry, EntryKind, Log, Position, Span, StreamId, Term, control,
+    Backpointers, Entry, EntryKind, Log, Position, Span, StreamId, Term, TrimTable, control,
 };
 use milonga_host::Random;
 use milonga_host::fs::FsDisk;
-use milonga_logunit::storage::{SlotContent, Storage, StorageChange};
+use milonga_logunit::storage::{SlotContent, Storage, StorageChange, StreamChange};
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionPolicy;
@@ -39,6 +44,8 @@ pub use self::outcome::{
     BackupError, BackupFileError, BackupNotice, MissingRecords, OfflineBackupError,
     OfflineBackupNotice, OpenBackupError,
 };
+use self::pin::BackupPin;
+use self::trims::{NEXT_TRIMS, RUNS_KEPT, TRIMS, TrimHistory};
 use crate::Observer;
 use crate::history::format_seconds;
 use crate::mirror::incomplete_objects;
@@ -89,27 +96,36 @@ impl BackupSummary {
         }
     }
 
-    /// Replaces the file, atomically and durably.
     fn write(&self, dir: &Path) -> Result<(), BackupFileError> {
-        let next = dir.join(NEXT_SUMMARY);
-        let path = dir.join(SUMMARY);
-        // A FIFO would block the write.
-        if fs::metadata(&next).is_ok_and(|found| !found.is_file()) {
-            return Err(BackupFileError::NotRegular(next));
-        }
-        let text = serde_json::to_string(self).expect("a summary has no maps");
-        let written =
-            fs::write(&next, text + "\n").and_then(|()| fs::File::open(&next)?.sync_all());
-        written.map_err(|why| BackupFileError::io(&next, why))?;
-        let renamed = fs::rename(&next, &path).and_then(|()| fs::File::open(dir)?.sync_all());
-        renamed.map_err(|why| BackupFileError::io(&path, why))
+        write_json(dir, NEXT_SUMMARY, SUMMARY, self)
     }
+}
+
+/// Replaces the file `name`, atomically and durably, by way of the file `next`.
+fn write_json(
+    dir: &Path,
+    next: &str,
+    name: &str,
+    value: &impl Serialize,
+) -> Result<(), BackupFileError> {
+    let next = dir.join(next);
+    let path = dir.join(name);
+    // A FIFO would block the write.
+    if fs::metadata(&next).is_ok_and(|found| !found.is_file()) {
+        return Err(BackupFileError::NotRegular(next));
+    }
+    let text = serde_json::to_string(value).expect("the files have no maps");
+    let written = fs::write(&next, text + "\n").and_then(|()| fs::File::open(&next)?.sync_all());
+    written.map_err(|why| BackupFileError::io(&next, why))?;
+    let renamed = fs::rename(&next, &path).and_then(|()| fs::File::open(dir)?.sync_all());
+    renamed.map_err(|why| BackupFileError::io(&path, why))
 }
 
 /// Treatment of the records of an earlier backup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BackupOptions {
-    /// Deletes the records that the log has trimmed from the backup, too.
+    /// Deletes the records that the log has trimmed from the backup, too. Otherwise those of
+    /// trimmed streams stay for 32 runs that meet trims, and a trimmed prefix stays forever.
     pub drop_trimmed: bool,
     /// Reads all records of the earlier backup, not only its newest file, and copies damaged ones
     /// again.
@@ -149,14 +165,18 @@ pub async fn take(
     };
     // The store may have been deleted to make room.
     complete_to = complete_to.min(store.durable().end).max(from);
-    let end = loop {
+    let mut run = BackupRun::begin(log, dir, &store, complete_to, observer)?;
+    let source_trims = loop {
         // Keep this order: the records below the end replace what was trimmed before.
         let trimmed = log.trimmed().await?;
         if trimmed > Position::FIRST {
             check_mirror(log, replaces, observer).await?;
         }
-        let end = log.end().await?.counter;
+        let last_records = last_records(&store, &run.known);
+        let trims = SourceTrims::fetch(log, &last_records).await?;
+        let end = trims.end;
         check_same_log(log, dir, &mut store, end).await?;
+        check_same_streams(log, dir, &mut store, &last_records).await?;
         // An interrupted run may have left a gap, too.
         let lost_to = trimmed.max(store.durable().trimmed).max(complete_to);
         if !holds_all(&store, Span::new(complete_to, lost_to)) {
@@ -173,12 +193,18 @@ pub async fn take(
         // Repair only after this check: the log may end below the backup, and reads above its end
         // would wait.
         let stored = Span::new(from, store.durable().end.max(from));
-        repair_backup(log, dir, &mut store, stored, observer).await?;
-        let new = Span::new(stored.end, end);
-        if copy(log, &mut store, new, observer).await? {
-            break end;
+        run.aim_at(&trims);
+        run.repair(&mut store, stored).await?;
+        if run
+            .copy(&mut store, Span::new(stored.end, Position(u64::MAX)))
+            .await?
+        {
+            break trims.table;
         }
     };
+    if let Some(pin) = &mut run.pin {
+        pin.release().await;
+    }
     let mut trimmed_streams = vec![];
     if from > Position::FIRST {
         trimmed_streams = control::streams_below(log, from)
@@ -189,13 +215,61 @@ pub async fn take(
         cluster,
         identity: store.identity(),
         from: from.0,
-        end: end.0,
+        end: run.end.0,
         restorable_from,
         taken: format_seconds(log.host().clock.wall_ms()),
         stream_names: control::stream_names(log).await.into_values().collect(),
         trimmed_streams,
     };
-    Ok(publish(dir, &mut store, summary)?)
+    let runs_kept = if drops_trimmed { 0 } else { RUNS_KEPT };
+    let earlier = applied_trims(&store);
+    let summary = publish(dir, &mut store, summary, run.history, runs_kept)?;
+    forget_streams(&mut store, &earlier, &source_trims)?;
+    Ok(summary)
+}
+
+/// The trim points by which `store` has deleted records.
+fn applied_trims(store: &UnitStore) -> TrimTable {
+    store
+        .stream_trims(0, usize::MAX)
+        .trims
+        .into_iter()
+        .collect()
+}
+
+/// The last record of each stream in `store`, in ascending order, unless it lies below `trims`.
+fn last_records(store: &UnitStore, trims: &TrimTable) -> Vec<(Position, StreamId)> {
+    let mut records = vec![];
+    for (stream, last) in store.stream_tails(None, usize::MAX).0 {
+        if let Backpointers::Known(last) = last
+            && let Some(&last) = last.first()
+            && last >= trims.point_of(stream)
+            && store.slot(last) == SlotContent::Data
+        {
+            records.push((last, stream));
+        }
+    }
+    records.sort_unstable();
+    records
+}
+
+/// Drops those of the `applied` trim points that the source has forgotten, unless `store` has
+/// records of their streams (GC-10).
+fn forget_streams(
+    store: &mut UnitStore,
+    applied: &TrimTable,
+    source: &TrimTable,
+) -> Result<(), BackupFileError> {
+    let forgotten: Vec<_> = applied
+        .points()
+        .filter(|it| source.point_of(it.stream) == Position::FIRST)
+        .filter(|it| store.stream_trim(it.stream) == it.to)
+        .filter(|it| !store.holds_stream(it.stream))
+        .map(|trim| StorageChange::Streams(StreamChange::Forget(trim)))
+        .collect();
+    forgotten
+        .chunks(BATCH_ENTRIES)
+        .try_for_each(|page| commit(store, page))
 }
 
 /// Writes the summary of a finished backup again, which has lost it or has another one's. Otherwise
@@ -216,7 +290,11 @@ async fn recover_summary(
         identity: store.identity(),
         from,
         end,
-        restorable_from: if from == 0 { 0 } else { end },
+        restorable_from: if from == 0 && applied_trims(store) == TrimTable::default() {
+            0
+        } else {
+            end
+        },
         taken: "unknown".to_owned(),
         stream_names: control::stream_names(log).await.into_values().collect(),
         trimmed_streams: vec![],
@@ -271,6 +349,28 @@ async fn check_same_log(
     Ok(())
 }
 
+/// Compares the newest of `last_records` that the log has not collected (BACKUP-2). The very last
+/// record of a backup is often dead by its next run, and then proves nothing.
+async fn check_same_streams(
+    log: &Log,
+    dir: &Path,
+    store: &mut UnitStore,
+    last_records: &[(Position, StreamId)],
+) -> Result<(), BackupError> {
+    for &(position, _) in last_records.iter().rev() {
+        match (store.holder(position), log.read(position).await?.kind) {
+            (Ok(Some(ours)), EntryKind::Data { stamp, .. })
+                if ours != PositionHolder::Data(stamp) =>
+            {
+                return Err(BackupError::OtherEntry(dir.to_owned(), position));
+            }
+            (_, EntryKind::Collected) => {}
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a mirror that has a trim of its source, but not the snapshots that replace those records
 /// (MIRROR-3).
 async fn check_mirror(
@@ -302,11 +402,18 @@ async fn check_mirror(
 }
 
 /// Makes the records that `summary` names the backup, and deletes those below them (BACKUP-1).
+/// Also deletes the dead records of all runs in `history` but the last `runs_kept` (BACKUP-4).
 fn publish(
     dir: &Path,
     store: &mut UnitStore,
     mut summary: BackupSummary,
+    mut history: TrimHistory,
+    runs_kept: usize,
 ) -> Result<BackupSummary, BackupFileError> {
+    history.finish(Position(summary.end));
+    history.write(dir)?;
+    let (expired, expired_end) = history.take_oldest(runs_kept);
+    summary.restorable_from = summary.restorable_from.max(expired_end.0);
     let from = Position(summary.from);
     let is_trimmed = from > store.durable().trimmed;
     if is_trimmed {
@@ -316,8 +423,16 @@ fn publish(
     store.learn_streams(&summary.trimmed_streams, true)?;
     commit(store, &[StorageChange::Watermark(Position(summary.end))])?;
     summary.write(dir)?;
+    let trims: Vec<_> = expired
+        .with_tails()
+        .map(|(trim, last)| StorageChange::Streams(StreamChange::Trim(trim, last)))
+        .collect();
+    trims
+        .chunks(BATCH_ENTRIES)
+        .try_for_each(|page| commit(store, page))?;
+    history.write(dir)?;
     // Each step frees a file.
-    while is_trimmed && store.housekeep() {}
+    while (is_trimmed || !trims.is_empty()) && store.housekeep() {}
     // Too long to be printed.
     summary.trimmed_streams.clear();
     Ok(summary)
@@ -325,7 +440,9 @@ fn publish(
 
 fn holds_all(store: &UnitStore, mut span: Span) -> bool {
     while !span.is_empty() {
-        let (SlotContent::Data | SlotContent::Junk(_), run) = store.run(span) else {
+        let (SlotContent::Data | SlotContent::Junk(_) | SlotContent::Collected, run) =
+            store.run(span)
+        else {
             return false;
         };
         span.start = run.end;
@@ -344,7 +461,8 @@ fn check_directory(dir: &Path) -> Result<(), BackupError> {
         let name = entry
             .map_err(|why| BackupFileError::io(dir, why))?
             .file_name();
-        if name != STORE && name != NEXT_SUMMARY && name != "lost+found" {
+        let own = [STORE, NEXT_SUMMARY, TRIMS, NEXT_TRIMS, "lost+found"];
+        if own.iter().all(|own| name != *own) {
             return Err(BackupError::ForeignFile(dir.to_owned(), name));
         }
     }
@@ -374,36 +492,157 @@ fn commit(store: &mut UnitStore, changes: &[StorageChange]) -> Result<(), Backup
     Ok(())
 }
 
-/// Copies damaged records of an earlier backup again, as far as they lie in `rest`.
-async fn repair_backup(
-    log: &Log,
-    dir: &Path,
-    store: &mut UnitStore,
-    mut rest: Span,
-    observer: &Observer<'_, BackupNotice>,
-) -> Result<(), BackupError> {
-    while !rest.is_empty() {
-        let (slot, run) = store.run(rest);
-        rest.start = run.end;
-        let is_lacking = matches!(slot, SlotContent::Absent | SlotContent::Damaged);
-        if is_lacking && !copy(log, store, run, observer).await? {
-            return Err(BackupError::Irreparable(dir.to_owned(), run));
-        }
-    }
-    Ok(())
+/// The copy that one run of a backup makes.
+struct BackupRun<'a> {
+    log: &'a Log,
+    dir: &'a Path,
+    observer: &'a Observer<'a, BackupNotice>,
+    history: TrimHistory,
+    /// All trim points of the history and of the store.
+    known: TrimTable,
+    /// The end that the run has to reach. It moves if a trim overtakes the copy.
+    end: Position,
+    pin: Option<BackupPin>,
 }
 
-/// Copies `span`. Returns false if some of it was trimmed before it was read.
-async fn copy(
-    log: &Log,
-    store: &mut UnitStore,
-    Span { start, end }: Span,
-    observer: &Observer<'_, BackupNotice>,
-) -> Result<bool, BackupError> {
-    let mut follower = log.follow(start);
-    let mut batch = PendingBatch::default();
-    while follower.position() < end {
-        let Entry { position, kind } = follower.next().await?;
+impl<'a> BackupRun<'a> {
+    /// Continues a backup that is complete below `finished`.
+    fn begin(
+        log: &'a Log,
+        dir: &'a Path,
+        store: &UnitStore,
+        finished: Position,
+        observer: &'a Observer<'a, BackupNotice>,
+    ) -> Result<Self, BackupFileError> {
+        let history = TrimHistory::read(dir, store.identity(), finished)?.unwrap_or_else(|| {
+            // If the file was lost, only the trim points of this run explain earlier tombstones.
+            let mut history = TrimHistory::new(store.identity());
+            history.finish(finished);
+            history.note(
+                TrimTable::default(),
+                first_tombstone(store),
+                Position(u64::MAX),
+            );
+            history
+        });
+        let mut known = history.trims_at(Position(u64::MAX));
+        known.extend(applied_trims(store).with_tails());
+        Ok(Self {
+            log,
+            dir,
+            observer,
+            history,
+            known,
+            end: finished,
+            pin: None,
+        })
+    }
+
+    /// Takes over `trims`, and their end as that of the run.
+    fn aim_at(&mut self, trims: &SourceTrims) {
+        let raised = trims
+            .table
+            .with_tails()
+            .filter(|(trim, _)| self.known.is_raised_by(*trim));
+        self.history.note(raised.collect(), None, trims.end);
+        self.known.extend(trims.table.with_tails());
+        self.end = trims.end;
+    }
+
+    /// Copies damaged records of an earlier backup again, as far as they lie in `rest`.
+    async fn repair(&mut self, store: &mut UnitStore, mut rest: Span) -> Result<(), BackupError> {
+        while !rest.is_empty() {
+            let (slot, run) = store.run(rest);
+            rest.start = run.end;
+            let is_lacking = matches!(slot, SlotContent::Absent | SlotContent::Damaged);
+            if is_lacking && !self.copy(store, run).await? {
+                return Err(BackupError::Irreparable(self.dir.to_owned(), run));
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies `span`, up to the end of the run. Returns false if the log's own trim point passed
+    /// some of it before it was read.
+    async fn copy(&mut self, store: &mut UnitStore, span: Span) -> Result<bool, BackupError> {
+        let mut reader = SourceReader::new(self.log, span.start);
+        let mut pending = PendingBatch::default();
+        while reader.position() < span.end.min(self.end) {
+            let batch = reader.next_batch().await?;
+            self.explain_tombstones(&batch, span.end.min(self.end))?;
+            let wanted = Span::new(span.start, span.end.min(self.end));
+            for entry in batch.entries {
+                let position = entry.position;
+                if wanted.contains(position) && !pending.push(entry)? {
+                    pending.commit(store)?;
+                    return Ok(false);
+                }
+                if pending.is_full() {
+                    pending.commit(store)?;
+                    (self.observer.progress)(position.next().since(span.start), wanted.len());
+                }
+            }
+            pending.push_tombstones(batch.tombstones.intersect(wanted));
+            if let Some(pin) = &mut self.pin {
+                pin.renew(reader.position()).await;
+            }
+        }
+        pending.commit(store)?;
+        Ok(true)
+    }
+
+    /// Makes the trim points durable that the tombstones of `batch` below `end` need (BACKUP-4).
+    fn explain_tombstones(
+        &mut self,
+        batch: &SourceBatch,
+        end: Position,
+    ) -> Result<(), BackupFileError> {
+        let first = batch
+            .entries
+            .iter()
+            .find(|it| it.kind == EntryKind::Collected && it.position < end);
+        let (Some(first), Some(trims)) = (first, &batch.trims) else {
+            return Ok(());
+        };
+        if trims
+            .table
+            .points()
+            .any(|trim| self.known.is_raised_by(trim))
+        {
+            self.aim_at(trims);
+            self.pin = self.pin.take().or_else(|| BackupPin::new(self.log));
+        }
+        if self
+            .history
+            .note(trims.table.clone(), Some(first.position), self.end)
+        {
+            self.history.write(self.dir)?;
+        }
+        Ok(())
+    }
+}
+
+fn first_tombstone(store: &UnitStore) -> Option<Position> {
+    let mut rest = Span::new(store.durable().trimmed, store.durable().end);
+    while !rest.is_empty() {
+        match store.run(rest) {
+            (SlotContent::Collected, run) => return Some(run.start),
+            (_, run) => rest.start = run.end,
+        }
+    }
+    None
+}
+
+/// Entries for one write. Terms belong to one cluster: a restored log starts in the first one.
+#[derive(Default)]
+struct PendingBatch {
+    changes: Vec<StorageChange>,
+    bytes: usize,
+}
+
+impl PendingBatch {
+    /// Adds an entry of the log. Returns false if it lies below the log's trim point.
+    fn push(&mut self, Entry { position, kind }: Entry) -> Result<bool, BackupError> {
         match kind {
             EntryKind::Data {
                 term,
@@ -420,34 +659,32 @@ async fn copy(
                     streams,
                     len: payload.len() as u32,
                 };
-                batch.push_record(head, payload.into());
+                self.push_record(head, payload.into());
             }
-            EntryKind::Junk { .. } => batch.push_junk(position),
-            EntryKind::Trimmed | EntryKind::Collected => {
-                batch.commit(store)?;
-                return Ok(false);
-            }
+            EntryKind::Junk { .. } => self.push_junk(position),
+            EntryKind::Collected => self.push_tombstones(Span::one(position)),
+            EntryKind::Trimmed => return Ok(false),
             EntryKind::Unwritten | EntryKind::Unknown => {
                 return Err(BackupError::Unreadable(position));
             }
         }
-        if batch.is_full() {
-            batch.commit(store)?;
-            (observer.progress)(position.next().since(start), end.since(start));
+        Ok(true)
+    }
+
+    fn push_tombstones(&mut self, span: Span) {
+        match self.changes.last_mut() {
+            _ if span.is_empty() => {}
+            Some(StorageChange::Streams(StreamChange::Tombstones(last)))
+                if last.end == span.start =>
+            {
+                last.end = span.end;
+            }
+            Some(_) | None => self
+                .changes
+                .push(StorageChange::Streams(StreamChange::Tombstones(span))),
         }
     }
-    batch.commit(store)?;
-    Ok(true)
-}
 
-/// Entries for one write. Terms belong to one cluster: a restored log starts in the first one.
-#[derive(Default)]
-struct PendingBatch {
-    changes: Vec<StorageChange>,
-    bytes: usize,
-}
-
-impl PendingBatch {
     fn push_record(&mut self, mut head: EntryHead, payload: Payload) {
         head.term = Term::GENESIS;
         self.bytes += payload.len();
@@ -475,3 +712,6 @@ impl PendingBatch {
         commit(store, &std::mem::take(self).changes)
     }
 }
+
+#[cfg(test)]
+mod tests;

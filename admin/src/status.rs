@@ -23,8 +23,9 @@ use crate::probe::{self, ServerMetrics};
 /// Timeout of a server's description, and of the confirmation of the end.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Codes of the issues that stop the log until a server is back, or is given up.
-const OUTAGES: [&str; 5] = [
+const OUTAGES: [&str; 6] = [
     "handed-over",
+    "inconsistent",
     "no-end",
     "chain-down",
     "waits",

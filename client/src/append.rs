@@ -11,7 +11,7 @@ pub(crate) mod resume;
 pub(crate) mod resumed_input;
 pub(crate) mod room;
 pub(crate) mod saved;
-mod search;
+pub(crate) mod search;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;

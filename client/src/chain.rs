@@ -32,13 +32,14 @@ use milonga_wire::limits::{
     FILL_POSITIONS_MAX, READ_BYTES_MAX, SLICE_BYTES_MAX, SLICES_MAX, SPANS_MAX,
 };
 use milonga_wire::{
-    BatchSlice, Chain, ConfirmedEnd, EntryHead, FillRequest, Layout, Payload, Position, ReadAnswer,
-    Refusal, ServerEntry, SpaceClass, Span, Stripes, Term, UnitReply, UnitRequest, WriteKind,
-    WriteOutcome,
+    BatchSlice, Chain, ConfirmedEnd, EntryHead, FillRequest, Layout, Payload, Position,
+    PositionHolder, ReadAnswer, Refusal, ServerEntry, SpaceClass, Span, Stripes, Term, UnitReply,
+    UnitRequest, WriteKind, WriteOutcome,
 };
 
 use crate::chain::full::FullUnits;
 use crate::chain::nearest::UnitRoundTrips;
+use crate::chain::tombstones::{RelayCursors, tombstones_in};
 use crate::cluster::calls::{Calls, unexpected};
 use crate::cluster::retry::Interruption;
 
@@ -80,6 +81,10 @@ impl UnitContent {
         }
     }
 
+    pub(crate) fn is_tombstone(&self) -> bool {
+        matches!(self, Self::Collected(_))
+    }
+
     /// True if the unit's answer can no longer change, except by a trim.
     pub(crate) fn is_final(&self) -> bool {
         matches!(
@@ -96,6 +101,8 @@ pub(crate) enum WriteResult {
     Complete,
     /// Another entry holds `position`. No record of the slice is in the log.
     Taken { position: Position },
+    /// A position has a tombstone, which may have replaced a record of this very slice (GC-9).
+    Collected,
 }
 
 /// The error of a write that was not acknowledged.
@@ -130,6 +137,10 @@ fn refused_space(
     }
 }
 
+fn met_tombstone(outcome: &WriteOutcome) -> bool {
+    matches!(outcome, WriteOutcome::Taken { holder, .. } if *holder == PositionHolder::Collected)
+}
+
 /// One chain, as the layout of one term lists it.
 #[derive(Copy, Clone)]
 pub(crate) struct ChainClient<'a> {
@@ -137,6 +148,7 @@ pub(crate) struct ChainClient<'a> {
     pub(crate) layout: &'a Layout,
     pub(crate) chain: &'a Chain,
     pub(crate) full: &'a FullUnits,
+    pub(crate) relayed: &'a RelayCursors,
 }
 
 impl<'a> ChainClient<'a> {
@@ -201,6 +213,7 @@ impl<'a> ChainClient<'a> {
                 })?;
             let error = match outcomes.first() {
                 Some(WriteOutcome::Stored | WriteOutcome::InReserve(_)) => continue,
+                Some(outcome) if met_tombstone(outcome) => return Ok(WriteResult::Collected),
                 Some(WriteOutcome::Taken { position, .. }) if index == 0 => {
                     return Ok(WriteResult::Taken {
                         position: *position,
@@ -247,7 +260,7 @@ impl<'a> ChainClient<'a> {
             for slice in &part {
                 advance(&mut rest, slice.span());
                 if let UnitContent::Data(_, payload) = slice {
-                    bytes += payload.len();
+                    bytes += size_of::<UnitContent>() + payload.len();
                 }
             }
             found.extend(part);
@@ -386,6 +399,8 @@ impl<'a> ChainClient<'a> {
             found.retain(|held| !matches!(held, UnitContent::Unwritten(_)));
             found.extend(self.read_all(head, &empty).await?);
         }
+        // The whole chain has held what a tombstone replaces (GC-1).
+        found.retain(|held| !held.is_tombstone());
         for unit in self.units().skip(1) {
             self.push(unit, WriteKind::Follow, &found, end).await?;
         }
@@ -393,7 +408,8 @@ impl<'a> ChainClient<'a> {
     }
 
     /// Writes `entries` to `unit`. If some are unknown, the others are written first, then the
-    /// error names one of them.
+    /// error names one of them. The unit must have the trim points of the tombstones, as
+    /// [`ChainClient::copy`] ensures.
     pub(crate) fn push<'b>(
         &'b self,
         unit: &'b ServerEntry,
@@ -426,7 +442,7 @@ impl<'a> ChainClient<'a> {
                     UnitContent::Junk(span, decided) => {
                         junk.entry(*decided).or_default().push(*span);
                     }
-                    UnitContent::Trimmed(_) | UnitContent::Collected(_) => {} // SEAM(copies)
+                    UnitContent::Trimmed(_) | UnitContent::Collected(_) => {}
                     UnitContent::Unwritten(span)
                     | UnitContent::Unknown(span)
                     | UnitContent::Damaged(span) => {
@@ -438,6 +454,7 @@ impl<'a> ChainClient<'a> {
             for (decided, spans) in junk {
                 self.fill(unit, kind, decided, &spans, end).await?;
             }
+            self.store_tombstones(unit, &tombstones_in(entries)).await?;
             match unknown {
                 None => Ok(()),
                 Some(span) => Err(Interruption::Unknown {
@@ -463,6 +480,8 @@ impl<'a> ChainClient<'a> {
         for outcome in self.put(unit, kind, slices, payload).await? {
             match outcome {
                 WriteOutcome::Stored | WriteOutcome::InReserve(_) => {}
+                // The unit is ahead with a trim.
+                WriteOutcome::Taken { .. } if met_tombstone(&outcome) => {}
                 WriteOutcome::Taken { position, .. } => return Err(self.diverged(unit, position)),
             }
         }
@@ -551,7 +570,7 @@ impl<'a> ChainClient<'a> {
     }
 
     /// C2 is violated: a unit holds another entry than the head.
-    fn diverged(&self, unit: &ServerEntry, position: Position) -> Interruption {
+    pub(crate) fn diverged(&self, unit: &ServerEntry, position: Position) -> Interruption {
         let head = &self.head().name;
         let unit = &unit.name;
         Interruption::Diverged(format!(

@@ -30,6 +30,7 @@ use crate::append::queue::AppendQueue;
 use crate::chain::full::FullUnits;
 use crate::chain::key::by_chain;
 use crate::chain::nearest::RoundTrips;
+use crate::chain::tombstones::RelayCursors;
 use crate::chain::watermark::Watermarks;
 use crate::chain::{ChainClient, closed_end};
 use crate::cluster::calls::{Calls, ServerFailure};
@@ -80,6 +81,7 @@ pub(crate) struct LogState {
     pub(crate) requests: AtomicU64,
     pub(crate) ends: KnownEnds,
     pub(crate) watermarks: Watermarks,
+    relayed: RelayCursors,
     pub(crate) round_trips: RoundTrips,
     pub(crate) metrics: ClientMetrics,
     pub(crate) latency: UsualLatency,
@@ -116,6 +118,7 @@ impl Log {
             requests: AtomicU64::new(0),
             ends: KnownEnds::default(),
             watermarks: Watermarks::default(),
+            relayed: RelayCursors::default(),
             round_trips: RoundTrips::default(),
             metrics: ClientMetrics::new(),
             latency: UsualLatency::default(),
@@ -358,6 +361,7 @@ impl Log {
             layout,
             chain,
             full: &self.shared.full,
+            relayed: &self.shared.relayed,
         }
     }
 

@@ -215,7 +215,7 @@ async fn resolve_below(log: &Log, layout: &Layout, to: Position) -> Result<Posit
         if let Some(lost) = layout.lost_around(watermark)
             && log.caller().may(Role::Control)
         {
-            let step = recovery_step(layout, watermark).intersect(span);
+            let step = recovery_step(layout, watermark, 0).intersect(span);
             for (chain, spans) in by_chain(layout, &[step.intersect(lost)]).values() {
                 let chain = log.chain(layout, chain);
                 chain

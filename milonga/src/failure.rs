@@ -166,7 +166,9 @@ impl From<Unavailable> for Failure {
         let code = match &error {
             Unavailable::Deadline(..) => FailureKind::Unavailable,
             Unavailable::Refused(_, refusal) => code_of(refusal),
-            Unavailable::HandedOver(_) => return Self::unavailable(error),
+            Unavailable::HandedOver(_) | Unavailable::Inconsistent(_) => {
+                return Self::unavailable(error);
+            }
             Unavailable::Protocol { .. } => FailureKind::Failed,
             Unavailable::Diverged { .. } => FailureKind::Damage,
         };

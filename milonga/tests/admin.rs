@@ -206,11 +206,11 @@ fn a_removed_chain_can_be_switched_off_once_it_is_trimmed() {
     let mut bench = Bench::new(&shape);
     bench.append(600);
     bench.change(&["remove", "chain", "1"]);
-    bench.refuse(
-        4,
-        &["remove", "unit", "unit-2"],
-        &["until they are trimmed"],
-    );
+    let plan = bench
+        .dev
+        .run(&["cluster", "remove", "unit", "unit-2", "--plan"])
+        .out;
+    assert!(plan.contains("COPY TO"), "{plan}");
 
     bench.dev.run(&["log", "trim", "600"]).done();
     let is_removed = || {

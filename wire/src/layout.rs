@@ -194,6 +194,12 @@ pub enum ClusterMode {
         /// a mirror, or one after its promotion if that was forced.
         term: Term,
     },
+    /// The cluster is a mirror that has trims of its source, and may lack the snapshots that
+    /// replace the dead records (GC-13). It is not promoted, copied, or read as current.
+    Inconsistent {
+        /// The first term that opens at or above this position makes it an ordinary mirror.
+        below: Position,
+    },
 }
 
 impl ClusterSettings {
@@ -233,6 +239,8 @@ pub enum TermCause {
     UnitReturned(ServerName),
     /// Trimmed segments were dropped, so their positions may have moved to other units.
     SegmentsTrimmed,
+    /// Closed segments were copied to the chains of the open one, which serve them now.
+    SegmentsMoved,
 }
 
 /// Author, reason and changes of a layout: the history that `cluster layouts` prints.

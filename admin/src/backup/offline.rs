@@ -3,7 +3,7 @@
 //!
 //! An acknowledged record is on every unit of its chain, so one directory of each chain is enough.
 //! Units differ only where a removed one kept a write that a later term decided otherwise: the
-//! entry of the highest term stands.
+//! entry of the highest term stands. A tombstone has no term, and counts with that of its unit.
 //!
 //! - BACKUP-3 A position that no directory holds becomes junk only on request, or if a unit of its
 //!   chain proves that no record was acknowledged there. That takes the layout of the units' last
@@ -14,12 +14,13 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use milonga_client::{Backpointers, Position, Span, StreamId, Term};
+use milonga_client::{Backpointers, Position, Span, StreamId, Term, TrimTable};
 use milonga_host::{Clock, Random};
 use milonga_logunit::storage::{SlotContent, Storage};
 use milonga_logunit::store::view::StoreView;
-use milonga_wire::{Chain, EntryHead, Identity, Payload};
+use milonga_wire::{Chain, ClusterMode, EntryHead, Identity, Payload};
 
+use super::trims::{TRIMS, TrimHistory};
 use super::{
     BackupSummary, MissingRecords, OfflineBackupError, OfflineBackupNotice, PendingBatch, STORE,
     open_store, publish,
@@ -63,6 +64,7 @@ pub fn take(
     if taken.is_err() {
         // The next attempt needs an empty directory.
         let _ = fs::remove_dir_all(store);
+        let _ = fs::remove_file(dir.join(TRIMS));
     }
     taken
 }
@@ -120,15 +122,29 @@ impl StoppedCluster {
         } else if let Some(unit) = self.units.iter().find(|unit| unit.lacks) {
             give_up(MissingRecords::OfUnit(unit.name.clone()))?;
         }
+        let (trims, consistent_from) = self.trims_below(end);
+        if consistent_from > end {
+            give_up(MissingRecords::UpTo(consistent_from))?;
+        }
         let cluster = self.units[0].cluster;
         let mut store = open_store(dir, cluster, &Random::real())?;
         let mut batch = PendingBatch::default();
         let mut missing = Vec::<Span>::new();
         let recent = self.report_times(observer);
-        for position in all.positions() {
-            match self.entry_at(position)? {
-                Some(Some((head, payload))) => batch.push_record(head, payload),
-                found => {
+        let mut first_tombstone = None;
+        let mut rest = all;
+        while !rest.is_empty() {
+            let position = rest.start;
+            let tombstones = self.tombstones_at(rest);
+            rest.start = position.next();
+            match (self.entry_at(position)?, tombstones) {
+                (Some(Some((head, payload))), _) => batch.push_record(head, payload),
+                (_, Some(tombstones)) => {
+                    first_tombstone.get_or_insert(position);
+                    batch.push_tombstones(tombstones);
+                    rest.start = tombstones.end;
+                }
+                (found, None) => {
                     batch.push_junk(position);
                     if found.is_none() && !self.is_hole(position, &recent) {
                         Span::one(position).add_to(&mut missing);
@@ -158,7 +174,45 @@ impl StoppedCluster {
             stream_names: self.stream_names.iter().cloned().collect(),
             trimmed_streams: self.streams_below(all.start),
         };
-        Ok(publish(dir, &mut store, summary)?)
+        let mut history = TrimHistory::new(store.identity());
+        history.note(trims, first_tombstone, end);
+        Ok(publish(dir, &mut store, summary, history, 0)?)
+    }
+
+    /// The highest trim points of the streams, cut at `end` so that they spare later records. Also
+    /// returns the lowest end at which the log can be consistent with them (GC-13).
+    fn trims_below(&self, end: Position) -> (TrimTable, Position) {
+        let mut needed = match self.layout.as_ref().map(|it| it.settings.mode) {
+            Some(ClusterMode::Inconsistent { below }) => below,
+            Some(_) | None => Position::FIRST,
+        };
+        let mut trims: Vec<_> = self
+            .units
+            .iter()
+            .flat_map(StoreView::all_stream_trims)
+            .collect();
+        for (trim, _) in &mut trims {
+            needed = needed.max(trim.to);
+            trim.to = trim.to.min(end);
+        }
+        (trims.into_iter().collect(), needed)
+    }
+
+    /// The start of `rest` if a unit has a tombstone there, as far as no unit has a further record.
+    fn tombstones_at(&self, mut rest: Span) -> Option<Span> {
+        let first = Span::one(rest.start);
+        let unit = self
+            .units
+            .iter()
+            .find(|unit| unit.run(first).0 == SlotContent::Collected)?;
+        rest = unit.run(rest).1;
+        for unit in &self.units {
+            if unit.run(first).0 == SlotContent::Data {
+                return Some(first);
+            }
+            rest = unit.run(rest).1;
+        }
+        Some(rest)
     }
 
     /// Reports the time of each unit's newest record: no directory proves that it is not an older
@@ -188,7 +242,7 @@ impl StoppedCluster {
     }
 
     /// The entry of the highest term, with `None` for junk. `None` if no unit can read one, or only
-    /// units that were removed before another one lost its entry.
+    /// units that were removed before another one lost or collected its entry.
     #[expect(clippy::option_option, reason = "junk is an entry")]
     fn entry_at(
         &mut self,
@@ -209,7 +263,8 @@ impl StoppedCluster {
                     return Err(OfflineBackupError::DifferentRecords(name, position));
                 }
             } else {
-                if unit.lacks || unit.run(Span::one(position)).0 == SlotContent::Damaged {
+                let slot = unit.run(Span::one(position)).0;
+                if unit.lacks || matches!(slot, SlotContent::Damaged | SlotContent::Collected) {
                     lost_in = lost_in.max(Some(unit.term));
                 }
                 continue;

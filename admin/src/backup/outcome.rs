@@ -159,6 +159,8 @@ pub enum MissingRecords {
     OfChain(Vec<String>),
     /// Records that the directory of the unit of this name once had.
     OfUnit(String),
+    /// The records from the end of the directories up to this position. They replace trimmed ones.
+    UpTo(Position),
     /// Any records at these positions.
     At(Vec<Span>),
 }
@@ -172,6 +174,10 @@ impl fmt::Display for MissingRecords {
                 units.join(", ")
             ),
             Self::OfUnit(unit) => write!(f, "records of {unit}, whose directory is incomplete"),
+            Self::UpTo(end) => write!(
+                f,
+                "the records up to position {end}, whose snapshots replace trimmed records"
+            ),
             Self::At(spans) => {
                 let count: u64 = spans.iter().map(|span| span.len()).sum();
                 let first: Vec<_> = spans.iter().take(SHOWN_MAX).map(Span::to_string).collect();
@@ -266,6 +272,12 @@ pub enum OpenBackupError {
         /// A restore that ends at `position` is possible.
         is_restorable_below: bool,
     },
+    /// The backup has tombstones, but not the file with their trim points (BACKUP-4).
+    #[error("{0} is missing, damaged, or of another backup; {DAMAGE_FIX}")]
+    NoTrims(PathBuf),
+    /// Within this span, the backup lacks trimmed records and the snapshots that replace them.
+    #[error("cannot restore up to a position between {start} and {end}: streams were trimmed before those records were copied; expected one of these two, or one outside", start = .0.start, end = .0.end)]
+    Inconsistent(Span),
     /// The restored log cannot end at the requested position.
     #[error("cannot restore up to position {wanted}; expected one from {lowest} to {highest}")]
     OutOfRange {

@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use milonga_client::control::SavedLog;
-use milonga_client::{Backpointers, Entry, EntryKind, Position, Span, StreamId};
+use milonga_client::{Backpointers, Entry, EntryKind, Position, Span, StreamId, TrimTable};
 use milonga_logunit::storage::SlotContent;
 use milonga_logunit::store::view::StoreView;
 use milonga_wire::Identity;
 
 use super::mapped::MappedDisk;
+use super::trims::{TRIMS, TrimHistory};
 use super::{BATCH_BYTES, BATCH_ENTRIES, BackupFileError, BackupSummary, OpenBackupError, STORE};
 
 /// A complete backup, opened to be restored.
@@ -16,6 +17,7 @@ pub(crate) struct StoredBackup {
     pub(crate) summary: BackupSummary,
     path: PathBuf,
     view: StoreView,
+    history: Option<TrimHistory>,
     /// Keeps the directory locked.
     _disk: MappedDisk,
 }
@@ -30,6 +32,7 @@ impl StoredBackup {
         let view =
             StoreView::open(&disk).map_err(|why| BackupFileError::Store(path.clone(), why))?;
         let saved = Self {
+            history: TrimHistory::read(dir, view.identity, Position(summary.end))?,
             summary,
             path,
             view,
@@ -53,23 +56,30 @@ impl StoredBackup {
             let (slot, run) = self.view.run(rest);
             let missing = match slot {
                 SlotContent::Data => run.positions().find(|it| self.view.read(*it).is_err()),
-                SlotContent::Junk(_) => None,
-                SlotContent::Absent
-                | SlotContent::Trimmed
-                | SlotContent::Collected
-                | SlotContent::Damaged => Some(run.start),
+                SlotContent::Collected if self.history.is_none() => {
+                    return Err(OpenBackupError::NoTrims(self.path.with_file_name(TRIMS)));
+                }
+                SlotContent::Junk(_) | SlotContent::Collected => None,
+                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
+                    Some(run.start)
+                }
             };
             if let Some(position) = missing {
                 return Err(OpenBackupError::Incomplete {
                     path: self.path.clone(),
                     position,
                     wanted: Span::new(Position(from), end),
-                    is_restorable_below: position.0 > restorable_from,
+                    is_restorable_below: position.0 > restorable_from
+                        && self.gap_around(position).is_none(),
                 });
             }
             rest.start = run.end;
         }
         Ok(())
+    }
+
+    fn gap_around(&self, end: Position) -> Option<Span> {
+        self.history.as_ref()?.gap_around(end)
     }
 
     /// The end of the restored log: `wanted`, or that of the backup. Everything below has been
@@ -82,6 +92,9 @@ impl StoredBackup {
         } = self.summary;
         let wanted = wanted.unwrap_or(end);
         if (restorable_from..=end).contains(&wanted) {
+            if let Some(gap) = self.gap_around(Position(wanted)) {
+                return Err(OpenBackupError::Inconsistent(gap));
+            }
             self.check(Position(wanted))?;
             return Ok(Position(wanted));
         }
@@ -128,24 +141,42 @@ impl SavedLog for StoredBackup {
                     entries.push(Entry { position, kind });
                     rest.start = position.next();
                 }
-                SlotContent::Junk(term) => {
+                SlotContent::Junk(_) | SlotContent::Collected => {
+                    let kind = match slot {
+                        SlotContent::Junk(term) => EntryKind::Junk { term },
+                        _ => EntryKind::Collected,
+                    };
                     let room = BATCH_ENTRIES - entries.len();
-                    let junk = run.positions().take(room);
-                    entries.extend(junk.map(|position| Entry {
+                    let empty = run.positions().take(room);
+                    entries.extend(empty.map(|position| Entry {
                         position,
-                        kind: EntryKind::Junk { term },
+                        kind: kind.clone(),
                     }));
                     rest.start = entries.last().map_or(run.end, |last| last.position.next());
                 }
-                SlotContent::Absent
-                | SlotContent::Trimmed
-                | SlotContent::Collected
-                | SlotContent::Damaged => {
+                SlotContent::Absent | SlotContent::Trimmed | SlotContent::Damaged => {
                     return Err(missing("it is missing"));
                 }
             }
         }
         Ok(entries)
+    }
+
+    fn tombstones_end(&self, from: Position) -> Position {
+        if self.view.run(Span::one(from)).0 != SlotContent::Collected {
+            return from;
+        }
+        self.view.run(Span::new(from, Position(u64::MAX))).1.end
+    }
+
+    fn stream_trims(&self, end: Position) -> TrimTable {
+        let mut trims = self
+            .history
+            .as_ref()
+            .map(|it| it.trims_at(end))
+            .unwrap_or_default();
+        trims.extend(self.view.all_stream_trims());
+        trims
     }
 
     fn stream_names(&self) -> Vec<String> {

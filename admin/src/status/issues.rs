@@ -209,7 +209,18 @@ pub(super) fn find_issues(layout: &Layout, probe: &ClusterProbe) -> Vec<ClusterI
     found.extend(crowded_chains(layout));
     found.extend(shared_hosts(layout));
     found.extend(handed_over(layout));
+    found.extend(inconsistent_mirror(layout));
     found
+}
+
+fn inconsistent_mirror(layout: &Layout) -> Option<ClusterIssue> {
+    let ClusterMode::Inconsistent { below } = layout.settings.mode else {
+        return None;
+    };
+    let text =
+        format!("is a mirror that cannot be read or promoted until it reaches position {below}");
+    let fix = "wait for `milonga cluster mirror`, or start it again";
+    Some(issue("inconsistent", "the cluster", text, fix))
 }
 
 fn handed_over(layout: &Layout) -> Option<ClusterIssue> {

@@ -39,7 +39,8 @@ impl StoppedCluster {
         findings.trims(&named, end);
         let start = trims.iter().map(|(_, at)| *at).max().unwrap_or_default();
         let all = Span::new(start, end);
-        let mut trails = StreamTrails::default();
+        let stream_trims = self.units.iter().flat_map(StoreView::all_stream_trims);
+        let mut trails = StreamTrails::new(stream_trims.collect(), BTreeSet::new());
         let layout = self.layout.clone();
         for (members, chain, span) in self.chain_ranges(layout.as_ref(), all) {
             self.verify_range(&members, chain, span, &mut trails, &mut findings);
@@ -100,13 +101,26 @@ impl StoppedCluster {
                 .entry(member.name.clone())
                 .or_insert_with(|| why.to_owned());
         }
-        for position in span.positions() {
+        let mut rest = span;
+        while !rest.is_empty() {
+            let position = rest.start;
+            rest.start = position.next();
             let mut links: Option<Vec<StreamLink>> = None;
             let answers: Vec<UnitAnswer> = members
                 .iter()
                 .map(|member| self.read_position(member.number, position, &mut links))
                 .collect();
-            let verdict = judge(&answers, chain);
+            if answers.iter().all(|it| *it == UnitAnswer::Collected) {
+                let units = members.iter().filter_map(|member| member.number);
+                let run = units.fold(Span::new(position, rest.end), |run, it| {
+                    self.units[it].run(run).1
+                });
+                findings.checked += run.len();
+                rest.start = run.end;
+                continue;
+            }
+            let streams = links.as_deref().unwrap_or_default();
+            let verdict = judge(&answers, chain).under(trails.trims(), position, streams);
             if verdict == ChainAnswer::Hole && chain.is_none() {
                 continue;
             }
@@ -137,7 +151,8 @@ impl StoppedCluster {
             SlotContent::Absent if view.lacks && position < view.end => UnitAnswer::Unknown,
             SlotContent::Absent => UnitAnswer::Unwritten,
             SlotContent::Junk(term) => UnitAnswer::Junk(term),
-            SlotContent::Trimmed | SlotContent::Collected => UnitAnswer::Trimmed,
+            SlotContent::Trimmed => UnitAnswer::Trimmed,
+            SlotContent::Collected => UnitAnswer::Collected,
             SlotContent::Damaged => UnitAnswer::Damaged,
             SlotContent::Data => match view.read(position) {
                 Ok((head, payload)) => {
@@ -168,7 +183,8 @@ impl StoppedCluster {
             };
             for stream in streams_of(view, trails) {
                 let mut sum = PositionSum::default();
-                let mut from = Some(all.start);
+                let kept_from = all.start.max(trails.trims().point_of(stream));
+                let mut from = Some(kept_from.min(all.end));
                 let mut first = None;
                 while let Some(start) = from {
                     let span = Span::new(start, all.end);

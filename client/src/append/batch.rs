@@ -609,6 +609,9 @@ async fn write_slice(
             Ok(WriteResult::Complete) => {
                 return appended(slice);
             }
+            Ok(WriteResult::Collected) => {
+                return Box::pin(resolve_slice(log, backoff, slice, None)).await;
+            }
             Ok(WriteResult::Taken { position }) => {
                 // Completes the other entry, so that no reader waits for it. If that fails, a
                 // reader will.

@@ -79,6 +79,7 @@ pub(crate) async fn find_batch(
     let end = term_end(log, term).await?;
     let end = end.ok_or_else(|| unknown("the end of an earlier term is not known any more"))?;
     let mut rest = Span::new(above, end.max(above));
+    let mut has_tombstone = false;
     while !rest.is_empty() {
         let entries = log.read_some(rest).await?;
         for entry in &entries {
@@ -97,16 +98,18 @@ pub(crate) async fn find_batch(
                     }
                 }
                 EntryKind::Data { .. } | EntryKind::Junk { .. } => {}
-                EntryKind::Trimmed
-                | EntryKind::Collected
-                | EntryKind::Unknown
-                | EntryKind::Unwritten => {
+                // It is likelier to be of another stream, so the search goes on.
+                EntryKind::Collected => has_tombstone = true,
+                EntryKind::Trimmed | EntryKind::Unknown | EntryKind::Unwritten => {
                     return Err(unknown("its position may have been trimmed or lost"));
                 }
             }
         }
         let Some(last) = entries.last() else { break };
         rest.start = last.position.next();
+    }
+    if has_tombstone {
+        return Err(unknown("it may have been appended, and then trimmed"));
     }
     Ok(None)
 }

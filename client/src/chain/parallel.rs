@@ -15,7 +15,9 @@ use milonga_wire::{
     UnitReply, UnitRequest, WriteKind, WriteOutcome,
 };
 
-use super::{ChainClient, UnitContent, WriteFailure, WriteResult, proves_unwritten, spans};
+use super::{
+    ChainClient, UnitContent, WriteFailure, WriteResult, met_tombstone, proves_unwritten, spans,
+};
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::Interruption;
 
@@ -53,6 +55,7 @@ impl ChainClient<'_> {
                 Ok(WriteOutcome::Stored | WriteOutcome::InReserve(_)) => {
                     stored.get_or_insert(unit);
                 }
+                Ok(outcome) if met_tombstone(&outcome) => return Ok(WriteResult::Collected),
                 Ok(WriteOutcome::Taken { position, holder }) => {
                     is_junk |= holder == PositionHolder::Junk;
                     taken.get_or_insert((unit, position));
@@ -158,7 +161,9 @@ impl ChainClient<'_> {
                 }
                 (Err(error), _) => return Err(error),
             };
-            let is_trimmed = |found: &UnitContent| matches!(found, UnitContent::Trimmed(_));
+            let is_trimmed = |found: &UnitContent| {
+                matches!(found, UnitContent::Trimmed(_) | UnitContent::Collected(_))
+            };
             found.retain(|found| is_trimmed(found) || found.span().end <= watermark);
             return if found.is_empty() {
                 Err(error)

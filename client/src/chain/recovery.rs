@@ -1,8 +1,6 @@
 //! Recovery of positions on one chain: every unit is read, and what any of them holds is written to
 //! all, head first. Where none holds an entry, that is junk.
 
-use std::collections::BTreeSet;
-
 use milonga_host::BoxFuture;
 use milonga_wire::limits::{FILL_POSITIONS_MAX, SPANS_MAX};
 use milonga_wire::{
@@ -10,6 +8,7 @@ use milonga_wire::{
     UnitRequest, WriteKind,
 };
 
+use super::tombstones::{STEP_TOMBSTONES_MAX, tombstones_in};
 use super::{ChainClient, UnitContent, spans};
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::Interruption;
@@ -21,18 +20,29 @@ const STEP_POSITIONS: u64 = 256;
 
 /// The positions that one step of a recovery covers, from `start` on. Steps are longer in a lost
 /// span: after the loss of a busy chain, that has millions of positions that were skipped.
-pub(crate) fn recovery_step(layout: &Layout, start: Position) -> Span {
+/// They also grow with the `tombstones` that the step before has met.
+pub(crate) fn recovery_step(layout: &Layout, start: Position, tombstones: u64) -> Span {
     let lost_end = layout.lost_around(start).map_or(start, |lost| lost.end);
     let shortest = start.plus(STEP_POSITIONS);
     let longest = start.plus(FILL_POSITIONS_MAX);
-    Span::new(start, lost_end.clamp(shortest, longest))
+    let end = lost_end.clamp(shortest, longest);
+    Span::new(start, end.plus(step_growth(layout, start, tombstones)))
 }
 
-/// The positions of a recovery for which no unit had an entry.
+/// The positions that a step from `start` on adds after one that met so many `tombstones` on its
+/// chain. A range of them costs as much as one record.
+pub(crate) fn step_growth(layout: &Layout, start: Position, tombstones: u64) -> u64 {
+    let chains = layout.segment_of(start).chains.len() as u64;
+    STEP_TOMBSTONES_MAX.min(tombstones.saturating_mul(2 * chains))
+}
+
+/// The positions of a recovery for which no unit had a record or junk.
 #[derive(Debug, Default)]
 pub(crate) struct UnheldPositions {
     /// Those that are damaged on a unit, and stay so.
     pub(crate) lost: Vec<Span>,
+    /// The number of those with tombstones.
+    pub(crate) tombstones: u64,
     /// The number of the others, which hold junk now.
     pub(crate) filled: u64,
 }
@@ -91,7 +101,7 @@ impl ChainClient<'_> {
 
     /// Recovers as much of `spans` as [`RECOVER_BYTES_MAX`] allows. Returns the position at which
     /// to continue, if any.
-    async fn recover_prefix(
+    pub(crate) async fn recover_prefix(
         &self,
         spans: &[Span],
         kind: WriteKind,
@@ -101,26 +111,30 @@ impl ChainClient<'_> {
         let mut held = vec![];
         let mut next = None;
         let mut missing: Vec<Span> = spans.to_vec();
-        let mut damaged: BTreeSet<Position> = BTreeSet::new();
+        let mut sources = vec![];
+        let mut damaged = vec![];
         for unit in self.units() {
             let (answers, unread) = self.read_prefix(unit, &missing, RECOVER_BYTES_MAX).await?;
             // Each unit is asked only for a part of what the one before has answered.
             next = unread.or(next);
             missing = vec![];
+            if answers.iter().any(UnitContent::is_tombstone) {
+                sources.push(unit);
+            }
             for found in answers {
                 if found.is_final() {
                     held.push(found);
                     continue;
                 }
                 if matches!(found, UnitContent::Damaged(_)) {
-                    damaged.extend(found.span().positions());
+                    damaged.push(found.span());
                 }
                 spans::push(&mut missing, found.span());
             }
         }
-        let is_undeclared = |position: &Position| self.layout.lost_around(*position).is_none();
-        let lost: Vec<Position> = damaged.into_iter().filter(is_undeclared).collect();
-        let lost = spans::intersect(&missing, &spans::of_positions(&lost));
+        let undeclared = spans::complement(&self.layout.lost);
+        let lost = spans::intersect(&spans::union([&damaged]), &undeclared);
+        let lost = spans::intersect(&missing, &lost);
         let empty = spans::intersect(&missing, &spans::complement(&lost));
         unheld.filled += spans::count(&empty);
         for span in lost {
@@ -128,8 +142,14 @@ impl ChainClient<'_> {
         }
         let junk = |span| UnitContent::Junk(span, self.layout.term);
         held.extend(empty.into_iter().map(junk));
+        unheld.tombstones += spans::count(&tombstones_in(&held));
+        // Writers resolve, too, and may store no tombstones. They need not: only a mirror collects
+        // what its whole chain has never held (GC-1, GC-13).
+        if kind != WriteKind::Copy && !self.layout.settings.is_mirror() {
+            held.retain(|found| !found.is_tombstone());
+        }
         for unit in self.units() {
-            self.push(unit, kind, &held, end).await?;
+            self.copy(&sources, unit, kind, &held, end).await?;
         }
         Ok(next)
     }

@@ -1,6 +1,6 @@
 //! Ascending lists of spans as sets of positions. Pure.
 
-use milonga_wire::{Position, Span};
+use milonga_wire::{Position, Span, Stripes};
 
 /// Ascending positions as spans; neighbours share one.
 pub(crate) fn of_positions(positions: &[Position]) -> Vec<Span> {
@@ -9,6 +9,15 @@ pub(crate) fn of_positions(positions: &[Position]) -> Vec<Span> {
         push(&mut spans, Span::one(*position));
     }
     spans
+}
+
+/// The positions of `stripes` in `span`. For the only chain of a segment that is one span.
+pub(crate) fn of_stripes(stripes: Stripes, span: Span) -> Vec<Span> {
+    let span = span.intersect(stripes.span);
+    if stripes.chains == 1 && !span.is_empty() {
+        return vec![span];
+    }
+    Stripes { span, ..stripes }.runs_from(span.start).collect()
 }
 
 /// Adds `span`, which starts at or above the last one. Spans that touch are merged.

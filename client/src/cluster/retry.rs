@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use milonga_host::{CallError, Clock, Moment, Random};
-use milonga_wire::{ClusterId, Refusal};
+use milonga_wire::{ClusterId, Position, Refusal};
 
 use crate::cluster::calls::ServerFailure;
 use crate::cluster::layouts::LayoutsError;
@@ -33,6 +33,12 @@ pub enum Unavailable {
         "this cluster has handed over to cluster {0}, and its data is outdated; use that cluster, or let this one follow it with `milonga cluster mirror`"
     )]
     HandedOver(ClusterId),
+    /// The cluster is a mirror that lacks trimmed records, and below this position the snapshots
+    /// that replace them.
+    #[error(
+        "this mirror is inconsistent until it has copied up to position {0}; wait for `milonga cluster mirror`, or use its source"
+    )]
+    Inconsistent(Position),
 }
 
 impl Unavailable {

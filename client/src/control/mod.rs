@@ -9,6 +9,7 @@
 //! - `health/` notices failed servers, judges them dead, and starts changes.
 //! - `request/` turns the requests of admins into changes.
 //! - `copy/` moves records: healing, repair, restores and mirrors.
+//! - `forget.rs` drops the trim points of deleted streams, once no copy can bring a record back.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
 //!
@@ -16,6 +17,7 @@
 
 mod change;
 mod copy;
+mod forget;
 mod health;
 mod request;
 
@@ -36,6 +38,7 @@ pub use copy::mirror::{MirrorComparison, MirrorCopier, MirrorError, MirrorTrimme
 pub use copy::repair::{RepairError, RepairResult, repair};
 pub use copy::reset::{EmptyUnit, ResetError, plan_reset, reset_removed_unit};
 pub use copy::sole_copies::{ReappendError, find_sole_copies, reappend_records};
+pub use copy::source::{SourceBatch, SourceReader, SourceTrims};
 pub use health::appendable::{AppendObstacle, check_appendable};
 pub use health::describe::{describe, is_empty, listed_servers, metrics, moved_layout_servers};
 pub use health::probe::{ClusterProbe, ProbedServer, probe_all};

@@ -22,7 +22,7 @@ impl Log {
     /// that answer from a copy which they keep up to date.
     ///
     /// # Errors
-    /// [`Unavailable::HandedOver`].
+    /// [`Unavailable::HandedOver`]; [`Unavailable::Inconsistent`] for a mirror that trims overtook.
     pub fn check_current(&self) -> Result<(), Unavailable> {
         let known = self.shared.layouts.known();
         known.map_or(Ok(()), |known| check_current_in(self, &known.layout))
@@ -47,6 +47,12 @@ pub(super) fn check_current_in(log: &Log, layout: &Layout) -> Result<(), Unavail
         ClusterMode::HandedOver { to, .. } if !log.reads_outdated => {
             Err(Unavailable::HandedOver(to))
         }
-        ClusterMode::HandedOver { .. } | ClusterMode::Primary | ClusterMode::Mirror => Ok(()),
+        ClusterMode::Inconsistent { below } if !log.reads_outdated => {
+            Err(Unavailable::Inconsistent(below))
+        }
+        ClusterMode::Inconsistent { .. }
+        | ClusterMode::HandedOver { .. }
+        | ClusterMode::Primary
+        | ClusterMode::Mirror => Ok(()),
     }
 }

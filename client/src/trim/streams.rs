@@ -62,6 +62,21 @@ pub(crate) fn highest_trims(log: &Log) -> BoxFuture<'_, Result<TrimTable, Unavai
     }))
 }
 
+/// The highest trim points of those units of `layout` that answer. Some may be missing, so they
+/// prove only that a record is dead, and not that it is live.
+pub(crate) async fn reachable_trims(log: &Log, layout: &Layout) -> TrimTable {
+    let fetches = layout
+        .units
+        .iter()
+        .map(|unit| fetch_trims(&log.calls, unit, layout.term, 0));
+    let fetched = join_all(fetches).await;
+    fetched
+        .into_iter()
+        .flatten()
+        .flat_map(|(trims, _)| trims)
+        .collect()
+}
+
 /// [`Log::trim_streams`], or the trim of a mirror whose source is trimmed that far.
 /// [`TrimError::Mirror`] if `is_mirror` does not match the cluster.
 pub(crate) async fn trim_streams_with_source(

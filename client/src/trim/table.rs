@@ -21,9 +21,21 @@ impl TrimTable {
         trim.to > self.point_of(trim.stream)
     }
 
-    /// True if all streams of the record at `position` are trimmed past it.
+    /// True if all streams of the record at `position` are trimmed past it. One without a stream
+    /// follows [`StreamId::NONE`].
     pub fn is_dead(&self, position: Position, links: &[StreamLink]) -> bool {
-        !links.is_empty() && links.iter().all(|it| self.point_of(it.stream) > position)
+        if links.is_empty() {
+            return self.point_of(StreamId::NONE) > position;
+        }
+        links.iter().all(|it| self.point_of(it.stream) > position)
+    }
+
+    /// True if the record at `position` is kept by a stream that has a trim point. A stream without
+    /// one proves nothing: it may have been deleted, and then forgotten (GC-10).
+    pub fn keeps(&self, position: Position, links: &[StreamLink]) -> bool {
+        let is_below =
+            |link: &StreamLink| self.0.get(&link.stream).is_some_and(|it| it.0 <= position);
+        links.iter().any(is_below) || links.is_empty() && !self.is_dead(position, links)
     }
 
     /// The trim points, in the order of their streams' ids.

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use milonga_wire::{Backpointers, Chain, EntryHead, Position, Span, Stamp, StreamLink, Term};
 use serde::Serialize;
 
+use crate::trim::table::TrimTable;
+
 /// Violations listed one by one; more are only counted.
 const VIOLATIONS_MAX: usize = 1_000;
 /// Spans listed one by one, per kind.
@@ -65,6 +67,8 @@ pub enum UnitAnswer {
     Junk(Term),
     /// Trimmed.
     Trimmed,
+    /// A tombstone.
+    Collected,
     /// Never written on this unit.
     Unwritten,
     /// Missing: the unit does not know whether it held an entry.
@@ -93,6 +97,9 @@ pub enum ChainAnswer {
     /// C2 is violated: the first unit lacks an entry that the second, further down the chain,
     /// holds.
     Lacks(usize, usize),
+    /// The first unit holds a record, and the second a tombstone. That is a violation unless the
+    /// record is dead (GC-6).
+    PartlyCollected(usize, usize),
 }
 
 impl ChainAnswer {
@@ -100,7 +107,20 @@ impl ChainAnswer {
     pub fn may_change(self) -> bool {
         match self {
             Self::Whole | Self::Trimmed | Self::Unknown => false,
-            Self::Incomplete | Self::Hole | Self::Differs(..) | Self::Lacks(..) => true,
+            Self::Incomplete
+            | Self::Hole
+            | Self::Differs(..)
+            | Self::Lacks(..)
+            | Self::PartlyCollected(..) => true,
+        }
+    }
+
+    /// Accepts a tombstone beside the record with `links` at `position`, if `trims` make it dead.
+    #[must_use]
+    pub fn under(self, trims: &TrimTable, position: Position, links: &[StreamLink]) -> Self {
+        match self {
+            Self::PartlyCollected(..) if trims.is_dead(position, links) => Self::Trimmed,
+            other => other,
         }
     }
 }
@@ -121,7 +141,11 @@ pub fn judge(answers: &[UnitAnswer], chain: Option<&Chain>) -> ChainAnswer {
     if answers.contains(&UnitAnswer::Trimmed) {
         return ChainAnswer::Trimmed;
     }
-    let last = held.next_back().or(first).map(|(at, _)| at);
+    let tombstone = answers.iter().rposition(|it| *it == UnitAnswer::Collected);
+    if let (Some((record, UnitAnswer::Data(_))), Some(tombstone)) = (first, tombstone) {
+        return ChainAnswer::PartlyCollected(record, tombstone);
+    }
+    let last = held.next_back().or(first).map(|(at, _)| at).max(tombstone);
     let unwritten = answers.iter().position(|it| *it == UnitAnswer::Unwritten);
     let is_ordered = chain.is_some_and(|chain| !chain.is_parallel());
     match (last, unwritten) {
@@ -222,7 +246,7 @@ impl VerificationResult {
                     add(&mut self.lost, Span::one(position));
                 }
             }
-            ChainAnswer::Differs(one, other) => {
+            ChainAnswer::Differs(one, other) | ChainAnswer::PartlyCollected(one, other) => {
                 let what = difference(answers[one], answers[other]);
                 let one = units[one];
                 let other = units[other];
@@ -321,6 +345,7 @@ fn difference(one: UnitAnswer, other: UnitAnswer) -> String {
         (UnitAnswer::Junk(one), UnitAnswer::Junk(other)) => {
             format!("junk of terms {one} and {other}")
         }
+        (_, UnitAnswer::Collected) => "a record that is not trimmed, and a tombstone".to_owned(),
         _ => "a record and junk".to_owned(),
     }
 }

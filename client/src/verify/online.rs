@@ -26,6 +26,8 @@ use crate::chain::{ChainClient, UnitContent, advance, spans};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
+use crate::trim::streams::reachable_trims;
+use crate::trim::table::TrimTable;
 
 /// Positions in a window.
 const WINDOW_POSITIONS: u64 = 4_096;
@@ -77,7 +79,8 @@ pub fn verify<'a>(
         let mut findings = VerificationResult::default();
         let start = verification.read_trim_points(end, &mut findings).await?;
         let all = Span::new(start.min(end), end);
-        let mut trails = StreamTrails::default();
+        let mut trails =
+            StreamTrails::new(verification.read_stream_trims().await?, BTreeSet::new());
         let mut again = verification
             .scan(all, &mut trails, &mut findings, progress)
             .await?;
@@ -127,6 +130,8 @@ struct UnitAnswers {
 /// All answers for one position.
 struct PositionAnswers<'a> {
     position: Position,
+    /// The number of positions behind it at which all units have tombstones, as they have here.
+    repeats: u64,
     units: &'a [ServerEntry],
     chain: &'a Chain,
     answers: &'a [UnitAnswer],
@@ -154,6 +159,11 @@ impl OnlineVerification {
             .map(|(_, trimmed)| *trimmed)
             .max()
             .unwrap_or_default())
+    }
+
+    async fn read_stream_trims(&self) -> Result<TrimTable, Unavailable> {
+        let newest = self.log.newest_layout().await?;
+        Ok(reachable_trims(&self.log, &newest.layout).await)
     }
 
     /// Reads and compares `all`. Returns the spans that must be read again.
@@ -196,7 +206,7 @@ impl OnlineVerification {
         again: &mut Vec<Span>,
     ) {
         window.each(|shown| {
-            let held = shown.judge();
+            let held = shown.judge(trails.trims());
             if let Some(links) = shown.links {
                 let has = |answer: &UnitAnswer| matches!(answer, UnitAnswer::Data(_));
                 let units: Vec<u16> = shown
@@ -230,13 +240,15 @@ impl OnlineVerification {
             }
             let pause = self.log.options.hole_wait_max;
             self.log.host().clock.sleep(pause).await;
+            // A trim may have reached some units since the last read.
+            let trims = self.read_stream_trims().await?;
             let mut still = vec![];
             let windows = rest
                 .iter()
                 .flat_map(|span| spans::cut(*span, WINDOW_POSITIONS));
             for window in windows {
                 self.read_window(window).await?.each(|shown| {
-                    let held = shown.judge();
+                    let held = shown.judge(&trims);
                     if held.may_change() && number < RECHECKS {
                         spans::push(&mut still, Span::one(shown.position));
                     } else {
@@ -374,7 +386,7 @@ impl OnlineVerification {
             let questions = iter(streams).map(|stream| async move {
                 let mut sum = PositionSum::default();
                 let is_whole = self
-                    .visit_positions(unit, stream, all, |at| sum.add(at))
+                    .visit_positions(unit, stream, all, trails.trims(), |at| sum.add(at))
                     .await;
                 (stream, is_whole.then_some(sum))
             });
@@ -403,11 +415,12 @@ impl OnlineVerification {
         doubted: BTreeSet<StreamId>,
         findings: &mut VerificationResult,
     ) -> Result<(), Unavailable> {
-        let before = self.list_positions(all, units, &doubted).await;
-        let mut trails = StreamTrails::of_doubted(doubted.clone());
+        let trims = self.read_stream_trims().await?;
+        let before = self.list_positions(all, &trims, units, &doubted).await;
+        let mut trails = StreamTrails::new(trims.clone(), doubted.clone());
         let mut aside = VerificationResult::default();
         self.scan(all, &mut trails, &mut aside, &|_, _| {}).await?;
-        let after = self.list_positions(all, units, &doubted).await;
+        let after = self.list_positions(all, &trims, units, &doubted).await;
         let mut trimmed = self
             .read_trim_points(Position(u64::MAX), &mut aside)
             .await?;
@@ -447,6 +460,7 @@ impl OnlineVerification {
     async fn list_positions(
         &self,
         all: Span,
+        trims: &TrimTable,
         units: &[ServerEntry],
         streams: &BTreeSet<StreamId>,
     ) -> BTreeMap<(Identity, StreamId), BTreeSet<Position>> {
@@ -454,7 +468,7 @@ impl OnlineVerification {
         for unit in units {
             for stream in streams {
                 let mut list = BTreeSet::new();
-                let visited = self.visit_positions(unit, *stream, all, |at| {
+                let visited = self.visit_positions(unit, *stream, all, trims, |at| {
                     list.insert(at);
                 });
                 if visited.await {
@@ -488,19 +502,21 @@ impl OnlineVerification {
 
     /// Visits the positions of `stream` in the index of `unit`, where the unit is listed for them:
     /// elsewhere its chain may have decided otherwise without it. Returns true if the answer is
-    /// complete.
+    /// complete from the trim point in `trims` on, which a later trim prevents.
     async fn visit_positions(
         &self,
         unit: &ServerEntry,
         stream: StreamId,
         all: Span,
+        trims: &TrimTable,
         mut each: impl FnMut(Position),
     ) -> bool {
         let Some(known) = self.log.shared.layouts.known() else {
             return false;
         };
         let is_listed = |at: &Position| known.layout.chain_of(*at).0.units.contains(&unit.identity);
-        let mut from = Some(all.start);
+        let kept_from = all.start.max(trims.point_of(stream));
+        let mut from = Some(kept_from.min(all.end));
         while let Some(start) = from {
             let request = UnitRequest::StreamPositions {
                 stream,
@@ -509,8 +525,10 @@ impl OnlineVerification {
             };
             match self.ask(unit, request).await {
                 Ok(UnitReply::StreamPositions {
-                    positions, next, ..
-                }) if next.is_none_or(|next| next > start) => {
+                    positions,
+                    next,
+                    trimmed,
+                }) if trimmed <= kept_from && next.is_none_or(|next| next > start) => {
                     positions.into_iter().filter(is_listed).for_each(&mut each);
                     from = next;
                 }
@@ -551,35 +569,45 @@ impl WindowAnswers {
         let mut answers = vec![];
         for (slice, number) in &self.slices {
             let part = &mut self.chains[*number];
-            for position in slice.positions() {
+            let mut position = slice.start;
+            while position < slice.end {
+                let mut next = slice.end;
                 answers.clear();
                 for runs in &mut part.answers {
                     while runs.front().is_some_and(|(run, _)| run.end <= position) {
                         runs.pop_front();
                     }
                     let run = runs.front().filter(|(run, _)| run.contains(position));
+                    next = match run {
+                        Some((run, UnitAnswer::Collected)) => next.min(run.end),
+                        Some(_) | None => position.next(),
+                    };
                     answers.push(run.map_or(UnitAnswer::Silent, |(_, answer)| *answer));
                 }
                 each(&PositionAnswers {
                     position,
+                    repeats: next.since(position) - 1,
                     units: &part.units,
                     chain: &part.chain,
                     answers: &answers,
                     links: part.links.get(&position),
                 });
+                position = next;
             }
         }
     }
 }
 
 impl PositionAnswers<'_> {
-    fn judge(&self) -> ChainAnswer {
-        judge(self.answers, Some(self.chain))
+    fn judge(&self, trims: &TrimTable) -> ChainAnswer {
+        let links = self.links.map_or(&[][..], Vec::as_slice);
+        judge(self.answers, Some(self.chain)).under(trims, self.position, links)
     }
 
     fn note(&self, held: ChainAnswer, findings: &mut VerificationResult) {
         let units: Vec<&str> = self.units.iter().map(|unit| unit.name.as_str()).collect();
         findings.note(self.position, &units, self.answers, held);
+        findings.checked += self.repeats;
     }
 }
 
@@ -612,7 +640,8 @@ async fn read(
                     UnitAnswer::Data(record)
                 }
                 UnitContent::Junk(_, term) => UnitAnswer::Junk(term),
-                UnitContent::Trimmed(_) | UnitContent::Collected(_) => UnitAnswer::Trimmed, // SEAM(copies)
+                UnitContent::Trimmed(_) => UnitAnswer::Trimmed,
+                UnitContent::Collected(_) => UnitAnswer::Collected,
                 UnitContent::Unwritten(_) => UnitAnswer::Unwritten,
                 UnitContent::Unknown(_) => UnitAnswer::Unknown,
                 UnitContent::Damaged(_) => UnitAnswer::Damaged,

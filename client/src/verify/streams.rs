@@ -14,6 +14,7 @@ use milonga_wire::limits::{BACKPOINTERS, STREAMS_MAX};
 use milonga_wire::{Backpointers, Position, StreamId, StreamLink};
 
 use super::compare::VerificationResult;
+use crate::trim::table::TrimTable;
 
 /// The number and a checksum of some positions, in any order.
 #[derive(Copy, Clone, Debug, Default, Eq, PartialEq)]
@@ -52,15 +53,23 @@ pub struct StreamTrails {
     /// The positions of doubted streams on each unit, one by one.
     exact: BTreeMap<(StreamId, u16), BTreeSet<Position>>,
     doubted: BTreeSet<StreamId>,
+    trims: TrimTable,
 }
 
 impl StreamTrails {
-    /// Keeps the positions of `doubted` streams one by one.
-    pub fn of_doubted(doubted: BTreeSet<StreamId>) -> Self {
+    /// Leaves out each stream's records below its trim point in `trims`, which an index need not
+    /// list. Keeps the positions of `doubted` streams one by one.
+    pub fn new(trims: TrimTable, doubted: BTreeSet<StreamId>) -> Self {
         Self {
             doubted,
+            trims,
             ..Self::default()
         }
+    }
+
+    /// The trim points from which on streams are compared.
+    pub fn trims(&self) -> &TrimTable {
+        &self.trims
     }
 
     /// Adds a record with `links` that `units` hold, and reports a missing backpointer.
@@ -72,6 +81,9 @@ impl StreamTrails {
         findings: &mut VerificationResult,
     ) {
         for link in links {
+            if position < self.trims.point_of(link.stream) {
+                continue;
+            }
             let is_new = !self.met.contains_key(&link.stream);
             if is_new && self.met.len() >= STREAMS_MAX as usize {
                 self.is_partial = true;

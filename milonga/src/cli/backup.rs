@@ -19,9 +19,10 @@ pub(super) struct BackupArguments {
     /// Backup directory: empty, or with an earlier backup to continue.
     #[arg(value_parser = local_path())]
     dir: PathBuf,
-    /// Deletes the records that the log has trimmed from the backup, too. Without this, a regular
-    /// backup keeps growing, and is refused once the log is trimmed beyond its end. After
-    /// a deletion, `restore --to` cannot go back before this backup.
+    /// Deletes the records that the log has trimmed from the backup, too. Without this, those of
+    /// trimmed streams stay for 32 more runs. Those below the log's own trim point stay forever,
+    /// and a backup is refused once that has passed its end. After a deletion, `restore --to`
+    /// cannot go back before this backup.
     #[arg(long)]
     drop_trimmed: bool,
     /// Reads all records of the earlier backup, and copies damaged ones again. Without this, only

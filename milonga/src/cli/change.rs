@@ -198,7 +198,7 @@ A unit is not removed if it may hold the only copy of some records.")]
     /// Removes chains, so that new records go to the others.
     ///
     /// The records of a removed chain stay on its units, which become spares once those records are
-    /// trimmed. The remaining chains are numbered again.
+    /// trimmed, or moved by `remove unit`. The remaining chains are numbered again.
     #[command(after_help = "Example:
   milonga cluster remove chain 1
   milonga cluster remove chain 1 --force-lose-data --plan    # all its units are lost")]

@@ -34,7 +34,9 @@ pub fn check(history: &[DecidedLayout], trimmed: Position) -> Vec<String> {
             ));
         }
         let drops = new.origin.cause == TermCause::SegmentsTrimmed;
-        let moved = moved(old, new).filter(|position| !drops || *position >= trimmed);
+        let moved = moved(old, new)
+            .filter(|_| new.origin.cause != TermCause::SegmentsMoved)
+            .filter(|position| !drops || *position >= trimmed);
         violations.extend(moved.map(|position| {
             format!("I12: in term {term} no unit that held position {position} is listed for it")
         }));

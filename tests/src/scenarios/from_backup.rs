@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_client::control::{RestoreError, SavedLog, init_from_backup};
 use milonga_client::{
-    Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamId, Term,
+    Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamId, Term, TrimTable,
 };
 use milonga_host::{BoxFuture, Random};
 use milonga_wire::limits::BACKPOINTERS;
@@ -100,6 +100,14 @@ impl SavedLog for Saved {
         let from = &self.entries[span.start.0 as usize..span.end.0 as usize];
         let step = 1 + self.random.below(100) as usize;
         Ok(from.iter().take(step).cloned().collect())
+    }
+
+    fn tombstones_end(&self, from: Position) -> Position {
+        from
+    }
+
+    fn stream_trims(&self, _: Position) -> TrimTable {
+        TrimTable::default()
     }
 
     fn stream_names(&self) -> Vec<String> {

@@ -22,7 +22,7 @@ use crate::cluster::layouts::MajorityAnswer;
 use crate::cluster::phases::ChangeTimings;
 use crate::control::change::error::{ChangeError, TRIES, is_over};
 use crate::control::change::finish::activate;
-use crate::control::change::held_copies::{add_partial_copies, find_full_copies};
+use crate::control::change::held_copies::{add_partial_copies, find_first_gap, find_full_copies};
 use crate::control::change::layout_servers::{self, send_layouts};
 use crate::control::change::lost::find_missing;
 use crate::control::change::plan::{
@@ -30,6 +30,7 @@ use crate::control::change::plan::{
 };
 use crate::control::change::seal::{raise_trim_points, seal_sequencer, seal_unit};
 use crate::control::change::stream_names;
+use crate::control::change::stream_trims::share_trims;
 use crate::control::change::summary;
 use crate::control::health::survey::HealthSurvey;
 use crate::log::Log;
@@ -448,6 +449,7 @@ fn seal_and_plan<'a>(
         }
         let first = first.ok_or(ChangeError::NoSequencer(silent))?;
         let mut seals = SealAnswers {
+            first_gap: find_first_gap(log, old, &units).await,
             units,
             counter,
             full_copies,
@@ -457,7 +459,19 @@ fn seal_and_plan<'a>(
             reported_end,
         };
         add_partial_copies(log, old, change, &mut seals).await?;
-        Ok(plan_layout(log, old, change, &seals, &first, why)?)
+        let layout = plan_layout(log, old, change, &seals, &first, why)?;
+        let highest = match share_trims(log, old, &layout, &seals.units).await {
+            Err(failure) if is_over(&failure) => return Err(ProposalError::Outranked),
+            shared => shared?,
+        };
+        if layout.settings.is_mirror() || highest <= layout.open_segment().start {
+            return Ok(layout);
+        }
+        // A chain has lost its last records. New ones below a trim point would be dead at once.
+        seals.reported_end = highest;
+        let layout = plan_layout(log, old, change, &seals, &first, why)?;
+        share_trims(log, old, &layout, &seals.units).await?;
+        Ok(layout)
     })
 }
 

@@ -14,8 +14,8 @@ use milonga_wire::{
     UnitReply, UnitRequest, WriteKind,
 };
 
-use crate::chain::closed_end;
-use crate::chain::recovery::recovery_step;
+use crate::chain::recovery::{UnheldPositions, recovery_step};
+use crate::chain::{closed_end, spans};
 use crate::cluster::calls::{ServerFailure, unexpected};
 use crate::control::change::error::{ChangeError, is_over};
 use crate::control::change::layout_servers;
@@ -270,28 +270,34 @@ async fn recover_missing(log: &Log, layout: &Layout) {
         let chain = log.chain(layout, chain);
         let end = closed_end(layout);
         let mut recovered = Position::FIRST;
+        let mut tombstones = 0;
         loop {
             let gaps = join_all(chain.units().map(|unit| chain.watermark_of(unit, stripes))).await;
             is_whole &= gaps.iter().all(Result::is_ok);
             let Some(lacking) = gaps.into_iter().filter_map(Result::ok).min() else {
                 break;
             };
-            let window = recovery_step(layout, lacking).intersect(closed);
-            let runs: Vec<Span> = stripes
-                .runs_from(lacking)
-                .map(|run| run.intersect(window))
-                .take_while(|run| !run.is_empty())
-                .collect();
+            let window = recovery_step(layout, lacking, tombstones).intersect(closed);
+            let runs = spans::of_stripes(stripes, window);
             if runs.last().is_none_or(|last| last.end <= recovered) {
                 is_whole &= runs.is_empty();
                 break;
             }
-            if let Err(error) = chain.recover(&runs, WriteKind::Copy, end).await {
-                tracing::debug!(%error, %window, "could not recover");
-                is_whole = false;
-                break;
+            let mut unheld = UnheldPositions::default();
+            match chain
+                .recover_prefix(&runs, WriteKind::Copy, end, &mut unheld)
+                .await
+            {
+                Ok(next) if unheld.lost.is_empty() && next.is_none_or(|it| it > recovered) => {
+                    recovered = next.unwrap_or(window.end);
+                    tombstones = unheld.tombstones;
+                }
+                result => {
+                    tracing::debug!(?result, lost = ?unheld.lost, %window, "could not recover");
+                    is_whole = false;
+                    break;
+                }
             }
-            recovered = window.end;
         }
     }
     // From now on one unit of a chain answers for the closed segments, even if others are down.

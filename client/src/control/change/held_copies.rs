@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_host::join_all;
 use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{
-    Identity, Layout, Position, SealReply, ServerEntry, ServerKind, Span, Stripes, Term, UnitReply,
-    UnitRequest,
+    ClusterMode, Identity, Layout, Position, SealReply, ServerEntry, ServerKind, Span, Stripes,
+    Term, UnitReply, UnitRequest,
 };
 
 use crate::chain::spans;
@@ -111,6 +111,32 @@ pub(crate) async fn add_partial_copies(
         }
     }
     Ok(())
+}
+
+/// [`SealAnswers::first_gap`], if `old` is the layout of an inconsistent mirror. A unit that does
+/// not answer may lack all of the open segment.
+pub(crate) async fn find_first_gap(
+    log: &Log,
+    old: &Layout,
+    sealed: &BTreeMap<Identity, SealReply>,
+) -> Option<Position> {
+    if !matches!(old.settings.mode, ClusterMode::Inconsistent { .. }) {
+        return None;
+    }
+    let open = old.open_segment();
+    let mut questions = vec![];
+    for (number, chain) in open.chains.iter().enumerate() {
+        let units = old
+            .units_of(chain)
+            .filter(|it| sealed.contains_key(&it.identity));
+        questions
+            .extend(units.map(|it| first_missing(log, it, old.term.next(), open.stripes(number))));
+    }
+    let answers = join_all(questions).await;
+    answers
+        .into_iter()
+        .map(|it| it.map_or(open.start, |(_, lacking)| lacking))
+        .min()
 }
 
 /// The part of some stripes that a unit holds.

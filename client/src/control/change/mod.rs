@@ -17,6 +17,7 @@ pub(crate) mod plan;
 pub(crate) mod seal;
 pub(crate) mod stream_names;
 pub(crate) mod stream_tails;
+pub(crate) mod stream_trims;
 pub(crate) mod summary;
 pub(crate) mod trimmed_segments;
 

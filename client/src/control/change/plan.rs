@@ -30,6 +30,8 @@
 //! - P11 No change takes an open chain below `min-replicas`, or further below it, unless an admin
 //!   accepts a loss, or units that answer can join in the next term. Silent units that stay
 //!   listed serve again the moment they return; removed ones must be emptied first.
+//! - P12 Other closed segments go to the chains of the open segment only if all their units got
+//!   complete copies in the term before, and have neither restarted nor found damage since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,6 +118,9 @@ pub struct LayoutEdit {
     /// The end of the trimmed segments. Set it once the units of the open segment have learnt the
     /// streams below it (P10).
     pub drop_below: Option<Position>,
+    /// The end of the segments that go to the open chains. Set it once their units hold all
+    /// positions below it, and only for the very next term (P12).
+    pub move_below: Option<Position>,
     /// New addresses of servers.
     pub relocate: BTreeMap<Identity, Address>,
     /// The cause that the next layout records.
@@ -184,6 +189,9 @@ pub struct SealAnswers {
     pub missing: BTreeMap<(Position, usize), Vec<Span>>,
     /// The highest end of those units that the layout servers heard of.
     pub reported_end: Position,
+    /// The first position that a unit of an inconsistent mirror lacks. Its copier writes out of
+    /// order, so the units' ends prove nothing.
+    pub first_gap: Option<Position>,
 }
 
 /// The reason why no next layout can be planned.
@@ -248,7 +256,7 @@ pub enum PlanError {
     #[error("{0}")]
     Refused(String),
     /// The layout has as many segments as it may have.
-    #[error("the layout has too many segments; trim the log")]
+    #[error("the layout has too many segments; run `milonga cluster heal --wait`, or trim the log")]
     TooManySegments,
 }
 
@@ -313,6 +321,9 @@ pub fn next(
         origin,
         ..old.clone()
     };
+    if matches!(layout.settings.mode, ClusterMode::Inconsistent { below } if below <= start) {
+        layout.settings.mode = ClusterMode::Mirror;
+    }
     layout.placeholders.retain(|unit| named.contains(unit));
     if let Some(servers) = &change.layout_servers {
         layout.layout_servers.clone_from(servers);
@@ -458,7 +469,9 @@ fn open_start(
 fn mirrored_ends(old: &Layout, seals: &SealAnswers) -> impl Iterator<Item = Position> {
     old.open_segment().chains.iter().filter_map(|chain| {
         let sealed = chain.units.iter().filter_map(|unit| seals.units.get(unit));
-        sealed.map(|sealed| sealed.end).min()
+        let ends = sealed.map(|sealed| sealed.end);
+        ends.min()
+            .map(|end| end.min(seals.first_gap.unwrap_or(end)))
     })
 }
 
@@ -694,17 +707,18 @@ fn plan_segments(
     Ok((segments, given_up))
 }
 
-/// The segment that replaces all trimmed ones, if P10 allows it.
+/// The segment that replaces all trimmed or moved ones, if P10 or P12 allows it.
 fn trimmed_segment(
     old: &Layout,
     change: &LayoutEdit,
     seals: &SealAnswers,
     open: &[Chain],
 ) -> Option<Segment> {
-    let end = change.drop_below?;
+    let end = change.move_below.or(change.drop_below)?;
     let is_prepared = |unit: &Identity| {
         let sealed = &seals.units[unit];
-        sealed.trimmed >= end && complete_from(old, sealed).is_some()
+        let has_copy = change.move_below.is_some() && !seals.damaged.contains(unit);
+        (has_copy || sealed.trimmed >= end) && complete_from(old, sealed).is_some()
     };
     let is_boundary = old.segments.iter().any(|it| it.end == Some(end));
     let is_same = open == old.open_segment().chains;

@@ -184,6 +184,9 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
         words.push(match after.mode {
             ClusterMode::Primary => "no longer a mirror".to_owned(),
             ClusterMode::Mirror => "a mirror from now on".to_owned(),
+            ClusterMode::Inconsistent { below } => {
+                format!("inconsistent until position {below} is reached")
+            }
             ClusterMode::HandedOver { to, .. } => format!("handed over to cluster {to}"),
         });
     }

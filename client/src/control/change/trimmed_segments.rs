@@ -71,7 +71,12 @@ async fn find_end(log: &Log, layout: &Layout) -> Option<Position> {
     trimmed_segments_end(layout, trimmed)
 }
 
-async fn prepare_open_units(log: &Log, layout: &Layout, end: Position) -> Result<(), ChangeError> {
+/// Trims the units of the open segment to `end`, and tells them the streams below it.
+pub(crate) async fn prepare_open_units(
+    log: &Log,
+    layout: &Layout,
+    end: Position,
+) -> Result<(), ChangeError> {
     let streams = streams_below(log, end).await?;
     let units = layout
         .open_segment()

@@ -16,8 +16,8 @@ use milonga_wire::{
     Position, Segment, ServerEntry, Span, StreamId, Term, WriteKind,
 };
 
-use crate::chain::UnitContent;
-use crate::chain::closed_end;
+use crate::chain::tombstones::{STEP_TOMBSTONES_MAX, send_trims};
+use crate::chain::{UnitContent, closed_end, spans};
 use crate::cluster::layouts::LayoutsError;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::drive::make_layout;
@@ -29,6 +29,7 @@ use crate::control::change::stream_names;
 use crate::control::change::stream_tails::{reaches_below, send_streams, tail_below};
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
+use crate::trim::table::TrimTable;
 
 /// First part of the names of placeholder servers.
 const PLACEHOLDER: &str = "from-backup-";
@@ -46,12 +47,19 @@ pub trait SavedLog: Send {
     /// The first position that it holds. Lower ones were trimmed.
     fn trimmed(&self) -> Position;
 
-    /// Reads `span` from its start on without a gap: at least one entry, data or junk, and no more
-    /// than one step of a copy.
+    /// Reads `span` from its start on without a gap: at least one record, junk or tombstone, and no
+    /// more than one step of a copy.
     ///
     /// # Errors
     /// The reason for which it cannot be read.
     fn read(&mut self, span: Span) -> Result<Vec<Entry>, String>;
+
+    /// The end of the tombstones that begin at `from`; `from` if there is none.
+    fn tombstones_end(&self, from: Position) -> Position;
+
+    /// The trim points of a log that is restored up to `end`. They explain all tombstones below it,
+    /// and do not pass it.
+    fn stream_trims(&self, end: Position) -> TrimTable;
 
     /// The last positions of every stream.
     fn streams(&self) -> Vec<(StreamId, Backpointers)>;
@@ -329,7 +337,9 @@ impl BackupCopy<'_> {
         let restored = &layout.segments[0];
         let targets = copy_targets(layout);
         let trimmed = self.backup.trimmed().min(self.end);
+        let trims: &Vec<_> = &self.backup.stream_trims(self.end).with_tails().collect();
         let gaps = join_all(targets.iter().map(|target| async move {
+            send_trims(&log.calls, target.unit, layout.term, trims).await?;
             if trimmed > Position::FIRST {
                 trim_unit(log, layout, target.unit, trimmed, trimmed).await?;
             }
@@ -351,12 +361,19 @@ impl BackupCopy<'_> {
                 let why = format!("position {at} is missing from the backup");
                 return Err(PassError::Backup(why));
             };
-            at = last.position.next();
+            let after = last.position.next();
+            let limit = self.end.min(after.plus(STEP_TOMBSTONES_MAX));
+            at = self.backup.tombstones_end(after).min(limit);
             let groups = &group_by_chain(restored, &entries);
             let pushed = join_all(targets.iter().map(|target| async move {
                 let chain = log.chain(layout, target.chain);
                 let group = &groups[target.number];
-                chain.push(target.unit, WriteKind::Copy, group, fence).await
+                chain
+                    .push(target.unit, WriteKind::Copy, group, fence)
+                    .await?;
+                let stripes = restored.stripes(target.number);
+                let tombstones = spans::of_stripes(stripes, Span::new(after, at));
+                Ok(chain.store_tombstones(target.unit, &tombstones).await?)
             }));
             pushed
                 .await
@@ -408,13 +425,16 @@ pub(crate) fn copied_record(entry: &Entry) -> Option<UnitContent> {
 }
 
 /// Groups `entries` by the number of their chain.
-fn group_by_chain(restored: &Segment, entries: &[Entry]) -> Vec<Vec<UnitContent>> {
+pub(super) fn group_by_chain(restored: &Segment, entries: &[Entry]) -> Vec<Vec<UnitContent>> {
     let mut groups: Vec<Vec<UnitContent>> = vec![vec![]; restored.chains.len()];
     for entry in entries {
         let position = entry.position;
         let group = &mut groups[restored.chain_index(position)];
         match (copied_record(entry), group.last_mut()) {
             (Some(record), _) => group.push(record),
+            (None, _) if entry.kind == EntryKind::Collected => {
+                group.push(UnitContent::Collected(Span::one(position)));
+            }
             (None, Some(UnitContent::Junk(span, _))) if span.end == position => {
                 span.end = position.next();
             }

@@ -14,13 +14,12 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::limits::SPANS_MAX;
 use milonga_wire::{
-    Chain, ConfirmedEnd, DecidedLayout, Identity, Layout, Position, Segment, ServerEntry,
-    ServerKind, ServerState, Span, Stripes, UnitRequest, WriteKind, WriteMode,
+    Chain, DecidedLayout, Identity, Layout, Position, Segment, ServerEntry, ServerKind,
+    ServerState, Span, Stripes, UnitRequest, WriteMode,
 };
 
-use crate::chain::{ChainClient, UnitContent, closed_end, spans};
+use crate::chain::{ChainClient, spans};
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::finish::trim_unit;
@@ -28,18 +27,12 @@ use crate::control::change::plan::{LayoutEdit, closed_chains, is_closed_only};
 use crate::control::change::seal::can_be_sealed;
 use crate::control::change::stream_tails::{reaches_below, read_stream_tails, send_streams};
 use crate::control::change::trimmed_segments::drop_trimmed_segments;
+use crate::control::copy::moved_segments::{excess_segments_end, move_segments};
+use crate::control::copy::step::{CopyThrottle, HeldEntries, read_step, write_step};
 use crate::control::health::decide_if_dead::{DeathVerdict, decide_if_dead};
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
 use crate::log::Log;
 
-/// Most positions that one step of a copy covers.
-const STEP_POSITIONS: u64 = 16_384;
-/// Payload bytes that one step of a copy covers.
-const STEP_BYTES: u32 = 2 << 20;
-/// Pause of a copy while appends go on, in multiples of the time that its step took.
-const BUSY_PAUSE: u32 = 4;
-/// Steps between two checks for appends.
-const PACE_STEPS: u32 = 8;
 /// After this long without progress another client may take the copy over.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same while appends wait for the copy.
@@ -246,6 +239,7 @@ pub(crate) fn is_fully_replicated(layout: &Layout) -> bool {
 pub fn needs_healing(layout: &Layout) -> bool {
     may_take_spares(layout)
         || !gaps(layout).is_empty()
+        || is_fully_replicated(layout) && excess_segments_end(layout).is_some()
         || find_unit_to_free(layout, &BTreeSet::new()).is_some()
 }
 
@@ -325,6 +319,8 @@ pub(crate) async fn heal_scope(
             ..LayoutEdit::default()
         };
         healed = Some(make_layout(log, layout.term, &listed, why).await?);
+    } else if let Some(end) = excess_segments_end(layout).filter(|_| is_fully_replicated(layout)) {
+        healed = Some(move_segments(log, layout, end, "the layout has many segments").await?);
     }
     first_error.map_or(Ok(healed), Err)
 }
@@ -477,8 +473,15 @@ async fn copy_all(
             span,
             ..gap.stripes
         };
-        copy_from(log, layout, &chain, &gap.unit, stripes, span.start).await?;
+        let held = HeldEntries::Doubtful;
+        copy_from(log, &chain, &gap.unit, stripes, span.start, held).await?;
     }
+    // It may hold more behind the first position that it lacks.
+    let above = if has_served || !spans::intersect(&layout.lost, &[gap.stripes.span]).is_empty() {
+        HeldEntries::Doubtful
+    } else {
+        HeldEntries::Agreeing
+    };
     let mut before = None;
     loop {
         let lacking = chain.watermark_of(&gap.unit, gap.stripes).await?;
@@ -489,7 +492,7 @@ async fn copy_all(
             return Err(ChangeError::Stuck(gap.unit.name.to_string(), lacking));
         }
         before = Some(lacking);
-        copy_from(log, layout, &chain, &gap.unit, gap.stripes, lacking).await?;
+        copy_from(log, &chain, &gap.unit, gap.stripes, lacking, above).await?;
     }
     // Last, since entries that were trimmed meanwhile were not copied either.
     copy_trimmed_streams(log, decided, &chain, &gap.unit).await
@@ -499,24 +502,21 @@ async fn copy_all(
 /// previous one is written.
 fn copy_from<'a>(
     log: &'a Log,
-    layout: &'a Layout,
     chain: &'a ChainClient<'a>,
     unit: &'a ServerEntry,
     stripes: Stripes,
     from: Position,
+    held: HeldEntries,
 ) -> BoxFuture<'a, Result<(), ChangeError>> {
     Box::pin(async move {
-        let end = closed_end(layout);
         let mut throttle = CopyThrottle::new(log, chain);
-        let mut step = read_step(chain, stripes, from, end).await?;
+        let mut step = read_step(chain, stripes, from, &[]).await?;
         while let Some(last) = step.last() {
             let began = log.host().clock.now();
             let after = last.span().end;
-            let written = chain.push(unit, WriteKind::Copy, &step, end);
-            let (written, next) = join(written, read_step(chain, stripes, after, end)).await;
+            let written = write_step(chain, unit, &step, held);
+            let (written, next) = join(written, read_step(chain, stripes, after, &step)).await;
             written?;
-            let positions = step.iter().map(|found| found.span().len()).sum();
-            metrics::counter!("milonga_client_copied_positions_total").increment(positions);
             step = next?;
             throttle
                 .pause_after(log.host().clock.now().since(began))
@@ -524,78 +524,6 @@ fn copy_from<'a>(
         }
         Ok(())
     })
-}
-
-/// Resolves and reads one step of what the tail of `chain` holds from `from` on. Empty at the end.
-async fn read_step(
-    chain: &ChainClient<'_>,
-    stripes: Stripes,
-    from: Position,
-    end: ConfirmedEnd,
-) -> Result<Vec<UnitContent>, ChangeError> {
-    let mut room = STEP_POSITIONS;
-    let runs = stripes.runs_from(from).map_while(|run| {
-        let cut = Span::new(run.start, run.start.plus(run.len().min(room)));
-        room -= cut.len();
-        (!cut.is_empty()).then_some(cut)
-    });
-    let step: Vec<Span> = runs.take(SPANS_MAX).collect();
-    let Some(last) = step.last() else {
-        return Ok(vec![]);
-    };
-    // Positions below the watermark need not be resolved.
-    let watermark = chain.watermark(stripes).await?;
-    if watermark < last.end {
-        let open: Vec<Span> = step
-            .iter()
-            .map(|span| Span::new(span.start.max(watermark), span.end))
-            .filter(|span| !span.is_empty())
-            .collect();
-        chain.resolve_or_recover(&open, end).await?;
-    }
-    Ok(chain.read(chain.tail(), step, STEP_BYTES).await?)
-}
-
-/// Slows a copy down while the cluster appends.
-struct CopyThrottle<'a> {
-    log: &'a Log,
-    tail: &'a ServerEntry,
-    /// The tail's end when it was last described.
-    end: Option<Position>,
-    /// Steps until it is described again.
-    steps: u32,
-    is_busy: bool,
-}
-
-impl<'a> CopyThrottle<'a> {
-    fn new(log: &'a Log, chain: &ChainClient<'a>) -> Self {
-        Self {
-            log,
-            tail: chain.tail(),
-            end: None,
-            steps: 0,
-            is_busy: false,
-        }
-    }
-
-    /// Pauses after a step that took `took`, if appends go on.
-    async fn pause_after(&mut self, took: Duration) {
-        if self.steps == 0 {
-            self.steps = PACE_STEPS;
-            let tail = self
-                .log
-                .calls
-                .describe(self.tail, ServerKind::LogUnit)
-                .await;
-            let end = tail.ok().map(|tail| tail.end);
-            self.is_busy = self.end.is_some() && end != self.end;
-            self.end = end;
-        }
-        self.steps -= 1;
-        if self.is_busy {
-            self.log.host().clock.sleep(took * BUSY_PAUSE).await;
-        }
-    }
 }
 
 /// Raises the trim point of a new member to the tail's: otherwise it would be expected to hold what

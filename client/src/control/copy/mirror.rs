@@ -20,6 +20,10 @@
 //! - MIRROR-5 A cluster that has handed over gives readers no end, and so nothing as current. It
 //!   becomes an ordinary mirror once it follows a cluster that takes appends, and has all that this
 //!   had when the copier began.
+//! - MIRROR-6 A mirror stores trim points that are ahead of it, and tombstones, only in a term
+//!   whose layout calls it inconsistent below an end that was fetched after them (GC-13). Below
+//!   that end MIRROR-1 is suspended. Only a term that opens at or above it makes the mirror
+//!   consistent, and no inconsistent one is promoted, copied, or read as current.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +32,12 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{
     Backpointers, ClusterMode, ConfirmedEnd, DecidedLayout, Layout, Position, Refusal,
-    SequencerReply, SequencerRequest, Span, StreamId, StreamTail, Term, WriteKind,
+    SequencerReply, SequencerRequest, Span, StreamId, StreamTail, StreamTrim, Term, WriteKind,
 };
 
 use crate::append::room::full_unit_of;
+use crate::chain::holes::resolve_holes;
+use crate::chain::tombstones::send_trims;
 use crate::chain::{UnitContent, spans};
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::{Interruption, Unavailable};
@@ -41,17 +47,23 @@ use crate::control::change::finish::trim_unit;
 use crate::control::change::plan::LayoutEdit;
 use crate::control::change::stream_names::{name_streams, stream_names};
 use crate::control::change::stream_tails::{send_streams, streams, tail_below};
-use crate::control::copy::backup::{copied_head, copied_record};
+use crate::control::copy::backup::{copied_head, copied_record, group_by_chain};
+use crate::control::copy::source::{SourceBatch, SourceReader, SourceTrims, consistent_end};
+use crate::control::forget::forget_with_source;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 use crate::read::follow::Follower;
 use crate::trim::TrimError;
+use crate::trim::streams::{highest_trims, trim_streams_with_source};
+use crate::trim::table::TrimTable;
 use crate::trim::trim_with_source;
 
 /// Terms that a change may take, if other clients make some in between.
 const TERMS: u32 = 8;
 /// Most positions of both clusters that are read at a time to find a record that both have.
 const COMPARED_MAX: u64 = 1_024;
+/// Tombstones in a row after which a comparison looks for their end.
+const SKIPPED_AFTER: u64 = 8_192;
 
 /// The error of a mirror operation.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -97,6 +109,12 @@ pub enum MirrorError {
          if none does, promote the longest with `--force-lose-data`"
     )]
     Superseded,
+    /// The mirror cannot be promoted before it has copied up to this position (MIRROR-6).
+    #[error(
+        "the mirror is inconsistent until it reaches position {0}: it lacks trimmed records, and the snapshots that replace them; \
+         let it catch up with its source, or restore a backup"
+    )]
+    Inconsistent(Position),
     /// The clusters hold different records.
     #[error(
         "the clusters hold different records from position {start} on; save those that only one of them has, \
@@ -120,10 +138,11 @@ impl MirrorError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Source(error) | Self::Mirror(error) => {
-                // Disk space may be freed, and a unit may learn of its term.
+                // Disk space may be freed, a unit may learn of its term, and a mirror may catch up.
                 let is_transient = matches!(
                     error,
                     Unavailable::Refused(_, Refusal::DiskFull | Refusal::AboveWatermark { .. })
+                        | Unavailable::Inconsistent(_)
                 );
                 error.is_retryable() || is_transient
             }
@@ -136,6 +155,7 @@ impl MirrorError {
             | Self::Promoted
             | Self::SourceIsMirror
             | Self::Superseded
+            | Self::Inconsistent(_)
             | Self::Diverged(_) => false,
         }
     }
@@ -145,7 +165,7 @@ impl MirrorError {
 pub struct MirrorCopier {
     source: Log,
     mirror: Log,
-    follower: Follower,
+    reader: SourceReader,
     /// The last record known to be in both, or the start without one.
     shared: Position,
     /// Set while the mirror is a former source that has not caught up (MIRROR-5).
@@ -185,6 +205,7 @@ impl MirrorCopier {
             if !decided.layout.is_parallel() {
                 return Err(MirrorError::SerialWrites);
             }
+            consistent_end(source).await.map_err(MirrorError::Source)?;
             let was_mirror = decided.layout.settings.is_mirror();
             let theirs = source.newest_layout().await.map_err(MirrorError::Source)?;
             let follows_primary = !theirs.layout.settings.is_mirror();
@@ -226,19 +247,19 @@ impl MirrorCopier {
             let mut copier = Self {
                 source: source.clone(),
                 mirror: mirror.clone(),
-                follower: source.follow(end),
+                reader: SourceReader::new(source, end),
                 shared: shared.unwrap_or(end),
                 backlog,
             };
             copier.continue_at(end).await?;
-            copier.end_hand_over().await?;
+            copier.end_backlog().await?;
             Ok(copier)
         })
     }
 
     /// The first position that was not copied yet.
     pub fn position(&self) -> Position {
-        self.follower.position()
+        self.reader.position()
     }
 
     /// The first position that the source must keep: only a record that both clusters hold proves
@@ -255,16 +276,14 @@ impl MirrorCopier {
     pub fn copy(&mut self) -> BoxFuture<'_, Result<Vec<Entry>, MirrorError>> {
         Box::pin(async move {
             // The last call may have failed at this step, and no further record may come.
-            self.end_hand_over().await?;
-            let next = self.follower.next_some().await;
-            let mut entries = next.map_err(MirrorError::Source)?;
-            let is_there = |entry: &Entry| {
-                matches!(entry.kind, EntryKind::Data { .. } | EntryKind::Junk { .. })
-            };
-            let there = entries.iter().take_while(|entry| is_there(entry)).count();
+            self.end_backlog().await?;
+            let next = self.reader.next_batch().await;
+            let batch = next.map_err(MirrorError::Source)?;
+            let entries = &batch.entries;
             let from = entries[0].position;
-            if there == 0 {
-                self.follower = self.source.follow(from);
+            if let EntryKind::Trimmed | EntryKind::Unknown | EntryKind::Unwritten = entries[0].kind
+            {
+                self.reader.seek(from);
                 if entries[0].kind != EntryKind::Trimmed {
                     return Err(MirrorError::Unreadable {
                         cluster: "source",
@@ -277,27 +296,43 @@ impl MirrorCopier {
                 self.skip_trimmed().await?;
                 return Ok(vec![]);
             }
-            entries.truncate(there);
-            let end = match self.write(&entries).await {
+            let written = match &batch.trims {
+                None => self.write(entries).await,
+                Some(trims) => self.write_overtaken(&batch, trims).await,
+            };
+            let end = match written {
                 Ok(end) => end,
                 Err(error) => {
-                    self.follower = self.source.follow(from);
+                    self.reader = SourceReader::new(&self.source, from);
                     return Err(error);
                 }
             };
             let records = entries.iter().filter(|entry| entry.payload().is_some());
             let last = records.map(|entry| entry.position).rfind(|at| *at < end);
             self.shared = last.unwrap_or(self.shared);
-            if end != self.follower.position() {
+            if end != self.reader.position() {
+                // Trim points of the batch may not have been stored, even if the next step fails.
+                self.reader = SourceReader::new(&self.source, from);
                 self.continue_at(end).await?;
             }
-            self.end_hand_over().await?;
-            Ok(entries)
+            self.end_backlog().await?;
+            Ok(batch.entries)
         })
     }
 
-    /// Makes a former source an ordinary mirror, if it has caught up (MIRROR-5).
-    async fn end_hand_over(&mut self) -> Result<(), MirrorError> {
+    /// Makes a former source or an inconsistent mirror an ordinary one, if it has caught up
+    /// (MIRROR-5, MIRROR-6).
+    async fn end_backlog(&mut self) -> Result<(), MirrorError> {
+        loop {
+            let decided = self.mirror.layout().await.map_err(MirrorError::Mirror)?;
+            let mode = decided.layout.settings.mode;
+            if !matches!(mode, ClusterMode::Inconsistent { below } if below <= self.position()) {
+                break;
+            }
+            // The end may have stepped back.
+            let end = end_inconsistency(&self.mirror, &decided.layout).await?;
+            self.reader = SourceReader::new(&self.source, end.min(self.position()));
+        }
         if let Some(backlog) = self.backlog
             && self.position() >= backlog.end
         {
@@ -399,6 +434,102 @@ impl MirrorCopier {
         Ok(end)
     }
 
+    /// Like [`MirrorCopier::write`], for a batch with tombstones (MIRROR-6).
+    async fn write_overtaken(
+        &self,
+        batch: &SourceBatch,
+        trims: &SourceTrims,
+    ) -> Result<Position, MirrorError> {
+        let log = &self.mirror;
+        let mut backoff = log.backoff();
+        loop {
+            // A late copier must not mark a mirror that another one has taken further.
+            let end = log.end().await.map_err(MirrorError::Mirror)?;
+            let decided = log.layout().await.map_err(MirrorError::Mirror)?;
+            let layout = &decided.layout;
+            match layout.settings.mode {
+                ClusterMode::Primary => return Err(MirrorError::Promoted),
+                _ if end.counter != batch.entries[0].position => return Ok(end.counter),
+                _ if end.term != layout.term => continue,
+                // It would end as an ordinary mirror, without having caught up (MIRROR-5).
+                ClusterMode::HandedOver { .. } if self.backlog.is_none() => {
+                    return Err(MirrorError::SourceIsMirror);
+                }
+                ClusterMode::Inconsistent { below } if below >= trims.end => {}
+                ClusterMode::Mirror
+                | ClusterMode::HandedOver { .. }
+                | ClusterMode::Inconsistent { .. } => {
+                    let change = LayoutEdit {
+                        mode: Some(ClusterMode::Inconsistent { below: trims.end }),
+                        ..LayoutEdit::default()
+                    };
+                    let why = "the source has trimmed streams further than the mirror had copied";
+                    make_layout(log, layout.term, &change, why).await?;
+                    continue;
+                }
+            }
+            match self.write_unordered(layout, batch, &trims.table).await {
+                Ok(end) => return Ok(end),
+                Err(trouble) => {
+                    let handled = log.on_error(&mut backoff, layout.term, trouble).await;
+                    handled.map_err(MirrorError::Mirror)?;
+                }
+            }
+        }
+    }
+
+    /// Writes `trims`, then `batch` to all chains at once. Moves the end behind it, and returns it.
+    async fn write_unordered(
+        &self,
+        layout: &Layout,
+        batch: &SourceBatch,
+        trims: &TrimTable,
+    ) -> Result<Position, Interruption> {
+        let log = &self.mirror;
+        let trims: Vec<_> = trims.with_tails().collect();
+        for unit in &layout.units {
+            send_trims(&log.calls, unit, layout.term, &trims).await?;
+        }
+        let all = Span::new(batch.entries[0].position, batch.tombstones.end);
+        let fence = ConfirmedEnd {
+            end: all.end,
+            term: layout.term,
+        };
+        let open = layout.open_segment();
+        let mut groups = group_by_chain(open, &batch.entries);
+        let mut junk = vec![];
+        let mut writes = vec![];
+        for (number, group) in groups.iter_mut().enumerate() {
+            let holes = group.extract_if(.., |it| matches!(it, UnitContent::Junk(..)));
+            junk.extend(holes.map(|it| it.span()));
+            let group = &*group;
+            let chain = log.chain(layout, &open.chains[number]);
+            if log.shared.full.any(log.space())
+                && let Some(why) = full_unit_of(log, &chain).await
+            {
+                return Err(why.into());
+            }
+            for unit in chain.units() {
+                writes.push(async move {
+                    chain.push(unit, WriteKind::Follow, group, fence).await?;
+                    let tombstones = spans::of_stripes(open.stripes(number), batch.tombstones);
+                    Ok(chain.store_tombstones(unit, &tombstones).await?)
+                });
+            }
+        }
+        join_all(writes)
+            .await
+            .into_iter()
+            .collect::<Result<(), Interruption>>()?;
+        let end = self
+            .advance(layout, all, last_positions(&batch.entries))
+            .await?;
+        if let Err(error) = resolve_holes(log, layout, &junk, fence).await {
+            tracing::debug!(%error, "holes were not filled; a reader will");
+        }
+        Ok(end)
+    }
+
     /// Moves the end of the mirror, if it is within `written`, and returns it.
     async fn advance(
         &self,
@@ -424,7 +555,7 @@ impl MirrorCopier {
         if trimmed > Position::FIRST && trimmed >= end {
             return self.skip_trimmed().await;
         }
-        self.follower = self.source.follow(end);
+        self.reader = SourceReader::new(&self.source, end);
         Ok(())
     }
 
@@ -478,18 +609,28 @@ impl MirrorCopier {
                 }
             }
         }
-        self.follower = self.source.follow(to);
+        self.reader = SourceReader::new(&self.source, to);
         self.shared = to;
         Ok(())
     }
 }
 
+/// Begins the term after `layout`, which is consistent if the mirror has come far enough, and
+/// returns the mirror's end. Its sequencer learns the streams whose records are all collected.
+async fn end_inconsistency(mirror: &Log, layout: &Layout) -> Result<Position, MirrorError> {
+    let why = "it has caught up with the trims of its source";
+    make_layout(mirror, layout.term, &LayoutEdit::default(), why).await?;
+    Ok(mirror.end().await.map_err(MirrorError::Mirror)?.counter)
+}
+
 /// Repeats the trims of a source in its mirror, when it has caught up with them (MIRROR-3).
 #[derive(Debug, Default)]
 pub struct MirrorTrimmer {
-    /// The source's trim point and end at an earlier call. A mirror under load is never at the
+    /// The source's trim points and end at an earlier call. A mirror under load is never at the
     /// present end.
-    earlier: Option<Span>,
+    earlier: Option<(Position, SourceTrims)>,
+    /// The trim points of streams that all units of the mirror have confirmed.
+    applied: TrimTable,
 }
 
 impl MirrorTrimmer {
@@ -511,25 +652,67 @@ impl MirrorTrimmer {
             let mirror = &mirror.with_outdated_reads();
             let names: Vec<String> = stream_names(source).await.into_values().collect();
             name_streams(mirror, &names).await;
+            let own = highest_trims(mirror).await.map_err(MirrorError::Mirror)?;
+            let orphans = find_orphans(source, mirror).await?;
             // Keep this order: the records below the end replace what was trimmed before.
             let start = source.trimmed().await.map_err(MirrorError::Source)?;
-            let end = source.end().await.map_err(MirrorError::Source)?.counter;
-            let now = Span { start, end };
+            let trims = SourceTrims::fetch(source, &orphans)
+                .await
+                .map_err(MirrorError::Source)?;
+            let forgotten: Vec<StreamTrim> = own
+                .points()
+                .filter(|it| trims.table.point_of(it.stream) == Position::FIRST)
+                .collect();
+            let now = (start, trims);
             let copied = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
-            let earlier = *self.earlier.get_or_insert(now);
-            let Some(reached) = [now, earlier].into_iter().find(|kept| kept.end <= copied) else {
+            let earlier = &*self.earlier.get_or_insert_with(|| now.clone());
+            let Some((start, reached)) = [&now, earlier]
+                .into_iter()
+                .find(|(_, kept)| kept.end <= copied)
+            else {
                 return Ok(());
             };
             // Also if some unit is trimmed that far: an earlier call may have reached only that
             // one.
-            match trim_with_source(mirror, reached.start, true).await {
-                Ok(_) | Err(TrimError::BeyondEnd { .. }) => self.earlier = Some(now),
+            let is_new = |it: &StreamTrim| self.applied.is_raised_by(*it) || own.is_raised_by(*it);
+            let raised: Vec<StreamTrim> = reached.table.points().filter(is_new).collect();
+            let trimmed = async {
+                trim_with_source(mirror, *start, true).await?;
+                trim_streams_with_source(mirror, &raised, true).await?;
+                forget_with_source(mirror, &forgotten, true).await
+            };
+            match trimmed.await {
+                Ok(_) => self.applied = reached.table.clone(),
+                Err(TrimError::BeyondEnd { .. }) => {}
                 Err(TrimError::Mirror) => return Err(MirrorError::Promoted),
                 Err(TrimError::Unavailable(error)) => return Err(MirrorError::Mirror(error)),
             }
+            self.earlier = Some(now);
             Ok(())
         })
     }
+}
+
+/// The last records of the streams that `mirror` has and `source` does not know any more.
+async fn find_orphans(
+    source: &Log,
+    mirror: &Log,
+) -> Result<Vec<(Position, StreamId)>, MirrorError> {
+    let ours = streams(mirror).await.map_err(MirrorError::Mirror)?;
+    let theirs = streams(source).await.map_err(MirrorError::Source)?;
+    let mut orphans = vec![];
+    for (stream, last) in ours {
+        if let Backpointers::Known(last) = last
+            && let Some(last) = last.first()
+            && !theirs.contains_key(&stream)
+        {
+            // A tail may name a record that was never acknowledged.
+            let entry = mirror.read(*last).await.map_err(MirrorError::Mirror)?;
+            orphans.extend(entry.link_to(stream).map(|_| (*last, stream)));
+        }
+    }
+    orphans.sort_unstable();
+    Ok(orphans)
 }
 
 /// The last positions among `entries` of each stream.
@@ -651,6 +834,15 @@ async fn end_mirror(log: &Log, since: Term) -> Result<Arc<DecidedLayout>, Mirror
         if first.map_err(MirrorError::Mirror)?.term > since {
             return Err(MirrorError::Superseded);
         }
+        if let ClusterMode::Inconsistent { below } = newest.layout.settings.mode {
+            // Its copier may have stopped just before the last step.
+            let log = &log.with_outdated_reads();
+            if log.end().await.map_err(MirrorError::Mirror)?.counter < below {
+                return Err(MirrorError::Inconsistent(below));
+            }
+            end_inconsistency(log, &newest.layout).await?;
+            continue;
+        }
         make_layout(log, newest.layout.term, &change, "it was promoted").await?;
     }
     Err(ChangeError::Outranked.into())
@@ -730,6 +922,8 @@ async fn find_shared(
     }
     let mut span = Span::new(end, end);
     let mut count = 1;
+    let mut trims = TrimTable::default();
+    let mut has_records = false;
     while span.start > trimmed {
         let start = trimmed.max(Position(span.start.0.saturating_sub(count)));
         (span, count) = (Span::new(start, span.start), COMPARED_MAX.min(2 * count));
@@ -743,9 +937,10 @@ async fn find_shared(
                     return Err(MirrorError::Unreadable { cluster, position });
                 }
             }
-            match compare_entries(theirs, ours) {
+            has_records |= ours.payload().is_some();
+            match compare_with_trims(source, &mut trims, theirs, ours).await? {
                 Comparison::SameRecord => return Ok(Some(ours.position)),
-                Comparison::NoRecord => {}
+                Comparison::NoRecord | Comparison::Collected => {}
                 Comparison::Incomparable => return Err(MirrorError::Incomparable),
                 Comparison::Different => {
                     let start = first_difference(source, mirror, trimmed, ours.position).await?;
@@ -753,8 +948,41 @@ async fn find_shared(
                 }
             }
         }
+        if count == COMPARED_MAX && ours.iter().all(|it| it.kind == EntryKind::Collected) {
+            span.start = deleted_start(source, mirror, Span::new(trimmed, span.start)).await?;
+        }
+    }
+    // Dead records do not contradict the source, but neither do they prove that it is the same log.
+    if has_records {
+        return Err(MirrorError::Incomparable);
     }
     Ok(None)
+}
+
+/// The end of the positions at the start of `span` that both logs have deleted.
+async fn deleted_end(source: &Log, mirror: &Log, mut span: Span) -> Result<Position, MirrorError> {
+    span.end = mirror
+        .skip_trimmed(span)
+        .await
+        .map_err(MirrorError::Mirror)?;
+    source.skip_trimmed(span).await.map_err(MirrorError::Source)
+}
+
+/// Passes at least about half of the positions at the end of `span` that both logs have deleted.
+async fn deleted_start(
+    source: &Log,
+    mirror: &Log,
+    mut span: Span,
+) -> Result<Position, MirrorError> {
+    let mut count = COMPARED_MAX;
+    while count < span.len() {
+        let last = Span::new(Position(span.end.0 - count), span.end);
+        if deleted_end(source, mirror, last).await? < last.end {
+            break;
+        }
+        (span.end, count) = (last.start, count.saturating_mul(2));
+    }
+    Ok(span.end)
 }
 
 /// Finds where two logs that differ at `high` diverge: at or above the result, never below it.
@@ -782,63 +1010,108 @@ enum Comparison {
     SameRecord,
     /// The mirror has none, and neither has the source.
     NoRecord,
+    /// One has a record, and the other a tombstone.
+    Collected,
     /// The source does not have it any more.
     Incomparable,
     Different,
 }
 
+/// [`compare_entries`], in which a tombstone differs from a record that the source keeps (GC-13).
+/// `trims` are those of the source, and are fetched again if they do not make the record dead.
+async fn compare_with_trims(
+    source: &Log,
+    trims: &mut TrimTable,
+    theirs: &Entry,
+    ours: &Entry,
+) -> Result<Comparison, MirrorError> {
+    let position = ours.position;
+    let ((EntryKind::Data { streams, .. }, EntryKind::Collected)
+    | (EntryKind::Collected, EntryKind::Data { streams, .. })) = (&theirs.kind, &ours.kind)
+    else {
+        return Ok(compare_entries(theirs, ours));
+    };
+    if !trims.is_dead(position, streams) {
+        *trims = highest_trims(source).await.map_err(MirrorError::Source)?;
+    }
+    if trims.is_dead(position, streams) {
+        return Ok(Comparison::Collected);
+    }
+    // The source may have forgotten the streams (GC-10), even since it was read.
+    let now = source.read(position).await.map_err(MirrorError::Source)?;
+    if now.payload().is_some() || trims.keeps(position, streams) {
+        return Ok(Comparison::Different);
+    }
+    Ok(Comparison::Incomparable)
+}
+
 /// Terms differ: each cluster has its own.
 fn compare_entries(theirs: &Entry, ours: &Entry) -> Comparison {
-    use EntryKind::{Data, Junk, Trimmed, Unknown, Unwritten};
+    use EntryKind::{Collected, Data, Junk, Trimmed, Unknown, Unwritten};
     match (&theirs.kind, &ours.kind) {
-        (EntryKind::Collected, _) | (_, EntryKind::Collected) => Comparison::Incomparable, // SEAM(copies)
+        (Data { .. }, Collected) | (Collected, Data { .. }) => Comparison::Collected,
         (Data { .. }, Data { .. })
             if copied_head(theirs) == copied_head(ours) && theirs.payload() == ours.payload() =>
         {
             Comparison::SameRecord
         }
-        (_, Trimmed | Unknown) | (Junk { .. } | Trimmed | Unknown | Unwritten, Junk { .. }) => {
+        (_, Trimmed | Unknown | Collected)
+        | (Junk { .. } | Collected | Trimmed | Unknown | Unwritten, Junk { .. }) => {
             Comparison::NoRecord
         }
         (Trimmed | Unknown | Unwritten, _) => Comparison::Incomparable,
         (Data { .. }, Data { .. } | Junk { .. } | Unwritten)
-        | (Junk { .. }, Data { .. } | Unwritten) => Comparison::Different,
+        | (Junk { .. }, Data { .. } | Unwritten)
+        | (Collected, Unwritten) => Comparison::Different,
     }
 }
 
 /// Compares a mirror with its source, record by record.
 pub struct MirrorComparison {
-    log: Log,
-    source: Follower,
-    mirror: Follower,
+    source: Log,
+    mirror: Log,
+    theirs: Follower,
+    ours: Follower,
+    /// The trim points of the source, and those of the mirror, as last fetched.
+    their_trims: TrimTable,
+    our_trims: TrimTable,
+    /// Tombstones in a row that the mirror has had.
+    tombstones: u64,
 }
 
 impl MirrorComparison {
     /// Begins at `from`.
     pub fn new(source: &Log, mirror: &Log, from: Position) -> Self {
+        let source = source.with_outdated_reads();
+        let mirror = mirror.with_outdated_reads();
         Self {
-            log: source.clone(),
-            source: source.with_outdated_reads().follow(from),
-            mirror: mirror.with_outdated_reads().follow(from),
+            theirs: source.follow(from),
+            ours: mirror.follow(from),
+            source,
+            mirror,
+            their_trims: TrimTable::default(),
+            our_trims: TrimTable::default(),
+            tombstones: 0,
         }
     }
 
     /// The first position that was not compared yet.
     pub fn position(&self) -> Position {
-        self.mirror.position()
+        self.ours.position()
     }
 
-    /// Compares the next entry, once the mirror has it, and returns its bytes.
+    /// Compares the next entry, once the mirror has it, and returns its bytes. May pass a long
+    /// range of tombstones at once.
     ///
     /// # Errors
     /// [`MirrorError::Diverged`], or one that is retryable.
     pub async fn next(&mut self) -> Result<u64, MirrorError> {
-        let ours = self.mirror.next().await.map_err(MirrorError::Mirror)?;
-        let theirs = self.source.next().await.map_err(MirrorError::Source)?;
+        let ours = self.ours.next().await.map_err(MirrorError::Mirror)?;
+        let theirs = self.theirs.next().await.map_err(MirrorError::Source)?;
         debug_assert_eq!(theirs.position, ours.position, "both read every position");
-        if let Comparison::Different = compare_entries(&theirs, &ours) {
+        if self.differs(&theirs, &ours).await? {
             let newest = self
-                .log
+                .source
                 .newest_layout()
                 .await
                 .map_err(MirrorError::Source)?;
@@ -847,6 +1120,35 @@ impl MirrorComparison {
                 return Err(MirrorError::Diverged(Span::one(ours.position)));
             }
         }
+        self.tombstones = if ours.kind == EntryKind::Collected {
+            self.tombstones + 1
+        } else {
+            0
+        };
+        if self.tombstones > SKIPPED_AFTER {
+            let rest = Span::new(self.position(), Position(u64::MAX));
+            let next = deleted_end(&self.source, &self.mirror, rest).await?;
+            self.theirs = self.source.follow(next);
+            self.ours = self.mirror.follow(next);
+            self.tombstones = 0;
+        }
         Ok(ours.payload().map_or(0, |payload| payload.len() as u64))
+    }
+
+    async fn differs(&mut self, theirs: &Entry, ours: &Entry) -> Result<bool, MirrorError> {
+        // A former source may be ahead with a trim, until its successor repeats that.
+        if let (EntryKind::Data { streams, .. }, EntryKind::Collected) = (&theirs.kind, &ours.kind)
+        {
+            if !self.our_trims.is_dead(ours.position, streams) {
+                self.our_trims = highest_trims(&self.mirror)
+                    .await
+                    .map_err(MirrorError::Mirror)?;
+            }
+            if self.our_trims.is_dead(ours.position, streams) {
+                return Ok(false);
+            }
+        }
+        let compared = compare_with_trims(&self.source, &mut self.their_trims, theirs, ours);
+        Ok(matches!(compared.await?, Comparison::Different))
     }
 }

@@ -3,13 +3,17 @@
 //! Within a cluster, `heal.rs` copies closed segments to new units, and `repair.rs` replaces
 //! damaged records. `reset.rs` empties a removed unit, once `sole_copies.rs` has shown that it
 //! holds no last copy. Between clusters, `backup.rs` restores a log and `mirror.rs` follows one.
+//! `source.rs` reads a log for both. `moved_segments.rs` empties the units of a removed chain.
 
 pub(crate) mod backup;
 pub(crate) mod heal;
 pub(crate) mod mirror;
+pub(crate) mod moved_segments;
 pub(crate) mod repair;
 pub(crate) mod reset;
 pub(crate) mod sole_copies;
+pub(crate) mod source;
+mod step;
 
 #[cfg(test)]
 pub(crate) mod heal_tests;
@@ -17,3 +21,7 @@ pub(crate) mod heal_tests;
 pub(crate) mod mirror_tests;
 #[cfg(test)]
 pub(crate) mod reset_tests;
+#[cfg(test)]
+mod tombstone_tests;
+#[cfg(test)]
+mod trimmed_mirror_tests;

@@ -127,11 +127,13 @@ async fn repair_once(
             let (damaged, next) = chain.lacking(server, stripes, at).await?;
             let damaged = damaged.into_iter().filter(|it| was_asked_for(it, stripes));
             let mut rest = spans::union([&damaged.collect()]);
+            let mut tombstones = 0;
             while let Some(first) = rest.first() {
-                let window = recovery_step(layout, first.start);
+                let window = recovery_step(layout, first.start, tombstones);
                 let step = spans::intersect(&rest, &[window]);
                 rest = spans::without(&rest, window);
                 let unheld = chain.recover_all(&step, WriteKind::Copy, end).await?;
+                tombstones = unheld.tombstones;
                 let restored = spans::count(&step) - spans::count(&unheld.lost) - unheld.filled;
                 metrics::counter!("milonga_client_repaired_positions_total").increment(restored);
                 repaired.restored += restored;

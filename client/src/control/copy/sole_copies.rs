@@ -7,6 +7,9 @@
 //! only copy. An older directory lacks the newest records, so the unit's last records of that chain
 //! are looked for in the log. In all other cases a unit that kept running proves that what it lacks
 //! was never acknowledged.
+//!
+//! A dead record is not missing. A tombstone alone does not account for a record, since it may have
+//! replaced junk or another record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,8 +17,8 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
-    Address, Chain, DecidedLayout, Identity, Layout, Position, ServerDescription, ServerEntry,
-    ServerKind, ServerState, Span, Stamp, StreamId, Term,
+    Address, Chain, DecidedLayout, EntryHead, Identity, Layout, Position, ServerDescription,
+    ServerEntry, ServerKind, ServerState, Span, Stamp, StreamId, Term,
 };
 
 use crate::append::append_as;
@@ -28,9 +31,13 @@ use crate::control::health::describe::{described_server, is_empty};
 use crate::log::Log;
 use crate::read::entry::EntryKind;
 use crate::read::read_first;
+use crate::trim::streams::reachable_trims;
+use crate::trim::table::TrimTable;
 
 /// Positions that are compared at a time.
 const WINDOW: u64 = 1_024;
+/// The same after windows without a record, as among tombstones.
+const SPARSE_WINDOW: u64 = 1 << 16;
 /// The first window of a comparison for the status, which must reach the newest records soon.
 const STATUS_WINDOW: u64 = 8;
 /// Terms that are searched for the one in which a unit was removed.
@@ -142,6 +149,8 @@ pub(crate) struct SoleCopies {
     unreadable: Option<Position>,
     /// The proof that some of its last records were never acknowledged.
     removal: Option<WitnessedRemoval>,
+    /// The trim points of the log, fetched once a record seems to be missing.
+    trims: TrimTable,
     depth: SearchDepth,
     /// Payload bytes that were read from the unit, and in the search for its records.
     read_bytes: usize,
@@ -185,6 +194,7 @@ impl SoleCopies {
             missing: BTreeMap::new(),
             unreadable: None,
             removal: None,
+            trims: TrimTable::default(),
             depth,
             read_bytes: 0,
             is_cut: false,
@@ -269,9 +279,8 @@ impl SoleCopies {
                 let start = Position(above.0.saturating_sub(window)).max(span.start);
                 let mut records = self.records(log, Span::new(start, above)).await?;
                 let removal = self.removal.filter(|_| scope == ComparisonScope::Newest);
-                records
-                    .retain(|at, (_, term)| !removal.is_some_and(|it| it.lies_beyond(*at, *term)));
-                let has_records = !records.is_empty();
+                records.retain(|at, own| !removal.is_some_and(|it| it.lies_beyond(*at, own.term)));
+                let count = records.len();
                 let mut below_end: Vec<Position> = records.keys().copied().collect();
                 below_end.retain(|position| *position < self.end);
                 if scope == ComparisonScope::Unreadable {
@@ -288,12 +297,14 @@ impl SoleCopies {
                             }
                             EntryKind::Data { stamp, .. } => records
                                 .get(&entry.position)
-                                .is_some_and(|(own, _)| own == stamp),
-                            EntryKind::Trimmed | EntryKind::Collected => true,
+                                .is_some_and(|own| own.stamp == *stamp),
+                            EntryKind::Trimmed => true,
                             EntryKind::Junk { term } => removal
                                 .zip(records.get(&entry.position))
-                                .is_some_and(|(removal, (_, own))| removal.saw_fill(*own, *term)),
-                            EntryKind::Unwritten | EntryKind::Unknown => false,
+                                .is_some_and(|(removal, own)| removal.saw_fill(own.term, *term)),
+                            EntryKind::Collected | EntryKind::Unwritten | EntryKind::Unknown => {
+                                false
+                            }
                         };
                         if is_accounted_for {
                             records.remove(&entry.position);
@@ -301,7 +312,10 @@ impl SoleCopies {
                     }
                 }
                 above = start;
-                let is_complete = has_records && records.is_empty() && window == WINDOW;
+                // Dead records do not show that the log has those below them.
+                let has_records = records.len() < count;
+                self.drop_dead(log, &mut records).await?;
+                let is_complete = has_records && records.is_empty() && window >= WINDOW;
                 if scope == ComparisonScope::Newest && is_complete {
                     break;
                 }
@@ -310,15 +324,34 @@ impl SoleCopies {
                 }
                 let missing = records.into_iter();
                 self.missing
-                    .extend(missing.map(|(position, (stamp, _))| (stamp, position)));
+                    .extend(missing.map(|(position, own)| (own.stamp, position)));
                 // Each unreadable stripe takes a deadline, and one is enough to keep the unit.
                 if self.unreadable.is_some() {
                     break;
                 }
-                window = WINDOW.min(window * 2);
+                let is_sparse = count == 0 && self.depth != SearchDepth::Status;
+                window = (window * 2).min(if is_sparse { SPARSE_WINDOW } else { WINDOW });
             }
             Ok(above)
         })
+    }
+
+    /// Drops those of `records` that are dead.
+    async fn drop_dead(
+        &mut self,
+        log: &Log,
+        records: &mut BTreeMap<Position, EntryHead>,
+    ) -> Result<(), Unavailable> {
+        if records
+            .values()
+            .any(|own| !self.trims.is_dead(own.position, &own.streams))
+        {
+            let newest = log.layout().await?;
+            let trims = reachable_trims(log, &newest.layout).await;
+            self.trims.extend(trims.with_tails());
+        }
+        records.retain(|position, own| !self.trims.is_dead(*position, &own.streams));
+        Ok(())
     }
 
     /// Drops the records that their writers appended again, under the same stamp.
@@ -348,14 +381,14 @@ impl SoleCopies {
         &mut self,
         log: &Log,
         span: Span,
-    ) -> Result<BTreeMap<Position, (Stamp, Term)>, Interruption> {
+    ) -> Result<BTreeMap<Position, EntryHead>, Interruption> {
         let mut records = BTreeMap::new();
         let mut rest = span;
         while !rest.is_empty() && !self.has_read_enough() {
             for found in self.read(log, &mut rest).await? {
                 if let UnitContent::Data(head, payload) = found {
                     self.read_bytes += payload.len();
-                    records.insert(head.position, (head.stamp, head.term));
+                    records.insert(head.position, head);
                 }
             }
         }

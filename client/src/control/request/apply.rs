@@ -9,16 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Chain, DecidedLayout, Identity, Layout, ServerEntry, ServerKind, Term};
+use milonga_wire::{
+    Chain, DecidedLayout, Identity, Layout, Position, ServerEntry, ServerKind, Term,
+};
 
 use crate::control::change::drive::{make_layout, reconfigure};
 use crate::control::change::expected_seals::ServerDescriptions;
 use crate::control::change::finish::recover_closed;
-use crate::control::change::plan::{LayoutEdit, PlanError, closed_chains, is_closed_only};
+use crate::control::change::plan::{LayoutEdit, PlanError, closed_chains, is_closed_only, lists};
 use crate::control::change::trimmed_segments::drop_trimmed_segments;
 use crate::control::copy::heal::{
     CopyScope, MissingCopy, copy_gap, gaps_without, heal, is_fully_replicated,
 };
+use crate::control::copy::moved_segments::{move_edit, move_segments};
 use crate::control::health::describe::listed_servers;
 use crate::control::health::maintenance::return_removed_now;
 use crate::control::request::effect::{is_already_set, took_effect};
@@ -313,6 +316,7 @@ async fn preview_change(
             let target = drain_target(layout, &leaving);
             let joins = match next_step(layout, &leaving, target, &descriptions)? {
                 DrainStep::Join(change) => vec![change],
+                DrainStep::Move(end) => vec![move_edit(end)],
                 DrainStep::Copy(_) | DrainStep::Leave(_) => vec![],
             };
             (joins, leaving)
@@ -425,6 +429,8 @@ enum DrainStep {
     Join(LayoutEdit),
     /// These copies are made, then listed.
     Copy(Vec<MissingCopy>),
+    /// The segments below this position move to the open chains.
+    Move(Position),
     /// The unit leaves.
     Leave(LayoutEdit),
 }
@@ -489,6 +495,9 @@ fn next_step(
     for (_, chain, stripes) in closed_chains(layout) {
         let others = chain.units.iter().filter(|unit| !is_leaving(unit)).count();
         if others < chain.units.len().min(replicas) {
+            if let Some(end) = movable_end(layout, leaving) {
+                return Ok(DrainStep::Move(end));
+            }
             let span = stripes.span;
             return Err(ChangeRequestError::Precondition(format!(
                 "positions {span} would have only {others} replicas, and no other unit is available; \
@@ -500,6 +509,18 @@ fn next_step(
         leave: leaving.clone(),
         ..LayoutEdit::default()
     }))
+}
+
+/// The end of the segments that list a unit of `leaving`, if they can move to the open chains
+/// without losing a replica.
+fn movable_end(layout: &Layout, leaving: &BTreeSet<Identity>) -> Option<Position> {
+    let last = layout
+        .segments
+        .iter()
+        .rfind(|it| leaving.iter().any(|unit| lists(it, unit)))?;
+    let is_whole = |chain: &Chain| chain.units.len() >= usize::from(layout.settings.replicas);
+    last.end
+        .filter(|_| layout.open_segment().chains.iter().all(is_whole))
 }
 
 async fn drain(
@@ -537,6 +558,10 @@ async fn drain(
                     ..LayoutEdit::default()
                 }
             }
+            DrainStep::Move(end) => match move_segments(log, layout, end, why).await {
+                Err(error) if !has_ended(log, layout.term).await => return Err(error.into()),
+                Ok(_) | Err(_) => continue,
+            },
             DrainStep::Leave(change) => {
                 let decided = make_layout(log, layout.term, &change, why).await?;
                 if took_effect(&change, layout, &decided.layout) {

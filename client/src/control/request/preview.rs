@@ -17,6 +17,7 @@ use crate::control::change::expected_seals::{ServerDescriptions, expected_seals}
 use crate::control::change::plan::{LayoutEdit, PlanError, next};
 use crate::control::change::summary;
 use crate::control::copy::heal::{MissingCopy, gaps_without};
+use crate::control::copy::moved_segments::move_targets;
 use crate::control::health::describe::listed_servers;
 
 /// The number of complete copies of one chain's part of a segment.
@@ -106,7 +107,7 @@ pub(crate) fn preview(
     }
     let copies = gaps_without(&layout, leaving);
     let mut terms = changes.len() as u64 + u64::from(!copies.is_empty());
-    let copies: Vec<NeededCopy> = copies
+    let mut copies: Vec<NeededCopy> = copies
         .into_iter()
         .map(|gap| estimate_copy(old, gap, descriptions))
         .collect();
@@ -124,6 +125,18 @@ pub(crate) fn preview(
         make(&mut layout, &listed)?;
         make(&mut layout, &removed)?;
         terms += 1;
+    }
+    for end in changes.iter().filter_map(|change| change.move_below) {
+        for (unit, stripes) in move_targets(old, end) {
+            let gap = MissingCopy {
+                segment: Position::FIRST,
+                chain: stripes.index.into(),
+                stripes,
+                unit: unit.clone(),
+            };
+            given.push((gap.segment, gap.chain, unit.identity));
+            copies.push(estimate_copy(old, gap, descriptions));
+        }
     }
     let lost = layout.lost;
     layout.lost = spans::union([&old.lost, &lost]);

@@ -128,7 +128,9 @@ pub(crate) fn cursor_json(cursor: Cursor) -> Value {
 
 fn status_of(why: &Unavailable) -> StatusCode {
     match why {
-        Unavailable::Deadline(..) | Unavailable::HandedOver(_) => StatusCode::SERVICE_UNAVAILABLE,
+        Unavailable::Deadline(..) | Unavailable::HandedOver(_) | Unavailable::Inconsistent(_) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
         Unavailable::Refused(_, refusal) => match RefusalClass::of(refusal) {
             RefusalClass::Temporary => StatusCode::SERVICE_UNAVAILABLE,
             RefusalClass::Conflict => StatusCode::CONFLICT,
@@ -169,7 +171,13 @@ fn status_of_update(error: &DecideError) -> StatusCode {
 /// The reason, and the client's next step.
 fn explain(why: &Unavailable) -> String {
     let hint = match status_of(why) {
-        _ if matches!(why, Unavailable::HandedOver(_)) => "",
+        _ if matches!(
+            why,
+            Unavailable::HandedOver(_) | Unavailable::Inconsistent(_)
+        ) =>
+        {
+            ""
+        }
         StatusCode::SERVICE_UNAVAILABLE => "; try again, or run `milonga cluster status`",
         StatusCode::INTERNAL_SERVER_ERROR => "; stop writing and run `milonga cluster status`",
         _ => "",

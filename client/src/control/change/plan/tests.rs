@@ -3,6 +3,7 @@
 use milonga_wire::{Chain, ClusterId, ClusterSettings, Span, Term};
 
 use super::*;
+use crate::control::copy::moved_segments::{excess_segments_end, move_edit};
 
 fn server(number: u8) -> ServerEntry {
     ServerEntry {
@@ -662,6 +663,17 @@ fn impossible_layouts_are_refused() {
             sealed.trimmed = Position(trimmed);
         }
         let next = changed(&long, &drop, &far).ok();
+        assert_eq!(next.map(|next| next.segments.len()), left);
+    }
+
+    // P12: healing moves the older half, unless the unit may have lost a copy since.
+    let moved = move_edit(excess_segments_end(&long).unwrap());
+    for (incarnation, is_damaged, left) in
+        [(1, false, Some(2_048)), (1, true, None), (2, false, None)]
+    {
+        let mut far = seals(&[(11, incarnation, 1 << 20)], None);
+        far.damaged.extend(is_damaged.then_some(Identity([11; 16])));
+        let next = changed(&long, &moved, &far).ok();
         assert_eq!(next.map(|next| next.segments.len()), left);
     }
 }
