@@ -1,4 +1,5 @@
-//! Rewrites batches of a partition: to compact them, to free the garbage behind them, or after a loss.
+//! Rewrites batches of a partition: to compact them, to free the garbage behind them, or after a
+//! loss.
 //!
 //! Each step stores new batches, and then replaces one page of the index. Until then the old
 //! batches, which lie below the new ones, keep the stream from being trimmed.
@@ -9,7 +10,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use milonga_client::EntryKind;
 use milonga_objects::PlayError;
-use milonga_wire::limits::{ENTRY_BYTES_MAX, SLICE_BYTES_MAX};
 use milonga_wire::{Position, Span};
 
 use crate::protocol::batch::{self, BatchHeader};
@@ -127,7 +127,7 @@ impl Compactor {
             if !overlaps(spans, name.batches.lowest, name.place.position) {
                 continue;
             }
-            if !find_lost(partition, spans, vec![name.place])
+            if !find_lost(partition, spans, name, vec![name.place])
                 .await?
                 .is_empty()
             {
@@ -138,7 +138,7 @@ impl Compactor {
                 .look_up(|_, loaded| loaded.get(name).cloned())
                 .await?;
             let places = page.batches.iter().map(|it| it.place).collect();
-            let lost = find_lost(partition, spans, places).await?;
+            let lost = find_lost(partition, spans, name, places).await?;
             let lost = || page.batches.iter().filter(|it| lost.contains(&it.place));
             let changes = lost()
                 .map(|it| (it.offset, Some(page.substitute(it))))
@@ -149,7 +149,7 @@ impl Compactor {
             }
         }
         // Batches of open transactions are in no page yet.
-        if tail.is_none_or(|it| !overlaps(spans, it.lowest, it.highest)) {
+        if tail.is_none_or(|it| !overlaps(spans, it.lowest, Position(u64::MAX))) {
             partition.checked_losses.lock().clone_from(spans);
         }
         Ok(())
@@ -238,18 +238,13 @@ async fn append_all(
     let mut entries = vec![];
     while !batches.is_empty() {
         let mut records = vec![];
-        let mut bytes = 0;
         for (_, batch) in batches.iter().take(BATCHES_MAX) {
             let batch = batch.clone();
             let record = partition
                 .view
                 .record(&PartitionUpdate::Store { batch, is_urgent });
             let record = record.map_err(|_| KafkaError::BatchTooLarge)?;
-            bytes += record.len();
             records.push(record);
-            if bytes + ENTRY_BYTES_MAX > SLICE_BYTES_MAX {
-                break;
-            }
         }
         let written = partition.view.update_batch(&records).await;
         for ((offset, batch), written) in batches.iter().zip(written) {
@@ -310,9 +305,11 @@ fn overlaps(spans: &[Span], lowest: Position, highest: Position) -> bool {
 async fn find_lost(
     partition: &PartitionHandle,
     spans: &[Span],
+    page: &PageRef,
     mut places: Vec<UpdatePlace>,
 ) -> Result<BTreeSet<UpdatePlace>, KafkaError> {
-    places.retain(|it| overlaps(spans, it.position, it.position));
+    // The further records of a large update lie between its position and the page.
+    places.retain(|it| overlaps(spans, it.position, page.place.position));
     let mut lost = BTreeSet::new();
     for some in places.chunks(CHECKED_MAX) {
         let positions: BTreeSet<_> = some.iter().map(|it| it.position).collect();
@@ -322,13 +319,11 @@ async fn find_lost(
             .read_each(&Vec::from_iter(positions))
             .await;
         for entry in read.map_err(PlayError::from)? {
-            match entry.kind {
-                // Units collect junk, too. If the update was replaced, the rewrite fails (KAFKA-20).
-                EntryKind::Junk { .. } | EntryKind::Collected => {
-                    lost.extend(some.iter().filter(|it| it.position == entry.position));
-                }
-                EntryKind::Data { .. } | EntryKind::Trimmed => {}
-                EntryKind::Unknown | EntryKind::Unwritten => return Err(KafkaError::NotReadable),
+            // Units collect junk, too. If the update was replaced, the rewrite fails (KAFKA-20).
+            if entry.kind != EntryKind::Trimmed
+                && partition.view.updates_at(&entry).await?.is_none()
+            {
+                lost.extend(some.iter().filter(|it| it.position == entry.position));
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
-use milonga_objects::View;
+use milonga_objects::{PlayError, View};
 use milonga_wire::limits::SLICE_BYTES_MAX;
 use milonga_wire::{Position, Span};
 use tokio::sync::oneshot;
@@ -112,7 +112,7 @@ impl PartitionHandle {
         Ok((answered, begins))
     }
 
-    /// Takes the waiting batches that fit into one batch of the log, and whose clients still wait;
+    /// Takes the waiting batches whose clients still wait: one, or what fits a batch of the log.
     /// `None` ends the writing.
     pub(crate) fn take_waiting(
         &self,
@@ -129,7 +129,7 @@ impl PartitionHandle {
                 continue;
             }
             bytes += next.record.len();
-            if records.len() == BATCHES_MAX || bytes > SLICE_BYTES_MAX {
+            if records.len() == BATCHES_MAX || bytes > SLICE_BYTES_MAX && !records.is_empty() {
                 waiting.all.push_front(next);
                 break;
             }
@@ -239,13 +239,11 @@ impl PartitionHandle {
         }
         let read = self.view.log().read_each(&Vec::from_iter(positions)).await;
         for entry in read.map_err(|_| KafkaError::NotReadable)? {
-            let Some(payload) = entry.payload() else {
-                continue;
+            let updates = match self.view.updates_at(&entry).await {
+                Ok(Some(updates)) => updates,
+                Ok(None) | Err(PlayError::Lost(_)) => continue,
+                Err(error) => return Err(error.into()),
             };
-            let updates = self
-                .view
-                .updates_in(payload)
-                .map_err(|_| KafkaError::NotReadable)?;
             all.extend(
                 (0..=u16::MAX)
                     .map(|part| (entry.position, part))

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
-use milonga_objects::OpenError;
-use milonga_wire::Position;
+use milonga_objects::{OpenError, View};
+use milonga_wire::{Position, StreamId};
 use tokio::sync::oneshot;
 
 use crate::protocol::error::KafkaError;
@@ -18,7 +19,8 @@ use crate::service::membership::Membership;
 use crate::service::namespace::{Namespace, open_partition};
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
 use crate::state::cache::SharedCache;
-use crate::state::catalog::Catalog;
+use crate::state::catalog::{Catalog, PartitionName};
+use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
 /// Partitions that are opened, cleaned up or saved at the same time.
@@ -63,6 +65,24 @@ impl Partitions {
         if let Some(open) = self.opened(topic, number) {
             return Ok(open);
         }
+        let (view, created) = self.find(topic, number).await?;
+        view.sync().await?;
+        let opened = Arc::new(PartitionHandle::new(view, topic, created, &self.cache));
+        let mut partitions = self.handles.lock();
+        let known = partitions.entry((created, number));
+        let known = known.or_insert_with(|| opened.clone());
+        if known.view.stream() != opened.view.stream() {
+            *known = opened;
+        }
+        Ok(known.clone())
+    }
+
+    /// The object of a partition, not loaded yet, and the position that created its topic.
+    async fn find(
+        &self,
+        topic: &str,
+        number: i32,
+    ) -> Result<(View<Partition>, Position), KafkaError> {
         let find = |catalog: &Catalog| {
             let found = catalog.topics.get(topic)?;
             (0..found.partitions)
@@ -89,15 +109,30 @@ impl Partitions {
                     KafkaError::InvalidTopic
                 }
             })?;
-        view.sync().await?;
-        let opened = Arc::new(PartitionHandle::new(view, topic, created, &self.cache));
-        let mut partitions = self.handles.lock();
-        let known = partitions.entry((created, number));
-        let known = known.or_insert_with(|| opened.clone());
-        if known.view.stream() != opened.view.stream() {
-            *known = opened;
+        Ok((view, created))
+    }
+
+    /// The streams of partitions, without loading them; `None` for those that do not exist.
+    pub(crate) async fn streams_of(
+        &self,
+        names: &[PartitionName],
+    ) -> Result<Vec<Option<StreamId>>, KafkaError> {
+        let mut streams = vec![];
+        for some in names.chunks(CONCURRENT_PARTITIONS_MAX) {
+            streams.extend(try_join_all(some.iter().map(|name| self.stream_of(name))).await?);
         }
-        Ok(known.clone())
+        Ok(streams)
+    }
+
+    async fn stream_of(
+        &self,
+        (topic, number): &PartitionName,
+    ) -> Result<Option<StreamId>, KafkaError> {
+        match self.find(topic, *number).await {
+            Ok((view, _)) => Ok(Some(view.stream())),
+            Err(KafkaError::UnknownTopic) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// A partition that is in use at this front end. One that was removed starts over, as it does

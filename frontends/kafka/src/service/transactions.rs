@@ -1,14 +1,17 @@
 //! Transactions of producers at a front end. Any front end may serve any transaction: the log
-//! decides.
+//! decides. The partitions of a transaction are not loaded for that: they only get records, in
+//! groups, and each ignores those that come late or twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
-use milonga_objects::{DecideError, TransactError, View};
-use milonga_wire::{Position, Role};
+use milonga_objects::{DecideError, TransactError, View, Writes};
+use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
+use milonga_wire::{Position, Role, StreamId};
 
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
@@ -20,11 +23,15 @@ use crate::service::partitions::Partitions;
 use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName, TopicEntry};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::transaction_table::{
-    ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
+    PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
 };
 
-/// Partitions that one transaction writes to: a record of the log belongs to 64 streams at most.
-const PARTITIONS_MAX: usize = 60;
+/// Markers that fit into the record of a decision, beside the transactions and the catalogue.
+const MARKERS_WITH_DECISION: usize = STREAMS_PER_ENTRY_MAX - 2;
+/// Groups of partitions that are written to at the same time.
+const CONCURRENT_GROUPS: usize = 32;
+/// Time for a front end to write the markers after its decision. Then the others do.
+const MARKERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time that a transaction may stay open, as in Kafka.
 const TIMEOUT_MS_MAX: i32 = 900_000;
 /// Time after which a client may have repeated its request at another front end, and gone on.
@@ -51,6 +58,26 @@ impl From<TransactError<Self>> for KafkaError {
     }
 }
 
+impl PendingMarkers {
+    /// The update for each partition.
+    fn marker(&self) -> PartitionUpdate {
+        PartitionUpdate::End {
+            producer: self.producer.id,
+            epoch: self.producer.epoch,
+            transaction: self.transaction,
+            committed: self.committed,
+        }
+    }
+
+    /// The update for the entry `id`, once all markers are written.
+    fn finish(&self, id: &str) -> TransactionUpdate {
+        TransactionUpdate::Finish {
+            id: id.to_owned(),
+            transaction: self.transaction,
+        }
+    }
+}
+
 /// Begins, extends and ends the transactions of producers, and aborts those that take too long.
 pub(crate) struct Transactions {
     namespace: Arc<Namespace>,
@@ -58,8 +85,8 @@ pub(crate) struct Transactions {
     membership: Arc<Membership>,
     partitions: Arc<Partitions>,
     groups: Arc<Groups>,
-    /// Transactions that have not ended, with the positions at which they began, and when that was
-    /// first seen here.
+    /// Transactions that are not finished, each with the position at which it began unless it is
+    /// decided, and with the moment at which that was first seen here.
     open_since: Mutex<BTreeMap<String, (Option<Position>, Moment)>>,
 }
 
@@ -151,44 +178,58 @@ impl Transactions {
         self.check_cluster(id).await?;
         // Another front end may have created a topic again.
         self.namespace.catalog.sync().await?;
-        let named = added
-            .iter()
-            .map(|(topic, number)| (topic.as_str(), *number));
-        self.partitions.open_all(named).await;
-        let mut partitions = vec![];
-        for (topic, number) in &added {
-            partitions.push(self.partitions.open(topic, *number).await?);
-        }
+        let streams: Option<Vec<_>> = self
+            .partitions
+            .streams_of(&added)
+            .await?
+            .into_iter()
+            .collect();
+        let streams = streams.ok_or(KafkaError::UnknownTopic)?;
+        let extend = TransactionUpdate::Extend {
+            id: id.to_owned(),
+            producer,
+            partitions: added,
+            group: None,
+        };
+        // The entry comes first, so that each partition that has begun gets a marker.
+        let begin = PartitionUpdate::Begin {
+            producer: producer.id,
+            epoch: producer.epoch,
+            transaction: self.extend(arrival, producer, &extend).await?,
+        };
+        self.write_to_all(&streams, &begin).await
+    }
+
+    /// Extends the transaction of a producer, or begins one. Returns the position at which it
+    /// began.
+    async fn extend(
+        &self,
+        arrival: RequestArrival,
+        producer: ProducerName,
+        update: &TransactionUpdate,
+    ) -> Result<Position, KafkaError> {
+        let id = update.id();
         let transactions = &self.namespace.transactions;
-        let begun = transactions.objects().transact(|write| {
-            let known = |all: &TransactionTable| {
-                let entry = all.of(id, producer)?;
-                self.check_timely(arrival, Some(entry))?;
-                let known = &entry.partitions;
-                let new = added.iter().filter(|name| !known.contains(*name));
-                Ok::<_, KafkaError>(known.len() + new.count())
-            };
-            let known = write.read_part(transactions, part_of(id), known)??;
-            if known > PARTITIONS_MAX {
-                return Err(KafkaError::InvalidRequest);
-            }
-            for partition in &partitions {
-                let begin = PartitionUpdate::Begin {
-                    producer: producer.id,
-                    epoch: producer.epoch,
+        loop {
+            let extended = transactions.objects().transact(|write| {
+                let check = |all: &TransactionTable| {
+                    let entry = all.of(id, producer)?;
+                    self.check_timely(arrival, Some(entry))?;
+                    Ok::<_, KafkaError>((entry.began, entry.ending.clone()))
                 };
-                write.update(&partition.view, &begin);
+                let (began, ending) = write.read_part(transactions, part_of(id), check)??;
+                if ending.is_none() {
+                    write.update(transactions, update);
+                }
+                Ok::<_, KafkaError>((began, ending))
+            });
+            let extended = extended.await?;
+            let (began, ending) = extended.value;
+            match extended.position {
+                Some(position) => return Ok(began.unwrap_or(position)),
+                None => self.finish(id, ending).await?,
             }
-            let extend = TransactionUpdate::Extend {
-                id: id.to_owned(),
-                producer,
-                partitions: added.clone(),
-                group: None,
-            };
-            write.update(transactions, &extend);
-            Ok(())
-        });
-        begun.await.map(drop).map_err(KafkaError::from)
+        }
     }
 
     /// Adds offsets of a group to the transaction of a producer.
@@ -207,15 +248,7 @@ impl Transactions {
             partitions: vec![],
             group: Some((group, offsets)),
         };
-        let transactions = &self.namespace.transactions;
-        let added = transactions.objects().transact(|write| {
-            let check =
-                |all: &TransactionTable| self.check_timely(arrival, Some(all.of(id, producer)?));
-            write.read_part(transactions, part_of(id), check)??;
-            write.update(transactions, &extend);
-            Ok(())
-        });
-        added.await.map(drop).map_err(KafkaError::from)
+        self.extend(arrival, producer, &extend).await.map(drop)
     }
 
     /// Adds the offsets of a group's member to the transaction of a producer. After an error the
@@ -255,7 +288,8 @@ impl Transactions {
             let found = self.namespace.transactions.read(find).await??;
             self.check_timely(arrival, Some(&found))?;
             if found.began.is_none() {
-                // The answer to an earlier request may have been lost.
+                // The answer to an earlier request may have been lost, or its front end.
+                self.finish(id, found.ending).await?;
                 let is_repeated = found.committed.is_none_or(|before| before == committed);
                 return is_repeated
                     .then_some(())
@@ -332,33 +366,34 @@ impl Transactions {
             .ok_or(KafkaError::NotCoordinator)
     }
 
-    /// Ends a transaction in one record (KAFKA-5): at its producer's request, or because another
-    /// producer begins. Returns false if it has changed since `known`.
+    /// Decides a transaction, and writes its markers (KAFKA-5): at its producer's request, or
+    /// because another producer begins. Returns false if it has changed since `known`.
     async fn write_end(
         &self,
         access: &Access,
         known: ProducerTransaction,
         update: &TransactionUpdate,
     ) -> Result<bool, KafkaError> {
-        let (epoch, committed) = match update {
-            TransactionUpdate::End { committed, .. } => (known.producer.epoch, *committed),
-            TransactionUpdate::Begin { producer, .. } => (producer.epoch, false),
-            TransactionUpdate::Extend { .. } | TransactionUpdate::Forget { .. } => {
-                unreachable!("these end no transaction")
-            }
-        };
-        let mut partitions = vec![];
-        for name in &known.partitions {
-            if !access.may_write(&name.0) {
-                return Err(KafkaError::TopicForbidden);
-            }
-            match self.partitions.open(&name.0, name.1).await {
-                Ok(partition) => partitions.push(partition),
-                // Its topic was deleted meanwhile.
-                Err(KafkaError::UnknownTopic) => {}
-                Err(error) => return Err(error),
-            }
+        if !known
+            .partitions
+            .iter()
+            .all(|(topic, _)| access.may_write(topic))
+        {
+            return Err(KafkaError::TopicForbidden);
         }
+        let committed = matches!(
+            update,
+            TransactionUpdate::End {
+                committed: true,
+                ..
+            }
+        );
+        let mut markers = known.markers_after(update);
+        let with_decision = match markers.take_if(|it| it.partitions.len() <= MARKERS_WITH_DECISION)
+        {
+            Some(few) => Some((self.streams_of(&few).await?, few)),
+            None => None,
+        };
         let transactions = &self.namespace.transactions;
         let catalog = &self.namespace.catalog;
         // Their groups would skip the first records of a topic that was deleted and created again.
@@ -379,14 +414,6 @@ impl Transactions {
             if !write.read_part(transactions, part_of(update.id()), same)? {
                 return Ok(false);
             }
-            for partition in &partitions {
-                let marker = PartitionUpdate::End {
-                    producer: known.producer.id,
-                    epoch,
-                    committed,
-                };
-                write.update(&partition.view, &marker);
-            }
             for (group, offsets) in offsets.iter().filter(|_| committed) {
                 let commit = CatalogUpdate::CommitTransaction {
                     group: group.clone(),
@@ -395,39 +422,89 @@ impl Transactions {
                 write.update(catalog, &commit);
             }
             write.update(transactions, update);
+            if let Some((streams, markers)) = &with_decision {
+                for stream in streams {
+                    write.update_stream::<Partition>(*stream, &markers.marker());
+                }
+                write.update(transactions, &markers.finish(update.id()));
+            }
             Ok(true)
         });
         match ended.await {
-            Ok(ended) => Ok(ended.value),
-            Err(TransactError::Conflict(_)) => Ok(false),
+            Ok(ended) if ended.value => self.finish(update.id(), markers).await.map(|()| true),
+            Ok(_) | Err(TransactError::Conflict(_)) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Aborts transactions of a partition whose producers have no entry: a forced trim has lost the
+    /// Writes the markers of a decided transaction. Several front ends may do that at once.
+    async fn finish(&self, id: &str, markers: Option<PendingMarkers>) -> Result<(), KafkaError> {
+        let Some(markers) = markers else {
+            return Ok(());
+        };
+        let streams = self.streams_of(&markers).await?;
+        self.write_to_all(&streams, &markers.marker()).await?;
+        self.namespace
+            .transactions
+            .update(&markers.finish(id))
+            .await?
+            .1
+    }
+
+    /// The streams that get markers. Topics may have been deleted meanwhile.
+    async fn streams_of(&self, markers: &PendingMarkers) -> Result<Vec<StreamId>, KafkaError> {
+        let names: Vec<_> = markers.partitions.iter().cloned().collect();
+        let streams = self.partitions.streams_of(&names).await?;
+        Ok(streams.into_iter().flatten().collect())
+    }
+
+    /// Appends an update to partitions, with one record for each group. Unlike one wide transaction
+    /// of the objects, this holds up no partition if the front end dies.
+    async fn write_to_all(
+        &self,
+        streams: &[StreamId],
+        update: &PartitionUpdate,
+    ) -> Result<(), KafkaError> {
+        for groups in streams.chunks(CONCURRENT_GROUPS * STREAMS_PER_ENTRY_MAX) {
+            let appends = groups.chunks(STREAMS_PER_ENTRY_MAX).map(|group| {
+                let mut writes = Writes::new();
+                for stream in group {
+                    writes.update_stream::<Partition>(*stream, update);
+                }
+                self.namespace.objects().append(writes)
+            });
+            try_join_all(appends).await.map_err(DecideError::from)?;
+        }
+        Ok(())
+    }
+
+    /// Aborts transactions of a partition that no entry knows, as after a forced trim has lost the
     /// entries. They would hide all later records from consumers of committed ones.
     pub(crate) async fn abort_orphans(
         &self,
         partition: &View<Partition>,
     ) -> Result<(), KafkaError> {
-        let mut orphans = partition.read_stale(Partition::open_producers);
+        let mut orphans = partition.read_stale(Partition::open_transactions);
         if orphans.is_empty() {
             return Ok(());
         }
-        // In this order: an entry is older than its transactions, and an id never returns to one.
+        // In this order: an entry knows a transaction from before its begin until after its marker.
+        // If the marker has come meanwhile, the abort has no effect.
         let spare_known = |all: &TransactionTable| {
-            for (_, entry) in all.all() {
-                orphans.remove(&entry.producer.id);
+            for transaction in all.all().filter_map(|(_, entry)| entry.unfinished()) {
+                orphans.remove(&transaction);
             }
         };
         self.namespace.transactions.read(spare_known).await?;
         if self.namespace.is_removed() {
             return Ok(());
         }
-        for producer in orphans {
+        for (transaction, producer) in orphans {
             let abort = PartitionUpdate::End {
                 producer,
-                epoch: i16::MAX,
+                // The producer may have gone on, and must not be fenced.
+                epoch: 0,
+                transaction,
                 committed: false,
             };
             partition.update(&abort).await?.1?;
@@ -435,7 +512,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// Aborts transactions that exceed their timeout, and fences their producers.
+    /// Aborts transactions that exceed their timeout, and fences their producers. Finishes those
+    /// whose front end has failed after the decision.
     pub(crate) async fn abort_timed_out(&self) {
         let Ok(adopted) = self.adopted() else {
             return;
@@ -443,7 +521,7 @@ impl Transactions {
         let now = self.namespace.clock().now();
         let open: Vec<(String, ProducerTransaction)> =
             self.namespace.transactions.read_stale(|all| {
-                let open = all.all().filter(|(_, entry)| entry.began.is_some());
+                let open = all.all().filter(|(_, entry)| entry.unfinished().is_some());
                 open.map(|(id, entry)| (id.clone(), entry.clone()))
                     .collect()
             });
@@ -455,11 +533,16 @@ impl Transactions {
                 if since.0 != entry.began {
                     *since = (entry.began, now);
                 }
-                now.since(since.1) >= entry.timeout()
+                now.since(since.1) >= entry.began.map_or(MARKERS_TIMEOUT, |_| entry.timeout())
             };
             open.into_iter().filter(is_due).collect()
         };
         for (id, entry) in due {
+            if entry.ending.is_some() {
+                let finished = self.finish(&id, entry.ending).await;
+                tracing::info!(id, ?finished, "a transaction lacked its markers");
+                continue;
+            }
             if !self.membership.owns(&format!("transaction/{id}")) {
                 continue;
             }

@@ -507,6 +507,8 @@ impl Catalog {
 
 impl Object for Catalog {
     const KIND: &'static str = "kafka";
+    /// Groups and offsets stay in the memory of all front ends, and may use a nearly full disk.
+    const UPDATE_BYTES_MAX: usize = 8 << 20;
     type Update = CatalogUpdate;
     type Outcome = CatalogResult;
 

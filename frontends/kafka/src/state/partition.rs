@@ -5,15 +5,16 @@
 //!
 //! - KAFKA-2 Offsets are dense: a batch starts where the previous one ends. Only a compaction
 //!   leaves gaps.
+//! - KAFKA-13 The begin and the marker of a transaction may come late or twice. They never open a
+//!   transaction that has ended here, and never end a later one.
 //! - KAFKA-22 Unchanged batches are copied only to free at least as many bytes that compactions of
 //!   the same partition have discarded.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
-use milonga_wire::limits::ENTRY_BYTES_MAX;
 use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +26,8 @@ use crate::state::index::{BatchIndex, LoadedPages, Lookup, MissingPage, PageRef}
 use crate::state::page::{AbortedTransaction, BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use crate::state::producers::{ProducerTable, SendOrder};
 
-/// Bytes of the largest batch. Its update has to fit into a record.
-pub(crate) const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX - 32;
+/// Bytes of the largest batch.
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Usual bytes of an empty partition's snapshot in the log, and of each producer in it.
 const SNAPSHOT_BYTES_MIN: usize = 256;
 const SAVED_PRODUCER_BYTES: usize = 48;
@@ -60,12 +61,18 @@ pub(crate) enum PartitionUpdate {
     Append { batch: Bytes, order: SendOrder },
     /// Removes batches that lie wholly below an offset.
     Trim { below: u64 },
-    /// Adds this partition to a producer's transaction.
-    Begin { producer: i64, epoch: i16 },
+    /// Adds this partition to a producer's transaction, which is named by the position at which it
+    /// began.
+    Begin {
+        producer: i64,
+        epoch: i16,
+        transaction: Position,
+    },
     /// Ends the transaction of a producer. A higher epoch also fences the producer.
     End {
         producer: i64,
         epoch: i16,
+        transaction: Position,
         committed: bool,
     },
     /// Appends changes of a source, if this partition has those up to `after`.
@@ -117,6 +124,7 @@ impl PartitionUpdate {
                 producer,
                 epoch,
                 committed,
+                ..
             } => Some(batch::marker(*producer, *epoch, *committed, time_ms)),
             Self::Trim { .. }
             | Self::Begin { .. }
@@ -203,6 +211,14 @@ impl DueCompaction {
     }
 }
 
+/// A transaction that includes a partition, and has no marker there yet.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct OpenTransaction {
+    began: Position,
+    /// The offset of its first record.
+    first: Option<u64>,
+}
+
 /// The first item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum PartitionSnapshot {
@@ -228,8 +244,8 @@ pub(crate) struct Partition {
     next: u64,
     index: BatchIndex,
     producers: ProducerTable,
-    /// Producers with a transaction, and the offset of its first record.
-    open: BTreeMap<i64, Option<u64>>,
+    /// Producers with a transaction.
+    open: BTreeMap<i64, OpenTransaction>,
     /// The last change of its source, if it has one.
     fed: Option<ChangeId>,
     compacted: CompactionProgress,
@@ -298,16 +314,19 @@ impl Partition {
             .map(|it| it.place.position))
     }
 
-    /// Producers whose transactions include this partition, and have not ended.
-    pub(crate) fn open_producers(&self) -> BTreeSet<i64> {
-        self.open.keys().copied().collect()
+    /// The transactions that include this partition and have not ended, with their producers.
+    pub(crate) fn open_transactions(&self) -> BTreeMap<Position, i64> {
+        self.open
+            .iter()
+            .map(|(producer, it)| (it.began, *producer))
+            .collect()
     }
 
     /// The offset below which every transaction has ended.
     pub(crate) fn last_stable_offset(&self) -> u64 {
-        let open = self.open.values().flatten().min();
+        let open = self.open.values().filter_map(|it| it.first).min();
         // The first record of a transaction may be trimmed.
-        open.copied().unwrap_or(self.next).max(self.start)
+        open.unwrap_or(self.next).max(self.start)
     }
 
     /// Batches of one page from the one with `offset` on and below `end`: at least one if there is
@@ -502,9 +521,9 @@ impl Partition {
             return Ok(offset);
         }
         if header.is_transactional()
-            && let Some(first) = self.open.get_mut(&header.producer)
+            && let Some(open) = self.open.get_mut(&header.producer)
         {
-            first.get_or_insert(self.next);
+            open.first.get_or_insert(self.next);
         }
         Ok(self.push(place, &header, batch))
     }
@@ -519,9 +538,27 @@ impl Partition {
         offset
     }
 
-    fn end(&mut self, place: UpdatePlace, (producer, epoch): (i64, i16), committed: bool) -> u64 {
-        self.producers.touch(place.position, producer, epoch);
-        let Some(Some(first)) = self.open.remove(&producer) else {
+    fn begin(&mut self, at: Position, (producer, epoch): (i64, i16), transaction: Position) {
+        if self.producers.touch(at, producer, epoch).ended < Some(transaction) {
+            let open = self.open.entry(producer).or_default();
+            open.began = open.began.max(transaction);
+        }
+    }
+
+    fn end(
+        &mut self,
+        place: UpdatePlace,
+        (producer, epoch): (i64, i16),
+        transaction: Position,
+        committed: bool,
+    ) -> u64 {
+        let known = self.producers.touch(place.position, producer, epoch);
+        known.ended = known.ended.max(Some(transaction));
+        let open = self.open.get(&producer);
+        if open.is_some_and(|open| open.began > transaction) {
+            return self.next;
+        }
+        let Some(first) = self.open.remove(&producer).and_then(|open| open.first) else {
             return self.next;
         };
         let marker = batch::marker(producer, epoch, committed, self.latest_ms);
@@ -563,15 +600,17 @@ impl Object for Partition {
                 return self.append(place, batch, order);
             }
             PartitionUpdate::Trim { below } => return Ok(self.trim(below)),
-            PartitionUpdate::Begin { producer, epoch } => {
-                self.producers.touch(at, producer, epoch);
-                self.open.entry(producer).or_default();
-            }
+            PartitionUpdate::Begin {
+                producer,
+                epoch,
+                transaction,
+            } => self.begin(at, (producer, epoch), transaction),
             PartitionUpdate::End {
                 producer,
                 epoch,
+                transaction,
                 committed,
-            } => return Ok(self.end(place, (producer, epoch), committed)),
+            } => return Ok(self.end(place, (producer, epoch), transaction, committed)),
             // Unless another front end was first.
             PartitionUpdate::Feed { after, upto, batch } if after == self.fed => {
                 self.fed = Some(upto);
@@ -774,6 +813,7 @@ mod tests {
         let begin = PartitionUpdate::Begin {
             producer: 1 << 40,
             epoch: 0,
+            transaction: Position(1),
         };
         partition.apply(Position(1 << 23), begin).unwrap();
         assert_eq!(partition.producers.sizes(), (PRODUCERS_MAX, PRODUCERS_MAX));
@@ -804,14 +844,19 @@ mod tests {
         let sent = |epoch, sequence| transactional((7, epoch, sequence), &["a"]);
         let late = Err(KafkaError::InvalidTransactionState);
         assert_eq!(append(&mut partition, 0, sent(0, 0)), late);
-        let begin = |epoch| PartitionUpdate::Begin { producer: 7, epoch };
-        let end = |epoch, committed| PartitionUpdate::End {
+        let begin = |epoch, began| PartitionUpdate::Begin {
             producer: 7,
             epoch,
+            transaction: Position(began),
+        };
+        let end = |epoch, began, committed| PartitionUpdate::End {
+            producer: 7,
+            epoch,
+            transaction: Position(began),
             committed,
         };
         let mut apply = |update| partition.apply(Position(1), update).unwrap();
-        apply(begin(0));
+        apply(begin(0, 0));
         assert_eq!(apply(appending(sent(0, 0))), 0);
         assert_eq!(apply(appending(batch(PLAIN, 0, &["b"]))), 1);
         assert_eq!(
@@ -819,7 +864,7 @@ mod tests {
             (0, 2)
         );
 
-        assert_eq!(partition.apply(Position(2), end(1, false)), Ok(2));
+        assert_eq!(partition.apply(Position(2), end(1, 0, false)), Ok(2));
         assert_eq!(partition.last_stable_offset(), 3);
         assert_eq!(
             fetch(&partition, 1, 1_000).unwrap().aborted,
@@ -834,12 +879,12 @@ mod tests {
         assert_eq!(append(&mut partition, 3, sent(0, 1)), fenced);
         assert_eq!(append(&mut partition, 3, sent(1, 0)), late);
         // An end without records leaves no mark.
-        partition.apply(Position(4), begin(1)).unwrap();
+        partition.apply(Position(4), begin(1, 3)).unwrap();
         assert_eq!(
             append(&mut partition, 5, sent(0, 1)),
             Err(KafkaError::InvalidProducerEpoch)
         );
-        assert_eq!(partition.apply(Position(6), end(1, true)), Ok(3));
+        assert_eq!(partition.apply(Position(6), end(1, 3, true)), Ok(3));
         assert_eq!(partition.bounds(), (0, 3));
     }
 
@@ -850,7 +895,11 @@ mod tests {
         let producer = 7;
         let epoch = 0;
         let mut apply = |update| partition.apply(Position(1), update).unwrap();
-        apply(PartitionUpdate::Begin { producer, epoch });
+        apply(PartitionUpdate::Begin {
+            producer,
+            epoch,
+            transaction: Position(0),
+        });
         apply(appending(transactional((7, 0, 0), &["a"])));
         apply(appending(batch(PLAIN, 0, &["b"])));
         apply(PartitionUpdate::Trim { below: 1 });

@@ -40,6 +40,8 @@ pub(crate) struct ProducerState {
     batches: VecDeque<(i32, i32, u64)>,
     /// Position of the last batch.
     wrote: Position,
+    /// Position at which the last transaction began that has ended here.
+    pub(crate) ended: Option<Position>,
 }
 
 /// The producers that wrote to a partition most recently.

@@ -49,7 +49,7 @@ const SETTINGS: [(&str, &str, ValueKind, Support); 37] = [
     ("max.compaction.lag.ms", UNLIMITED, Number(1, LONG), Works),
     ("max.decompressed.message.bytes", "2147483639", Number(1, RECORD_BYTES_MAX), Works),
     ("max.message.bytes", "1048588", Number(0, INT),
-        Limited(Number(0, 1_048_588), "a record of the log has at most 1 MiB")),
+        Limited(Number(0, 16 << 20), "a batch has at most 16 MiB")),
     ("message.timestamp.after.max.ms", "3600000", Number(0, LONG), Works),
     ("message.timestamp.before.max.ms", UNLIMITED, Number(0, LONG), Works),
     ("message.timestamp.type", "CreateTime", OneOf(&["CreateTime", "LogAppendTime"]),

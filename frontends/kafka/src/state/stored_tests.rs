@@ -145,16 +145,19 @@ fn a_partition_keeps_its_bytes() {
         PartitionUpdate::Begin {
             producer: 7,
             epoch: 2,
+            transaction: Position(2),
         },
         append(transactional((7, 2, 0), &["d", "e"]), SendOrder::Oldest),
         PartitionUpdate::End {
             producer: 7,
             epoch: 2,
+            transaction: Position(2),
             committed: false,
         },
         PartitionUpdate::Begin {
             producer: 8,
             epoch: 3,
+            transaction: Position(3),
         },
         append(transactional((8, 3, 0), &["f"]), SendOrder::Unknown),
         PartitionUpdate::Store {
@@ -192,6 +195,16 @@ fn the_table_of_transactions_keeps_its_bytes() {
             group: Some(("g".into(), offsets())),
         },
         begin("ended"),
+        TransactionUpdate::Extend {
+            id: "ended".into(),
+            producer,
+            partitions: vec![("u".into(), 5)],
+            group: None,
+        },
+        TransactionUpdate::Finish {
+            id: "ended".into(),
+            transaction: Position(1),
+        },
         TransactionUpdate::End {
             id: "ended".into(),
             committed: true,

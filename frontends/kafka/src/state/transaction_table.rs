@@ -1,12 +1,12 @@
 //! Transactions of producers: a replicated object with one entry for each transactional id. Pure.
 //!
 //! ```text
-//! batches ──▶ partitions        offsets ──▶ the entry
-//!                  └──── one record of the log ends all of it: markers in the partitions, offsets in
-//!                        their group, and the entry
+//! extend ──▶ begin, in the partitions ──▶ batches ──▶ decision ──▶ markers ──▶ finish
+//!                                                (with the offsets)
 //! ```
-//! - KAFKA-5 A transaction ends in one record: all its batches and offsets count from there on, or
-//!   none ever does.
+//! - KAFKA-5 One record decides a transaction: all its batches and offsets count, or none ever
+//!   does. The entry keeps the decision, and begins no other transaction, until all partitions have
+//!   their markers.
 //! - KAFKA-6 A producer aborts the transaction of the previous one with the same transactional id,
 //!   and fences it.
 //! - KAFKA-9 A restored backup or a promoted mirror fences the producers and group members of the
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, ObjectPart, PartVersion};
-use milonga_wire::Position;
+use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::error::KafkaError;
@@ -50,6 +50,17 @@ impl ProducerName {
 /// Offsets to commit for groups.
 pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<PartitionName, CommittedOffset>>;
 
+/// A transaction that is decided, and whose markers may be missing.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PendingMarkers {
+    /// Position at which the transaction began.
+    pub(crate) transaction: Position,
+    /// Its producer. A higher epoch fences it.
+    pub(crate) producer: ProducerName,
+    pub(crate) committed: bool,
+    pub(crate) partitions: BTreeSet<PartitionName>,
+}
+
 /// The last transaction with a transactional id.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ProducerTransaction {
@@ -63,6 +74,7 @@ pub(crate) struct ProducerTransaction {
     pub(crate) offsets: GroupOffsets,
     /// True if the previous transaction was committed.
     pub(crate) committed: Option<bool>,
+    pub(crate) ending: Option<PendingMarkers>,
     changed: Position,
 }
 
@@ -84,7 +96,35 @@ impl ProducerTransaction {
 
     /// True if nothing has happened since a position.
     pub(crate) fn is_idle(&self, since: Position) -> bool {
-        self.began.is_none() && self.is_older_than(since)
+        self.unfinished().is_none() && self.is_older_than(since)
+    }
+
+    /// The position at which the transaction began that is open, or may lack markers.
+    pub(crate) fn unfinished(&self) -> Option<Position> {
+        self.began.or(self.ending.as_ref().map(|it| it.transaction))
+    }
+
+    /// The markers that are missing once `update` is applied to this entry.
+    pub(crate) fn markers_after(&self, update: &TransactionUpdate) -> Option<PendingMarkers> {
+        let Some(transaction) = self.began else {
+            return self.ending.clone();
+        };
+        let (epoch, committed) = match update {
+            TransactionUpdate::End { committed, .. } => (self.producer.epoch, *committed),
+            TransactionUpdate::Begin { producer, .. } => (producer.epoch, false),
+            TransactionUpdate::Extend { .. }
+            | TransactionUpdate::Forget { .. }
+            | TransactionUpdate::Finish { .. } => return None,
+        };
+        Some(PendingMarkers {
+            transaction,
+            producer: ProducerName {
+                epoch,
+                ..self.producer
+            },
+            committed,
+            partitions: self.partitions.clone(),
+        })
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -95,7 +135,7 @@ impl ProducerTransaction {
 /// Update of the transactions, as encoded in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum TransactionUpdate {
-    /// Replaces the previous producer.
+    /// Replaces the previous producer, and aborts its transaction.
     Begin {
         id: String,
         producer: ProducerName,
@@ -110,13 +150,15 @@ pub(crate) enum TransactionUpdate {
         partitions: Vec<PartitionName>,
         group: Option<(String, Vec<(PartitionName, CommittedOffset)>)>,
     },
-    /// Ends the transaction.
+    /// Decides the transaction.
     End { id: String, committed: bool },
     /// Forgets an id that was not used since a position.
     Forget {
         id: String,
         unchanged_since: Position,
     },
+    /// All partitions have the markers of the transaction that began at a position.
+    Finish { id: String, transaction: Position },
 }
 
 impl TransactionUpdate {
@@ -124,6 +166,7 @@ impl TransactionUpdate {
         let (Self::Begin { id, .. }
         | Self::Extend { id, .. }
         | Self::End { id, .. }
+        | Self::Finish { id, .. }
         | Self::Forget { id, .. }) = self;
         id
     }
@@ -171,6 +214,9 @@ impl Object for TransactionTable {
     type Outcome = Result<(), KafkaError>;
 
     fn apply(&mut self, at: Position, update: TransactionUpdate) -> Result<(), KafkaError> {
+        let ending = self
+            .get(update.id())
+            .and_then(|it| it.markers_after(&update));
         match update {
             TransactionUpdate::Begin {
                 id,
@@ -182,6 +228,7 @@ impl Object for TransactionTable {
                     producer,
                     timeout_ms,
                     before,
+                    ending,
                     changed: at,
                     ..ProducerTransaction::default()
                 };
@@ -194,6 +241,9 @@ impl Object for TransactionTable {
                 group,
             } => {
                 self.of(&id, producer)?;
+                if ending.is_some() {
+                    return Err(KafkaError::NotWritten);
+                }
                 let extended = self.0.entry(id).or_default();
                 extended.changed = at;
                 extended.before = None;
@@ -209,9 +259,17 @@ impl Object for TransactionTable {
                         producer: ended.producer,
                         timeout_ms: ended.timeout_ms,
                         committed: Some(committed),
+                        ending,
                         changed: at,
                         ..ProducerTransaction::default()
                     };
+                }
+            }
+            // It is no change of the entry: a copy of the log finishes the original's transactions,
+            // but still fences their producers (KAFKA-9).
+            TransactionUpdate::Finish { id, transaction } => {
+                if let Some(entry) = self.0.get_mut(&id) {
+                    entry.ending.take_if(|it| it.transaction == transaction);
                 }
             }
             TransactionUpdate::Forget {
@@ -235,6 +293,10 @@ impl Object for TransactionTable {
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
         let TransactionsSnapshot::V1 = from.read_required()?;
         from.read_rest().map(Self)
+    }
+
+    fn space(_: &TransactionUpdate) -> SpaceClass {
+        SpaceClass::Essential
     }
 
     fn part(update: &TransactionUpdate) -> ObjectPart {
@@ -297,6 +359,15 @@ mod tests {
             apply(5, extend(FIRST, 1)),
             Err(KafkaError::InvalidProducerEpoch)
         );
+        // KAFKA-5: the markers come first, and a late finish of another transaction does not count.
+        for transaction in [1, 3].map(Position) {
+            assert_eq!(
+                apply(5, extend(FIRST.next(0), 1)),
+                Err(KafkaError::NotWritten)
+            );
+            let id = "t".to_owned();
+            apply(5, TransactionUpdate::Finish { id, transaction }).unwrap();
+        }
         apply(6, extend(FIRST.next(0), 1)).unwrap();
         let entry = all.get("t").unwrap();
         assert_eq!(

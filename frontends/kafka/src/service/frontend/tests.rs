@@ -50,6 +50,7 @@ mod offsets;
 mod producers;
 mod resources;
 mod settings;
+mod wide;
 
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -478,10 +479,10 @@ async fn members_stay_when_their_coordinator_ends() {
 
 /// Regression: 50 consumers of 200 topics never got their partitions.
 #[tokio::test(start_paused = true)]
-async fn a_group_too_large_for_a_record_forms_and_rebalances_at_its_next_coordinator() {
+async fn a_group_too_large_to_be_saved_forms_and_rebalances_at_its_next_coordinator() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let first = front_end(&cluster, 1).await;
-    let (id, generation) = join_with(&first, vec![1; 2 << 20].into()).await;
+    let (id, generation) = join_with(&first, vec![1; 9 << 20].into()).await;
     first
         .groups()
         .heartbeat(member(&id, generation))

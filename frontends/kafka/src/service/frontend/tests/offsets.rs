@@ -289,7 +289,7 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
 }
 
 /// The sizes of the records that a fetch from offset 0 of each of `topics` returns.
-async fn fetch_sizes(front: &Frontend, topics: &[&str], bytes_max: i32) -> Vec<usize> {
+pub(super) async fn fetch_sizes(front: &Frontend, topics: &[&str], bytes_max: i32) -> Vec<usize> {
     let mut body = Writer::default();
     for replica_wait_min_max in [-1, 0, 0, bytes_max] {
         body.i32(replica_wait_min_max);

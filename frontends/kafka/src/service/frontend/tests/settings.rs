@@ -313,7 +313,7 @@ async fn invalid_and_unsupported_settings_are_refused_by_name() {
         ("min.compaction.lag.ms", "1001"),
         ("retention.ms", "-2"),
         ("rétention", "1"),
-        ("max.message.bytes", "5000000"),
+        ("max.message.bytes", "16777217"),
         ("message.timestamp.type", "LogAppendTime"),
         ("remote.storage.enable", "TRUE"),
     ] {
