@@ -281,6 +281,21 @@ fn tombstones_are_lost_with_their_trim_points_and_can_be_copied_again() {
     assert_eq!(store.slot(Position(100)), SlotContent::Absent);
 }
 
+/// Damage that only a start finds would show on all units at once, after a power failure.
+#[test]
+fn a_scrub_repairs_the_checkpoint() {
+    let disk = disk(12);
+    let mut store = trimmed(&disk);
+    tidy(&mut store);
+    disk.flip("streams", 90, 1);
+
+    assert!(store.scrub(u64::MAX).done);
+    tidy(&mut store);
+
+    disk.kill();
+    check_survivors(&mut open(&disk), 10, 100);
+}
+
 /// GC-10: neither its records nor its tail come back from files that are not collected.
 #[test]
 fn a_forgotten_stream_stays_forgotten_at_any_step_of_collection() {

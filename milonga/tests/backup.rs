@@ -45,7 +45,9 @@ fn cut_short(backup: &Path) {
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let data = |path: &std::path::PathBuf| path.extension().is_some_and(|end| end == "data");
-    let path = files.filter(data).max().unwrap();
+    // The next file may be prepared already.
+    let has_batch = |path: &std::path::PathBuf| fs::read(path).unwrap()[4_096..4_104] != [0; 8];
+    let path = files.filter(data).filter(has_batch).max().unwrap();
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
     file.set_len(16 << 10).unwrap();
 }

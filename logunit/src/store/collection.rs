@@ -98,10 +98,13 @@ impl UnitStore {
         let has_swept = self.index.sweep(SWEEP_RECORDS);
         // No file retires while a checkpoint is made, which may lack its tombstones.
         let has_more = self.free_one()?
-            || self.continue_checkpoint()?
-            || self.continue_job()?
-            || self.is_checkpoint_due() && self.begin_checkpoint()?
-            || self.begin_job()?;
+            || if self.checkpoint.is_some() {
+                self.continue_checkpoint()?
+            } else {
+                self.continue_job()?
+                    || self.is_checkpoint_due() && self.begin_checkpoint()?
+                    || self.begin_job()?
+            };
         if self.collection.job.is_none()
             && self.collection.retired.is_empty()
             && self.collection.unlisted.is_empty()

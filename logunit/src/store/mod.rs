@@ -715,6 +715,10 @@ impl Storage for UnitStore {
             let Some(position) = self.index.next_data(self.scrub.at) else {
                 self.scrub = ScrubProgress::default();
                 scrubbed.done = true;
+                // Only a start reads trim points. Writing them again repairs any damage.
+                if self.state.noted > 0 && !self.lacks && self.checkpoint.is_none() {
+                    self.checkpoint = Some(PendingCheckpoint::new(self.state.noted));
+                }
                 break;
             };
             self.evict_ahead(position);

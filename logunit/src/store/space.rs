@@ -28,7 +28,7 @@ const SMALL_BATCH_BYTES: u64 = 64 << 10;
 /// Limit of the space set aside for essential records, and of that for the reserve.
 const CLASS_BYTES_MAX: u64 = 2 << 30;
 /// A sync of a batch of this size waits for its bytes rather than for the allocation of blocks.
-const LARGE_BATCH_BYTES: u64 = 32 << 10;
+const LARGE_BATCH_BYTES: u64 = 16 << 10;
 
 /// Unused files, and free space of the disk.
 pub(super) struct Space {

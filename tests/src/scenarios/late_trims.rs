@@ -75,7 +75,7 @@ impl OldRecords {
             self.world.clock().sleep(pause).await;
             let to = Position(self.end.0 * step / TRIM_STEPS);
             self.client.trim(to).await;
-            // Relocated files are freed once a new one has begun.
+            // Appends compete with collection.
             for _ in 0..2 {
                 self.client.append_large(BATCH_RECORDS).await;
             }
