@@ -120,3 +120,43 @@ async fn count_in_unit(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::{Role, StreamTrim};
+
+    use super::*;
+    use crate::testing::{Cluster, Fault};
+
+    /// Retention by size would delete too much if a replica or a segment counted twice.
+    #[tokio::test(start_paused = true)]
+    async fn each_kept_record_counts_once_also_with_a_replica_down() {
+        let cluster = Cluster::new(2, 2, 2);
+        let log = cluster.client(Role::Control);
+        let stream = StreamId([1; 16]);
+        for number in 0..10 {
+            log.append_to("four", &[stream]).await.unwrap();
+            if number == 5 {
+                cluster.next_term().await;
+            }
+        }
+        log.append("no stream").await.unwrap();
+        let to = Position(3);
+        log.trim_streams(&[StreamTrim { stream, to }])
+            .await
+            .unwrap();
+        cluster.rule(|server, _| (server == "u-01").then_some(Fault::LoseReply));
+
+        let usage = log.stream_usage().await.unwrap();
+
+        let counts: Vec<_> = usage
+            .iter()
+            .map(|it| (it.stream, it.records, it.bytes))
+            .collect();
+        assert_eq!(counts, [(stream, 7, 28), (StreamId::NONE, 1, 9)]);
+        assert_eq!((usage[0].trimmed, usage[0].first), (to, Some(to)));
+        let span = Span::new(Position(1), Position(5));
+        assert_eq!(log.stream_bytes(stream, span).await.unwrap(), 8);
+        assert_eq!(log.stream_bytes(StreamId([0; 16]), span).await.unwrap(), 0);
+    }
+}
