@@ -145,7 +145,7 @@ mod tests {
         log.trim_streams(&[StreamTrim { stream, to }])
             .await
             .unwrap();
-        cluster.rule(|server, _| (server == "u-01").then_some(Fault::LoseReply));
+        cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));
 
         let usage = log.stream_usage().await.unwrap();
 

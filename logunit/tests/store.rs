@@ -1667,7 +1667,7 @@ fn a_disk_that_refuses_new_files_is_full_whatever_space_it_reports() {
         tidy(&mut store);
         position += 1;
     }
-    assert_eq!(store.room(), FreeSpace::Essential);
+    assert_eq!(store.room(), FreeSpace::Reserve);
 
     disk.set_faults(None);
     tidy(&mut store);

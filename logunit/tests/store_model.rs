@@ -812,6 +812,7 @@ proptest! {
     #[test]
     fn a_lost_file_never_reads_as_collected(
         actions in prop::collection::vec(collecting(), 20..60),
+        fault in 0..3,
         offset in any::<usize>(),
     ) {
         let mut machine = Machine::new(60);
@@ -826,20 +827,18 @@ proptest! {
         for name in data_files(&machine.disk).iter().map(String::as_str).chain(["streams"]) {
             let Some(bytes) = machine.disk.bytes(name) else { continue };
             let at = offset % (1 + bytes.iter().rposition(|byte| *byte != 0).unwrap());
-            for fault in 0..3 {
-                let disk = machine.disk.snapshot();
-                match (fault, &older) {
-                    (0, _) => disk.attach().remove(name).unwrap(),
-                    (1, Some(older)) if name == "streams" => put_file(&disk, name, older),
-                    (1, _) => put_file(&disk, name, &bytes[..at]),
-                    _ => disk.flip(name, at as u64, 1),
-                }
-                let open = || UnitStore::open(disk.attach(), options_small(), &machine.random);
-                let mut store = open().unwrap();
-                check_loss(&mut store, &machine.model);
-                tidy(&mut store);
-                check_loss(&mut store, &machine.model);
+            let disk = machine.disk.snapshot();
+            match (fault, &older) {
+                (0, _) => disk.attach().remove(name).unwrap(),
+                (1, Some(older)) if name == "streams" => put_file(&disk, name, older),
+                (1, _) => put_file(&disk, name, &bytes[..at]),
+                _ => disk.flip(name, at as u64, 1),
             }
+            let open = || UnitStore::open(disk.attach(), options_small(), &machine.random);
+            let mut store = open().unwrap();
+            check_loss(&mut store, &machine.model);
+            tidy(&mut store);
+            check_loss(&mut store, &machine.model);
         }
     }
 

@@ -152,6 +152,7 @@ impl UnitStore {
             bytes: bytes.saturating_sub(PAGE),
             live: moved_bytes_max(file, junk),
             expiring: 0,
+            dead: file.dead_bytes(),
             is_moved: file.rank != number,
         };
         if usage.live > 0 && usage.is_sparse(pressure) {

@@ -30,6 +30,8 @@ pub(super) struct FileUsage {
     pub(super) live: u64,
     /// The part of `live` in streams whose trim point is passing through the file.
     pub(super) expiring: u64,
+    /// Bytes of its dead records. The rest of the file is metadata, or was never written.
+    pub(super) dead: u64,
     /// True if collection wrote it.
     pub(super) is_moved: bool,
 }
@@ -41,6 +43,8 @@ impl FileUsage {
         match pressure {
             SpacePressure::Low => 5 * weighted <= 2 * self.bytes,
             SpacePressure::High => 3 * weighted <= 2 * self.bytes,
+            // The heads of batches alone are no reason to write a whole log again.
+            SpacePressure::Full if 32 * self.dead < self.bytes => 3 * self.live <= 2 * self.bytes,
             SpacePressure::Full => 16 * self.live <= 15 * self.bytes,
         }
     }
