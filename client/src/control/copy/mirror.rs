@@ -32,7 +32,8 @@ use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{
     Backpointers, ClusterMode, ConfirmedEnd, DecidedLayout, Layout, Position, Refusal,
-    SequencerReply, SequencerRequest, Span, StreamId, StreamTail, StreamTrim, Term, WriteKind,
+    SequencerReply, SequencerRequest, SpaceClass, Span, StreamId, StreamTail, StreamTrim, Term,
+    WriteKind,
 };
 
 use crate::append::room::full_unit_of;
@@ -198,7 +199,8 @@ impl MirrorCopier {
                 return Err(MirrorError::SameCluster);
             }
             let source = &source.with_outdated_reads();
-            let mirror = &mirror.with_outdated_reads();
+            // The records that let both clusters free space come behind those that filled them.
+            let mirror = &mirror.with_outdated_reads().with_space(SpaceClass::Reserve);
             // In this order: another copier may begin the mirror in between.
             let mut end = mirror.end().await.map_err(MirrorError::Mirror)?.counter;
             let decided = mirror.newest_layout().await.map_err(MirrorError::Mirror)?;

@@ -235,3 +235,15 @@ async fn a_mirror_deletes_and_forgets_a_stream_that_its_source_has_forgotten() {
     pair.trim().await;
     assert!(pair.mirror.stream_trims().await.unwrap().is_empty());
 }
+
+/// The source's trims wait for the mirror, and the mirror's for the source, so neither would free
+/// space if the deletion were not copied.
+#[tokio::test(start_paused = true)]
+async fn a_mirror_copies_into_its_reserve() {
+    let pair = MirroredLog::new(Cluster::parallel(1), "ssk").await;
+    pair.mirrored.in_reserve("u-01");
+
+    pair.copy_all().await.unwrap();
+
+    assert_eq!(content(&pair.mirrored, "u-01", 3).await, "ssk");
+}
