@@ -5,6 +5,7 @@ pub(crate) mod batch;
 pub(crate) mod batcher;
 pub(crate) mod early;
 pub(crate) mod outcome;
+pub(crate) mod own;
 pub(crate) mod producer;
 pub(crate) mod queue;
 pub(crate) mod resume;

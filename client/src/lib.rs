@@ -34,7 +34,8 @@
 //!
 //! # Where to go on
 //! - [`Log`]: append, read, follow and trim. [`Log::producer`] appends in order, and
-//!   [`Log::read_stream`] reads the records of one stream.
+//!   [`Log::read_stream`] reads the records of one stream. [`Log::subscribe`] tells which of many
+//!   streams have new records.
 //! - The crate `milonga-objects` has maps, locks, queues and other replicated objects, with
 //!   transactions across them.
 //! - [`Options`]: timeouts and limits.
@@ -70,6 +71,7 @@ pub use read::end::End;
 pub use read::entry::{Entry, EntryKind};
 pub use read::follow::Follower;
 pub use read::streams::{MergedEntry, MergedReader, StreamReader};
+pub use read::subscription::Subscription;
 pub use read::time::{CLOCKS_APART_MAX, agreed_by_machines, agreed_time};
 pub use trim::TrimError;
 pub use trim::table::TrimTable;

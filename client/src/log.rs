@@ -26,6 +26,7 @@ use self::ends::KnownEnds;
 use self::latency::UsualLatency;
 use self::supervision::Supervision;
 use crate::append::early::EarlyAppends;
+use crate::append::own::OwnReaders;
 use crate::append::queue::AppendQueue;
 use crate::chain::full::FullUnits;
 use crate::chain::key::by_chain;
@@ -92,6 +93,7 @@ pub(crate) struct LogState {
     pub(crate) append_queue: AppendQueue,
     pub(crate) full: FullUnits,
     pub(crate) early: EarlyAppends,
+    pub(crate) own_readers: OwnReaders,
 }
 
 impl Log {
@@ -128,6 +130,7 @@ impl Log {
             append_queue: AppendQueue::default(),
             full: FullUnits::default(),
             early: EarlyAppends::default(),
+            own_readers: OwnReaders::default(),
         };
         Self {
             shared: Arc::new(shared),

@@ -9,8 +9,10 @@ pub(crate) mod follow;
 mod hand_over;
 pub(crate) mod lost;
 pub(crate) mod streams;
+pub(crate) mod subscription;
 pub(crate) mod time;
 mod tombstones;
+mod wait;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,6 +36,8 @@ use crate::read::lost::read_lost;
 const ROUND_POSITIONS: u64 = 8_192;
 /// A hole is first checked again after this fraction of the wait. The interval then doubles.
 const HOLE_CHECKS: u32 = 32;
+/// Maximum number of separate holes that one read waits for at a time.
+const RESOLVED_SPANS_MAX: usize = 16;
 /// Maximum number of rounds for one attempt to advance a watermark.
 const ADVANCE_ROUNDS_MAX: u64 = 64;
 
@@ -158,13 +162,19 @@ pub(crate) fn read_first<'a>(
     })
 }
 
-/// Resolves the first of `positions`, and those adjacent ones that the same round returns. An
-/// unreadable range thus takes one deadline, not one per position.
+/// Resolves the first of `positions`, and others that the same rounds return. An unreadable range
+/// thus takes one deadline, and the holes of a dead writer one wait, not one per position.
 async fn resolve_front(log: &Log, positions: &[Position]) -> Result<Vec<Entry>, Unavailable> {
-    let front = &positions[..positions.len().min(SPANS_MAX)];
-    let entries = log.read_some(spans::of_positions(front)[0]).await?;
-    if entries.is_empty() {
-        return Ok(vec![log.read(positions[0]).await?]);
+    let mut front = spans::of_positions(&positions[..positions.len().min(SPANS_MAX)]);
+    front.truncate(RESOLVED_SPANS_MAX);
+    let rounds = join_all(front.iter().map(|span| log.read_some(*span))).await;
+    let mut entries = vec![];
+    for (span, round) in front.into_iter().zip(rounds) {
+        match round {
+            Ok(some) if some.is_empty() => entries.extend(entries_of(span, &EntryKind::Unwritten)),
+            Ok(some) => entries.extend(some),
+            Err(error) => return Err(error),
+        }
     }
     Ok(entries)
 }

@@ -160,12 +160,11 @@ fn readers_of_a_quiet_stream_pass_other_records() {
     ask(&front, "POST /v1/log?lines=true", &"other\n".repeat(1_000));
 
     assert!(next() >= from + 1_000);
-    ask(&front, "POST /v1/log?stream=quiet", "b");
     let head = format!("GET /v1/log/follow?stream=quiet&from={from} HTTP/1.0");
     let id = BufReader::new(front.send(&head, ""))
         .lines()
         .find_map(|line| line.unwrap().strip_prefix("id: ")?.parse().ok());
-    assert_eq!(id, Some(from + 999));
+    assert!(id >= Some(from + 1_000), "{id:?}");
 }
 
 #[test]

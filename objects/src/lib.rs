@@ -49,6 +49,7 @@
 
 mod codec;
 mod error;
+mod follow;
 mod idempotency;
 mod image;
 mod metrics;
@@ -72,11 +73,13 @@ pub use codec::{
     UPDATE_BYTES_MAX, kind_of_record,
 };
 pub use error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
+pub use follow::ChangeSignal;
 pub use idempotency::{KEY_LIFETIME, ONCE_BYTES_MAX};
 pub use image::{ImageError, ImageReader, ImageWriter};
 pub use objects::Objects;
 pub use reappend::is_bound_to_position;
 pub use replay::any_object::{UpdateOutcome, UpdateVolume};
+pub use replay::followers::FollowGuard;
 pub use retention::RetentionPolicy;
 pub use roll_back::RollBackError;
 pub use snapshot::Snapshot;

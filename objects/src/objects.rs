@@ -22,14 +22,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use milonga_client::{End, Log, Unavailable};
+use milonga_client::{End, Log, Subscription, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Position, SpaceClass, Span, StreamId};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::Object;
 use crate::codec::{ObjectId, TransactionDecision};
@@ -37,6 +35,7 @@ use crate::error::{AtError, PlayError};
 use crate::map::cache::Cache;
 use crate::metrics::TransactionMetrics;
 use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
+use crate::replay::followers::Followers;
 use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
 use crate::replay::state::ReplayState;
 use crate::replay::view_table::ViewTable;
@@ -77,6 +76,9 @@ struct LoadedObjects {
     round_ended: Notify,
     /// Locked while records are applied.
     player: tokio::sync::Mutex<Player>,
+    /// Has the streams of the player.
+    subscription: Arc<Subscription>,
+    followers: Arc<Followers>,
     rounds: Mutex<ReplayRounds>,
     /// Starts background work for the objects of the streams that have changed.
     on_change: fn(&Objects, &BTreeSet<StreamId>),
@@ -121,8 +123,8 @@ struct ReplayRounds {
     confirmed: Option<Moment>,
     /// Number of transactions that must begin with a sync.
     syncs_due: u32,
-    /// Own updates that began since the last round did, and are not applied yet.
-    updates: TaskTracker,
+    /// Own updates of several records. Each token is cancelled once its update is applied.
+    large_updates: Vec<CancellationToken>,
 }
 
 impl ReplayRounds {
@@ -180,6 +182,8 @@ impl Objects {
             registry,
             replay_state,
             round_ended: Notify::new(),
+            subscription: player.playback.subscribe(),
+            followers: Arc::default(),
             player: tokio::sync::Mutex::new(player),
             rounds: Mutex::default(),
             on_change,
@@ -324,25 +328,42 @@ impl Objects {
                 tokio::task::yield_now().await;
                 let number = shared.rounds.lock().begin();
                 let start = self.log().host().clock.now();
-                let played = AssertUnwindSafe(async {
-                    let result = self.play_round().await;
-                    self.announce_changes();
-                    self.publish_missing_decisions();
-                    result
-                });
-                let result = played
-                    .catch_unwind()
-                    .await
-                    .unwrap_or_else(|_| Err(interrupted()));
+                let result = self.announce_after(self.play_round()).await;
                 is_wanted = shared.rounds.lock().end(number, start, result);
                 shared.round_ended.notify_waiters();
             }
         })
     }
 
-    /// Notes that this process appends an update, until the token is dropped. Rounds wait for that.
-    pub(crate) fn begin_update(&self) -> TaskTrackerToken {
-        self.shared.rounds.lock().updates.token()
+    /// Notes that this process appends an update of several records, until the result is dropped.
+    /// Replay waits for that, or it would read them back in search of the last one.
+    pub(crate) fn begin_large_update(&self) -> DropGuard {
+        let applied = CancellationToken::new();
+        let updates = &mut self.shared.rounds.lock().large_updates;
+        updates.retain(|it| !it.is_cancelled());
+        updates.push(applied.clone());
+        applied.drop_guard()
+    }
+
+    async fn wait_for_large_updates(&self) {
+        let updates = {
+            let updates = &mut self.shared.rounds.lock().large_updates;
+            updates.retain(|it| !it.is_cancelled());
+            updates.clone()
+        };
+        if !updates.is_empty() {
+            let applied = join_all(updates.iter().map(CancellationToken::cancelled));
+            let limit = self.log().options().hole_wait_max;
+            let _ = self.log().host().clock.within(limit, applied).await;
+        }
+    }
+
+    pub(crate) fn subscription(&self) -> &Arc<Subscription> {
+        &self.shared.subscription
+    }
+
+    pub(crate) fn followers(&self) -> &Arc<Followers> {
+        &self.shared.followers
     }
 
     /// Applies records that this process has appended, after earlier records of other clients.
@@ -461,36 +482,44 @@ impl Objects {
 
     /// Queries the end and replays up to it. Meanwhile own updates may be applied.
     async fn play_round(&self) -> Result<End, PlayError> {
-        let shared = &self.shared;
-        let updates = std::mem::take(&mut shared.rounds.lock().updates);
-        updates.close();
-        let queried = {
-            let mut player = shared.player.lock().await;
-            player.refresh_streams();
-            player.playback.queried_streams().unwrap_or_default()
-        };
-        let end = shared.log.end_of(&queried).await?;
-        self.follow_losses(&shared.log.layout().await?.layout).await;
-        if !shared.player.lock().await.is_past(&end) {
-            // A read would meet in-flight updates as holes, and delay the updates behind them.
-            let limit = shared.log.options().hole_wait_max;
-            let _ = shared.log.host().clock.within(limit, updates.wait()).await;
-        }
-        let mut player = shared.player.lock().await;
-        if !player.is_past(&end) {
-            player.refresh_streams();
-            player.play(&end).await?;
-            self.replay_state().played = end.counter;
-        }
+        let end = self.shared.subscription.end().await?;
+        self.play_up_to(&end).await?;
         Ok(end)
     }
 
-    /// Queries the end and replays up to it.
-    async fn play_to_end(&self, player: &mut Player) -> Result<End, PlayError> {
+    /// Replays up to an end that the subscription has returned. Returns false if that was done.
+    pub(crate) async fn play_up_to(&self, end: &End) -> Result<bool, PlayError> {
+        let shared = &self.shared;
+        self.follow_losses(&shared.log.layout().await?.layout).await;
+        // Under the lock, these waits would delay own updates that are written already.
+        self.wait_for_large_updates().await;
+        shared.subscription.wait_for_own_writes(end).await;
+        let mut player = shared.player.lock().await;
+        if player.is_past(end) {
+            return Ok(false);
+        }
         player.refresh_streams();
-        let end = player.play_to_end().await?;
+        player.play(end).await?;
         self.replay_state().played = end.counter;
-        Ok(end)
+        Ok(true)
+    }
+
+    /// Runs `replay` for a background task, and acts on what it has changed. A panic becomes
+    /// an error, so that the task goes on.
+    pub(crate) async fn announce_after<T>(
+        &self,
+        replay: impl Future<Output = Result<T, PlayError>>,
+    ) -> Result<T, PlayError> {
+        let played = AssertUnwindSafe(async {
+            let result = replay.await;
+            self.announce_changes();
+            self.publish_missing_decisions();
+            result
+        });
+        played
+            .catch_unwind()
+            .await
+            .unwrap_or_else(|_| Err(interrupted()))
     }
 
     /// Loads opened objects that have not caught up: the given one, or all. They start from their
@@ -556,8 +585,14 @@ impl Objects {
         // Bring both players to the same position. Only records appended meanwhile are left for the
         // new objects.
         let mut player = shared.player.lock().await;
-        let end = self.play_to_end(&mut player).await?;
-        loader.play(&end).await?;
+        player.refresh_streams();
+        for (stream, _) in loader.replay_state.lock().streams() {
+            shared.subscription.add(stream);
+        }
+        let end = player.play_to_end().await?;
+        self.replay_state().played = end.counter;
+        loader.playback.begin_with(&shared.subscription, &end);
+        while loader.play_batch().await? {}
         if shared.log.layout().await?.layout.lost != *lost {
             // The objects stay pending, and are loaded again (O12).
             return Ok(());

@@ -16,6 +16,7 @@ use crate::codec::{
     self, EncodedChange, IdempotencyKey, ObjectId, ObjectRecord, ObjectWrite, OperationError,
 };
 use crate::error::{AtError, DecideError, OpenError, PlayError, SnapshotError, UpdateError};
+use crate::follow::ChangeSignal;
 use crate::idempotency::ONCE_BYTES_MAX;
 use crate::objects::Objects;
 use crate::replay::any_object::{ObjectKind, UpdateOutcome, UpdateVolume};
@@ -179,10 +180,16 @@ impl<O: Object> View<O> {
         Ok(read(&state.playable::<O>(self.named())?.state))
     }
 
+    /// A signal of the object's changes from now on, by any process. Make it before the read whose
+    /// result it should outdate, so that no change falls between the two.
+    pub fn changes(&self) -> ChangeSignal {
+        ChangeSignal::new(Arc::clone(&self.untyped))
+    }
+
     /// Waits until this process's copy meets a condition. States in between may be skipped.
     ///
-    /// Sends no request, so call [`View::sync`] or [`Objects::sync`] beside it, repeatedly. It
-    /// keeps waiting while the copy is not loaded or has stopped.
+    /// Sends no request, so hold the result of [`Objects::follow`] beside it. It keeps waiting
+    /// while the copy is not loaded or has stopped.
     ///
     /// `is_met` runs under the same lock as in [`View::read`].
     pub async fn wait_local(&self, mut is_met: impl FnMut(&O) -> bool) {
@@ -324,7 +331,6 @@ impl<O: Object> View<O> {
         let log = self.objects().log_for(self.space_of(records));
         let streams = [self.stream()];
         let waiter = OutcomeWaiter::new(self);
-        let update = self.objects().begin_update();
         let appended = log.append_in_order(records, &streams).await;
         // An update that cannot be replayed blocks all later ones, too.
         let mut stuck = None;
@@ -344,7 +350,6 @@ impl<O: Object> View<O> {
                 (positions, Some(UpdateError::from(error)))
             }
         };
-        drop(update);
         let mut results = Vec::with_capacity(records.len());
         for position in positions {
             results.push(match (position, &error) {
@@ -449,7 +454,6 @@ impl<O: Object> View<O> {
             return Box::pin(self.await_outcome(&waiter, position)).await;
         }
         let records = std::slice::from_ref(&record);
-        let update = self.objects().begin_update();
         let appended = log.append_shared(records, streams);
         let (appended, shared) = appended.await.map_err(UpdateError::from)?;
         let position = appended.positions[0];
@@ -464,7 +468,6 @@ impl<O: Object> View<O> {
         // Boxed, since most callers have returned by now, and need no memory for these steps.
         let applied = Box::pin(self.objects().apply_own(own)).await;
         applied.map_err(|why| DecideError::Undecided { position, why })?;
-        drop(update);
         Box::pin(self.await_outcome(&waiter, position)).await
     }
 

@@ -23,7 +23,8 @@ pub struct SequencerSettings {
     /// charge.
     #[arg(long, value_name = "MS", default_value_t = InRange(millis(SequencerConfig::CONFIRM)))]
     confirm_ms: InRange<1, 60_000>,
-    /// Most requests for the end of the log that may wait for such a confirmation.
+    /// Most requests for the end of the log that may wait for such a confirmation. Half as many
+    /// may wait for new records.
     #[arg(long, value_name = "N", default_value_t = InRange(SequencerConfig::ENDS_MAX as u64))]
     ends_max: InRange<1>,
     /// Length in milliseconds of a lease from the layout servers, during which reads need no

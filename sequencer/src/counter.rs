@@ -24,13 +24,16 @@ use std::sync::Arc;
 
 use milonga_wire::limits::{
     BACKPOINTERS, BATCH_RECORDS_MAX, STREAM_TAILS_PAGE_MAX, STREAMS_PER_ENTRY_MAX,
+    SUBSCRIPTION_CHANGES_MAX,
 };
 use milonga_wire::{
-    Backpointers, BootstrapPage, ClusterId, DecidedLayout, Identity, Incarnation, Position,
-    Refusal, SequencerReply, StreamId, StreamLink, StreamTail, Term, Token,
+    Backpointers, BootstrapPage, ClusterId, DecidedLayout, Identity, Incarnation, MovesRequest,
+    Position, Refusal, SequencerReply, ServerName, Span, StreamId, StreamLink, StreamTail, Term,
+    Token,
 };
 
 use crate::streams::StreamTable;
+use crate::subscriptions::{SubscriptionTable, WaitTarget};
 
 /// Drivers whose bootstrap pages are kept. Others wait, or all would displace each other.
 const DRIVERS_MAX: usize = 4;
@@ -53,6 +56,16 @@ pub enum CounterStatus {
     Sealed,
     /// Issues positions.
     Serving,
+}
+
+/// The subject of a request for the end of the log.
+pub(crate) enum EndQuery {
+    /// The last positions of these streams.
+    Tails(Vec<StreamId>),
+    /// The moves of a subscription of this client.
+    Moves(ServerName, MovesRequest),
+    /// Only the end, once this position is issued.
+    Position(Position),
 }
 
 /// The sequencer's state.
@@ -85,6 +98,7 @@ enum IssueState {
 struct ServingTerm {
     next: Position,
     streams: StreamTable,
+    subscriptions: Box<SubscriptionTable>,
     decided: Arc<DecidedLayout>,
 }
 
@@ -135,6 +149,9 @@ impl PositionCounter {
 
     /// Notes that about a second has passed.
     pub fn tick(&mut self) {
+        if let IssueState::Serving(serving) = &mut self.state {
+            serving.subscriptions.tick();
+        }
         for driver in &mut self.drivers {
             driver.silent_ticks = driver.silent_ticks.saturating_add(1);
         }
@@ -189,6 +206,11 @@ impl PositionCounter {
             });
         }
         serving.next = first.plus(u64::from(count));
+        serving.subscriptions.move_end();
+        let issued = Span::new(first, serving.next);
+        for stream in streams {
+            serving.subscriptions.record(*stream, issued);
+        }
         let streams = streams
             .iter()
             .map(|stream| StreamLink {
@@ -225,6 +247,8 @@ impl PositionCounter {
         if from <= serving.next && serving.next < to {
             let new = serving.next..to;
             for StreamTail { stream, last } in tails {
+                // A tail may leave out earlier positions.
+                serving.subscriptions.record_gap(*stream, to);
                 let Backpointers::Known(last) = last else {
                     continue;
                 };
@@ -233,6 +257,7 @@ impl PositionCounter {
                 }
             }
             serving.next = to;
+            serving.subscriptions.move_end();
         }
         Ok(serving.next)
     }
@@ -264,6 +289,75 @@ impl PositionCounter {
             term,
             streams: links.collect(),
         })
+    }
+
+    /// [`PositionCounter::check_end`] for any query.
+    pub(crate) fn check_query(&self, term: Term, query: &EndQuery) -> Result<(), Refusal> {
+        match query {
+            EndQuery::Tails(streams) => self.check_end(term, streams),
+            EndQuery::Position(_) => self.check_end(term, &[]),
+            EndQuery::Moves(_, request) => {
+                let limits = 0..=SUBSCRIPTION_CHANGES_MAX;
+                Refusal::check_count("changes of a subscription", request.changes.len(), limits)?;
+                if request.since > self.serving(term)?.next {
+                    return Err(Refusal::malformed("a subscription is ahead of the log"));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// [`PositionCounter::end`] for any query.
+    pub(crate) fn answer(
+        &mut self,
+        term: Term,
+        query: &EndQuery,
+    ) -> Result<SequencerReply, Refusal> {
+        self.check_query(term, query)?;
+        match query {
+            EndQuery::Tails(streams) => self.end(term, streams),
+            EndQuery::Position(_) => self.end(term, &[]),
+            EndQuery::Moves(by, request) => {
+                let ServingTerm {
+                    subscriptions,
+                    streams,
+                    next,
+                    ..
+                } = self.serving_mut(term)?;
+                Ok(subscriptions.answer(by, request, streams, *next))
+            }
+        }
+    }
+
+    /// Begins a wait, whose target [`PositionCounter::take_woken`] returns after its next move.
+    /// `None` if `query` needs an answer now.
+    pub(crate) fn begin_wait(&mut self, term: Term, query: &EndQuery) -> Option<WaitTarget> {
+        self.check_query(term, query).ok()?;
+        let serving = self.serving_mut(term).ok()?;
+        match query {
+            EndQuery::Position(position) if *position >= serving.next => {
+                serving.subscriptions.await_log();
+                Some(WaitTarget::Log)
+            }
+            EndQuery::Moves(by, request) => {
+                let may_wait = serving.subscriptions.await_streams(by, request);
+                may_wait.then_some(WaitTarget::Streams(request.id))
+            }
+            EndQuery::Position(_) | EndQuery::Tails(_) => None,
+        }
+    }
+
+    /// True if an awaited target has moved.
+    pub(crate) fn has_woken(&self) -> bool {
+        matches!(&self.state, IssueState::Serving(serving) if serving.subscriptions.has_woken())
+    }
+
+    /// The awaited targets that have moved since the last call.
+    pub(crate) fn take_woken(&mut self) -> Vec<WaitTarget> {
+        match &mut self.state {
+            IssueState::Serving(serving) => serving.subscriptions.take_woken(),
+            IssueState::Blank | IssueState::Sealed(_) => vec![],
+        }
     }
 
     /// Ends every term below `term` and returns the next position. Idempotent, since the reply may
@@ -509,6 +603,7 @@ impl PositionCounter {
             self.state = IssueState::Serving(ServingTerm {
                 next: start,
                 streams: driver.streams,
+                subscriptions: Box::default(),
                 decided,
             });
             self.drivers.clear();

@@ -691,3 +691,41 @@ fn the_end_of_an_ended_term_is_refused() {
         Err(Refusal::StaleTerm { .. })
     ));
 }
+
+/// SUB-3: the copier names only the last positions of each stream.
+#[test]
+fn a_mirror_wakes_its_subscribers_and_claims_no_complete_list() {
+    use milonga_wire::{AnswerTiming, RecentPositions, SubscriptionChange, SubscriptionId};
+
+    let mut mirror = decided(0, 0);
+    mirror.layout.settings.mode = ClusterMode::Mirror;
+    let mut counter = counter();
+    counter.bootstrap(Term(0), &page(mirror, vec![])).unwrap();
+    let query = |changes_before, changes| {
+        let request = MovesRequest {
+            id: SubscriptionId([1; 16]),
+            changes_before,
+            changes,
+            since: Position::FIRST,
+            timing: AnswerTiming::OnMove,
+        };
+        EndQuery::Moves("c".parse().unwrap(), request)
+    };
+    let add = query(0, vec![SubscriptionChange::Add(stream(1))]);
+    counter.answer(Term(0), &add).unwrap();
+    let waits = [query(1, vec![]), EndQuery::Position(Position::FIRST)];
+    let targets = waits.map(|it| counter.begin_wait(Term(0), &it).unwrap());
+
+    let tails = [tail(1, known(&[8, 7, 6, 5]))];
+    counter
+        .advance(Term(0), Position(0), Position(9), &tails)
+        .unwrap();
+
+    assert_eq!(counter.take_woken(), targets);
+    let Ok(SequencerReply::Moves { streams, .. }) = counter.answer(Term(0), &query(1, vec![]))
+    else {
+        panic!("no moves")
+    };
+    assert_eq!(streams[0].last, tails[0].last);
+    assert_eq!(streams[0].recent, RecentPositions::none_from(Position(9)));
+}

@@ -14,6 +14,7 @@
 //!     │── Tokens(t) ─────────▶│  answered at once
 //!     │── End(t) ────────────▶│── Confirm(t) ─────────▶│  a round that began after the request
 //!     │◀─ end ────────────────│◀─ Confirmed, majority ──│
+//!     │── Moves(t) ──────────▶│  may wait until a subscribed stream gets a token
 //! ```
 
 mod config;
@@ -24,6 +25,7 @@ mod placed;
 pub mod quota;
 mod server;
 mod streams;
+mod subscriptions;
 
 pub use config::{SequencerConfig, SequencerSettings};
 pub use counter::{CounterStatus, PositionCounter};

@@ -2,7 +2,8 @@
 //!
 //! Tokens, seals, bootstraps and probes are answered at once, under one lock. Requests for the end
 //! wait for a confirmation round that begins after their arrival; a round serves all requests that
-//! wait when it begins (H43).
+//! wait when it begins (H43). Requests that wait for a move are answered by a task of their own, so
+//! that no token waits for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,17 +13,20 @@ use metrics::{Counter, Gauge, Histogram};
 use milonga_host::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use milonga_host::sync::{Mutex, Notify};
 use milonga_host::{Clock, Host, Moment, Peer, Responder, ServerMetrics, Service, Tasks, net};
+use milonga_wire::limits::WAIT_MS_MAX;
 use milonga_wire::{
-    Address, BatchSlice, BootstrapPage, Caller, ClusterId, Identity, Incarnation, Place, Position,
-    Refusal, Reply, Request, RequestTarget, SequencerReply, SequencerRequest, ServerDescription,
-    ServerKind, ServerName, ServerState, Span, Stamp, StreamId, Term, Token, TokenRequests,
-    UnitRequest, admit,
+    Address, AnswerTiming, BatchSlice, BootstrapPage, Caller, ClusterId, Identity, Incarnation,
+    Place, Position, Refusal, Reply, Request, RequestTarget, SequencerReply, SequencerRequest,
+    ServerDescription, ServerKind, ServerName, ServerState, Span, Stamp, StreamId, Term, Token,
+    TokenRequests, UnitRequest, admit,
 };
 
 use crate::confirm::{ConfirmOutcome, LayoutClient, SkipOutcome, peers_of};
+use crate::counter::EndQuery;
 use crate::journal::Journal;
 use crate::placed::PlacedBatches;
 use crate::quota::{Quotas, UsageTable};
+use crate::subscriptions::WaitTarget;
 use crate::{CounterStatus, PositionCounter, SequencerConfig};
 
 /// Seals and bootstraps that may wait for the layout servers.
@@ -32,8 +36,8 @@ const JUMPS_MAX: usize = 16;
 /// times as fast as the sequencer's.
 const CLOCK_RATIO: u32 = 2;
 
-/// Interval of the journal's time marks.
-const MARK_EVERY: Duration = Duration::from_secs(1);
+/// Interval of the journal's time marks, at which all waits for moves end, too.
+const MARK_EVERY: Duration = Duration::from_millis(WAIT_MS_MAX);
 
 /// A running sequencer, the [`Service`] of a transport.
 pub struct Sequencer {
@@ -64,6 +68,9 @@ struct SequencerState {
     wants_lease: AtomicBool,
     waiting: Mutex<Vec<EndRequest>>,
     arrived: Notify,
+    /// Lock order: before `counter` and `waiting`.
+    waits: Mutex<MoveWaits>,
+    moved: Notify,
     jumps: AtomicUsize,
     metrics: SequencerMetrics,
 }
@@ -71,8 +78,15 @@ struct SequencerState {
 /// A request for the end of the log.
 struct EndRequest {
     term: Term,
-    streams: Vec<StreamId>,
+    query: EndQuery,
     respond: Responder,
+}
+
+/// Requests that wait for a move.
+#[derive(Default)]
+struct MoveWaits {
+    by_target: BTreeMap<WaitTarget, Vec<EndRequest>>,
+    count: usize,
 }
 
 impl Sequencer {
@@ -106,11 +120,14 @@ impl Sequencer {
             wants_lease: AtomicBool::new(false),
             waiting: Mutex::default(),
             arrived: Notify::new(),
+            waits: Mutex::default(),
+            moved: Notify::new(),
             jumps: AtomicUsize::new(0),
             metrics: SequencerMetrics::new(&config.name),
         });
         host.tasks.spawn(Arc::clone(&shared).run_rounds());
         host.tasks.spawn(Arc::clone(&shared).run_marks());
+        host.tasks.spawn(Arc::clone(&shared).run_wakeups());
         tracing::info!(name = %config.name, %identity, %incarnation, "sequencer started");
         Arc::new(Self {
             shared,
@@ -132,6 +149,11 @@ impl Sequencer {
                 counter.term()
             )),
         }
+    }
+
+    /// Answers the requests that wait for a move, which would delay a graceful shutdown.
+    pub fn drain(&self) {
+        self.shared.end_waits();
     }
 
     /// Runs `work` once the layout servers have shown a layout of term `needs` or later, else
@@ -268,6 +290,16 @@ impl Service for Sequencer {
             Request::Traced(_) => return respond.send(Err(Refusal::wrapped())),
         };
         let by = &caller.name;
+        let serve_end = |query, timing, respond| {
+            shared.serve_end(
+                EndRequest {
+                    term,
+                    query,
+                    respond,
+                },
+                timing,
+            );
+        };
         let reply = match request {
             SequencerRequest::Tokens {
                 count,
@@ -288,23 +320,22 @@ impl Service for Sequencer {
             SequencerRequest::Advance { from, to, streams } => {
                 let mut core = shared.counter.lock();
                 let end = core.advance(term, from, to, &streams);
+                shared.announce_moves(&core);
                 shared.metrics.set_state(&core);
                 end.map(|end| SequencerReply::Advanced { end })
             }
             SequencerRequest::End { streams } => {
-                if let Some(end) = shared.leased_end(term, &streams) {
-                    return respond.send(Ok(Reply::Sequencer(end)));
-                }
-                return shared.queue_end_request(EndRequest {
-                    term,
-                    streams,
-                    respond,
-                });
+                return serve_end(EndQuery::Tails(streams), AnswerTiming::Confirmed, respond);
             }
             SequencerRequest::Tail { streams } => {
-                let core = shared.counter.lock();
-                let checked = core.check_end(term, &streams);
-                checked.and_then(|()| core.end(term, &streams))
+                return serve_end(EndQuery::Tails(streams), AnswerTiming::Immediate, respond);
+            }
+            SequencerRequest::WaitFor { position } => {
+                return serve_end(EndQuery::Position(position), AnswerTiming::OnMove, respond);
+            }
+            SequencerRequest::Moves(request) => {
+                let timing = request.timing;
+                return serve_end(EndQuery::Moves(by.clone(), request), timing, respond);
             }
             SequencerRequest::Seal => return self.seal(term, respond),
             SequencerRequest::Bootstrap(page) => return self.bootstrap(term, page, respond),
@@ -323,7 +354,7 @@ impl Service for Sequencer {
 
 impl SequencerState {
     /// Adds time marks to the journal at intervals; reading the clock for each token would cost too
-    /// much. Also ages unfinished bootstraps.
+    /// much. Also ages unfinished bootstraps and subscriptions, and ends waits.
     async fn run_marks(self: Arc<Self>) {
         loop {
             self.counter.lock().tick();
@@ -332,6 +363,7 @@ impl SequencerState {
                 self.journal.lock().mark(next, self.clock.wall_ms());
             }
             self.clock.sleep(MARK_EVERY).await;
+            self.end_waits();
         }
     }
 
@@ -352,7 +384,10 @@ impl SequencerState {
             ledger.charge(to, bytes, streams, now)?;
         }
         let now_ms = self.clock.wall_ms();
-        let token = self.counter.lock().issue(term, count, streams, now_ms)?;
+        let mut core = self.counter.lock();
+        let token = core.issue(term, count, streams, now_ms)?;
+        self.announce_moves(&core);
+        drop(core);
         let end = token.first.plus(u64::from(token.count));
         self.journal.lock().issued(term, token.first, end, to);
         self.metrics.count_issued(token.first, token.count, to);
@@ -363,10 +398,12 @@ impl SequencerState {
         let mut core = self.counter.lock();
         let before = core.term();
         let counter = core.seal(term)?;
+        self.metrics.set_state(&core);
+        drop(core);
         if before != term {
             tracing::info!(name = %self.name, %term, ?counter, "sealed");
+            self.end_waits();
         }
-        self.metrics.set_state(&core);
         Ok(Reply::Sequencer(SequencerReply::Sealed { counter }))
     }
 
@@ -384,15 +421,68 @@ impl SequencerState {
         Ok(Reply::Sequencer(SequencerReply::Bootstrapped { serving }))
     }
 
+    fn serve_end(&self, request: EndRequest, timing: AnswerTiming) {
+        match timing {
+            AnswerTiming::Immediate => self.answer_all([request], None),
+            AnswerTiming::OnMove => self.wait_for_move(request),
+            AnswerTiming::Confirmed => match self.leased_end(request.term, &request.query) {
+                Some(end) => request.respond.send(Ok(Reply::Sequencer(end))),
+                None => self.queue_end_request(request),
+            },
+        }
+    }
+
+    fn wait_for_move(&self, request: EndRequest) {
+        // Locked until the request is in, so that a move in between finds it.
+        let mut waits = self.waits.lock();
+        let target = self.counter.lock().begin_wait(request.term, &request.query);
+        match target {
+            None => self.answer_all([request], None),
+            // Waits join the requests for the end, and must leave room for others there.
+            Some(_) if waits.count >= self.ends_max / 2 => {
+                let refusal = Refusal::busy("requests that wait for records");
+                request.respond.send(Err(refusal));
+            }
+            Some(target) => {
+                waits.count += 1;
+                waits.by_target.entry(target).or_default().push(request);
+            }
+        }
+    }
+
+    fn announce_moves(&self, core: &PositionCounter) {
+        if core.has_woken() {
+            self.moved.notify_one();
+        }
+    }
+
+    /// Answers the requests whose targets have moved, until the node stops.
+    async fn run_wakeups(self: Arc<Self>) {
+        loop {
+            self.moved.notified().await;
+            let mut waits = self.waits.lock();
+            let woken = self.counter.lock().take_woken();
+            let due = woken.iter().filter_map(|it| waits.by_target.remove(it));
+            let due: Vec<_> = due.flatten().collect();
+            waits.count -= due.len();
+            drop(waits);
+            self.answer_all(due, None);
+        }
+    }
+
+    /// Answers all waits after one confirmation round, which a replaced sequencer fails (SUB-5).
+    fn end_waits(&self) {
+        let waits = std::mem::take(&mut *self.waits.lock());
+        for wait in waits.by_target.into_values().flatten() {
+            self.queue_end_request(wait);
+        }
+    }
+
     /// The end, if no later term can have begun: a majority of the layout servers has leased `term`
     /// (Q11).
-    fn leased_end(&self, term: Term, streams: &[StreamId]) -> Option<SequencerReply> {
+    fn leased_end(&self, term: Term, query: &EndQuery) -> Option<SequencerReply> {
         let (of, until) = (*self.leased.lock())?;
-        let end = {
-            let counter = self.counter.lock();
-            counter.check_end(term, streams).ok()?;
-            counter.end(term, streams).ok()?
-        };
+        let end = self.counter.lock().answer(term, query).ok()?;
         // Read after the counter: a process paused between the two returns no stale end.
         let now = self.clock.now();
         if of != term || now >= until {
@@ -411,7 +501,7 @@ impl SequencerState {
         if let Err(refusal) = self
             .counter
             .lock()
-            .check_end(request.term, &request.streams)
+            .check_query(request.term, &request.query)
         {
             return request.respond.send(Err(refusal));
         }
@@ -479,14 +569,19 @@ impl SequencerState {
     /// Refuses requests of the term `unconfirmed` and lets the counter decide on the others. It
     /// refuses all but those of the term that it serves: the one just confirmed, or a later one,
     /// which no request that waited here names.
-    fn answer_all(&self, served: Vec<EndRequest>, unconfirmed: Option<Term>) {
+    fn answer_all(&self, served: impl IntoIterator<Item = EndRequest>, unconfirmed: Option<Term>) {
         for EndRequest {
             term,
-            streams,
+            query,
             respond,
         } in served
         {
-            let answer = self.counter.lock().end(term, &streams);
+            // FLOW-2: a list of moves may be far larger than its request.
+            if matches!(query, EndQuery::Moves(..)) && respond.is_congested() {
+                respond.send(Err(Refusal::busy("replies that this client has not read")));
+                continue;
+            }
+            let answer = self.counter.lock().answer(term, &query);
             respond.send(match answer {
                 Ok(_) if unconfirmed == Some(term) => Err(Refusal::Unconfirmed { term }),
                 Ok(end) => Ok(Reply::Sequencer(end)),

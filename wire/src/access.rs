@@ -126,6 +126,8 @@ impl RequiredRole {
             Request::Sequencer(request) => match request {
                 SequencerRequest::End { .. }
                 | SequencerRequest::Tail { .. }
+                | SequencerRequest::Moves(_)
+                | SequencerRequest::WaitFor { .. }
                 | SequencerRequest::Issued { .. } => Self::AtLeastOrServer(Role::Reader),
                 SequencerRequest::Tokens { .. } | SequencerRequest::PlacedTokens { .. } => {
                     Self::AtLeast(Role::Writer)

@@ -42,6 +42,9 @@ pub use message::layout::{
 pub use message::sequencer::{
     BootstrapPage, SequencerReply, SequencerRequest, StreamTail, Token, TokenHolder,
 };
+pub use message::subscription::{
+    AnswerTiming, MovesRequest, RecentPositions, StreamMoves, SubscriptionChange, SubscriptionId,
+};
 pub use message::unit::{
     ConfirmedEnd, FillOutcome, FillRequest, ReadAnswer, SealReply, UnitReply, UnitRequest,
     WriteKind, WriteOutcome,

@@ -33,6 +33,12 @@ pub const STREAM_NAMES_PAGE_MAX: usize = 1_024;
 /// drops any. A sequencer that receives the tails of such a unit must drop some, and so knows that
 /// its list is incomplete.
 pub const STREAMS_MAX: u32 = 1 << 20;
+/// Changes of a subscription in one request.
+pub const SUBSCRIPTION_CHANGES_MAX: usize = 16_384;
+/// Spans of recent positions that are kept for one subscribed stream.
+pub const RECENT_SPANS_MAX: usize = 1_024;
+/// Longest time for which a sequencer holds back an answer until something moves, in milliseconds.
+pub const WAIT_MS_MAX: u64 = 1_000;
 /// Window above a unit's highest position or the announced segment start, whichever is higher, in
 /// which it accepts writes.
 pub const WINDOW_POSITIONS: u64 = 1 << 24;

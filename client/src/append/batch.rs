@@ -181,12 +181,20 @@ impl<'a> BatchAppend<'a> {
             let unfinished = match positions {
                 IssuedPositions::New { decided, token } => {
                     let slices = self.cut_slices(&decided, &token, from);
+                    let part = from as usize..to as usize;
+                    let readers = &self.log.shared.own_readers;
+                    let own =
+                        readers.begin(&token, self.stamp.plus(from), &self.records[part.clone()]);
                     let is_whole = token.count as usize == self.records.len() && skipped == 0;
                     self.before = is_whole.then_some(StreamsBefore {
                         term: token.term,
                         streams: token.streams,
                     });
-                    self.write(&decided, &slices, to, order).await
+                    let unfinished = self.write(&decided, &slices, to, order).await;
+                    if let Some(own) = own {
+                        own.finish(&self.positions[part]);
+                    }
+                    unfinished
                 }
                 IssuedPositions::Earlier(slice) => {
                     self.before = None;

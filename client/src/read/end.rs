@@ -17,7 +17,7 @@ use milonga_wire::{
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
-use crate::cluster::retry::Unavailable;
+use crate::cluster::retry::{Interruption, Unavailable};
 use crate::log::Log;
 use crate::read::hand_over::check_current_in;
 
@@ -57,25 +57,13 @@ impl Log {
         streams: &'a [StreamId],
     ) -> BoxFuture<'a, Result<End, Unavailable>> {
         Box::pin(self.retry(move |newest| async move {
-            let layout = &newest.layout;
-            let streams = streams.to_vec();
-            let is_far = layout.is_parallel() && self.calls.is_far(&layout.sequencer);
-            let mut early = None;
-            if is_far {
-                let streams = streams.clone();
-                let tail = self.ask_sequencer(layout, SequencerRequest::Tail { streams });
-                let (tail, is_confirmed) = try_join(tail, confirm(self, layout)).await?;
-                early = is_confirmed.then_some(tail);
-            }
-            let answer = if let Some(tail) = early {
-                tail
-            } else {
-                // The sequencer may reach more layout servers.
-                let end = SequencerRequest::End { streams };
-                self.ask_sequencer(layout, end).await?
+            let tail = || SequencerRequest::Tail {
+                streams: streams.to_vec(),
             };
-            // Only the answer shows that this layout is still the newest.
-            check_current_in(self, layout)?;
+            let end = SequencerRequest::End {
+                streams: streams.to_vec(),
+            };
+            let answer = ask_confirmed(self, &newest.layout, tail, end).await?;
             match answer {
                 SequencerReply::End { end, term, streams } => {
                     Ok(record_end(self, end, term, streams))
@@ -113,7 +101,36 @@ impl Log {
     }
 }
 
-fn record_end(log: &Log, counter: Position, term: Term, streams: Vec<StreamLink>) -> End {
+/// Asks the sequencer, and has its term confirmed: by itself with `confirmed`, or from afar beside
+/// `immediate`.
+pub(super) async fn ask_confirmed(
+    log: &Log,
+    layout: &Layout,
+    immediate: impl FnOnce() -> SequencerRequest,
+    confirmed: SequencerRequest,
+) -> Result<SequencerReply, Interruption> {
+    let mut early = None;
+    if layout.is_parallel() && log.calls.is_far(&layout.sequencer) {
+        let tail = log.ask_sequencer(layout, immediate());
+        let (tail, is_confirmed) = try_join(tail, confirm(log, layout)).await?;
+        early = is_confirmed.then_some(tail);
+    }
+    let answer = match early {
+        Some(tail) => tail,
+        // The sequencer may reach more layout servers.
+        None => log.ask_sequencer(layout, confirmed).await?,
+    };
+    // Only the answer shows that this layout is still the newest.
+    check_current_in(log, layout)?;
+    Ok(answer)
+}
+
+pub(super) fn record_end(
+    log: &Log,
+    counter: Position,
+    term: Term,
+    streams: Vec<StreamLink>,
+) -> End {
     let confirmed = ConfirmedEnd { end: counter, term };
     End {
         position: log.shared.ends.record(confirmed),

@@ -1,6 +1,9 @@
 //! Followers read every entry from a position on, once and in order, as the log grows.
 //!
-//! A follower that is behind requests the next entries while it hands out the ones before.
+//! A follower that is behind requests the next entries while it hands out the ones before. At the
+//! end it waits at the sequencer.
+
+mod stream;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -10,21 +13,27 @@ use std::time::Duration;
 
 use futures_util::future::{MaybeDone, maybe_done};
 use milonga_host::{BoxFuture, Moment};
-use milonga_wire::{Position, Span};
+use milonga_wire::{Position, Span, StreamId};
 
+use self::stream::FollowedStream;
 use crate::cluster::retry::{Backoff, Unavailable};
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
+use crate::read::wait::wait_for_position;
 use crate::read::{ReadRound, read_round};
 
-/// The first and the longest pause of a follower at the end of the log; pauses double in between.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+/// The first and the longest pause at a hole that the follower may not resolve; pauses double.
+const HOLE_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// A cursor that moves along the log, and waits at its end for more.
 pub struct Follower {
     log: Log,
     next: Position,
     ready: VecDeque<Entry>,
+    /// Set if it follows one stream, in place of the rounds below.
+    stream: Option<Box<FollowedStream>>,
+    /// Set if the last read ended at a hole.
+    is_at_hole: bool,
     pause: Duration,
     /// Set if the last round returned entries: there may be more.
     is_behind: bool,
@@ -43,10 +52,23 @@ impl Log {
             log: self.clone(),
             next: position,
             ready: VecDeque::new(),
-            pause: PAUSES.0,
+            stream: None,
+            is_at_hole: false,
+            pause: HOLE_PAUSES.0,
             is_behind: false,
             requested: Mutex::default(),
             polled_at: self.host().clock.now(),
+        }
+    }
+
+    /// Follows `stream` from `position` on, and reads no records of other streams.
+    ///
+    /// The follower returns the stream's records and lost positions, and one trimmed entry at the
+    /// start of each gap. It always resolves holes.
+    pub fn follow_stream(&self, stream: StreamId, position: Position) -> Follower {
+        Follower {
+            stream: Some(Box::new(FollowedStream::new(self, stream))),
+            ..self.follow(position)
         }
     }
 }
@@ -69,9 +91,10 @@ fn entries(round: ReadRound) -> Option<Vec<Entry>> {
 }
 
 impl Follower {
-    /// The position of the entry that [`Follower::next`] returns next.
+    /// The position from which another follower would continue. For a quiet stream it keeps up with
+    /// the log, in steps of at least a thousand positions.
     pub fn position(&self) -> Position {
-        self.ready.front().map_or(self.next, |entry| entry.position)
+        self.next
     }
 
     /// The next entry: data, junk, trimmed or lost, without gaps. At the end of the log it waits
@@ -85,10 +108,28 @@ impl Follower {
             if let Some(entry) = self.next_ready().await? {
                 return Ok(entry);
             }
-            // The read resolves holes below the end, so this pause is for the end itself (H34).
-            self.log.host().clock.sleep(self.pause).await;
-            self.pause = (self.pause * 2).min(PAUSES.1);
+            self.wait().await?;
         }
+    }
+
+    /// Waits, after [`Follower::next_ready`] has returned `None`, until another call may return an
+    /// entry or advance [`Follower::position`].
+    ///
+    /// # Errors
+    /// As [`Follower::next`].
+    pub fn wait(&mut self) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            if let Some(stream) = &mut self.stream {
+                return stream.wait(self.next).await;
+            }
+            if self.is_at_hole {
+                // The sequencer does not know when a position is written (H34).
+                self.log.host().clock.sleep(self.pause).await;
+                self.pause = (self.pause * 2).min(HOLE_PAUSES.1);
+                return Ok(());
+            }
+            wait_for_position(&self.log, self.next).await
+        })
     }
 
     /// The next entry, or `None` at the end of the log (and at a hole, if the client does not
@@ -98,7 +139,9 @@ impl Follower {
     /// As [`Follower::next`].
     pub fn next_ready(&mut self) -> BoxFuture<'_, Result<Option<Entry>, Unavailable>> {
         Box::pin(async move {
-            if self.ready.is_empty() {
+            if let Some(stream) = self.stream.as_mut().filter(|_| self.ready.is_empty()) {
+                self.ready = stream.read(&mut self.next).await?;
+            } else if self.ready.is_empty() {
                 let mut found = self.finish_round().await?;
                 // An end that an earlier call asked for is outdated.
                 if found.is_none() {
@@ -109,7 +152,7 @@ impl Follower {
                     self.is_behind = false;
                     return Ok(None);
                 };
-                self.pause = PAUSES.0;
+                self.pause = HOLE_PAUSES.0;
                 self.ready = found.into();
                 if std::mem::replace(&mut self.is_behind, true)
                     && let Some(last) = self.ready.back()
@@ -145,7 +188,11 @@ impl Follower {
         let round = requested
             .take()
             .and_then(|mut it| it.as_mut().take_output());
-        Ok(round.transpose()?.and_then(entries))
+        let round = round.transpose()?;
+        let is_below_end = matches!(round, Some(ReadRound::Entries(_)));
+        let found = round.and_then(entries);
+        self.is_at_hole = is_below_end && found.is_none();
+        Ok(found)
     }
 
     /// Waits for the next entry like [`Follower::next`], and returns it with all later ones that
@@ -155,9 +202,33 @@ impl Follower {
     /// As [`Follower::next`].
     pub async fn next_some(&mut self) -> Result<Vec<Entry>, Unavailable> {
         let mut some = vec![self.next().await?];
-        some.extend(self.ready.drain(..));
-        self.next = some[some.len() - 1].position.next();
+        some.extend(self.take_arrived());
         Ok(some)
+    }
+
+    /// The next entries that have arrived already, perhaps none. Sends no request.
+    pub fn take_arrived(&mut self) -> Vec<Entry> {
+        if let Some(last) = self.ready.back() {
+            self.next = last.position.next();
+        }
+        std::mem::take(&mut self.ready).into()
+    }
+
+    /// Moves past the tombstones that follow, but not past a trim of the log, and returns the new
+    /// position. Does nothing while entries have arrived, so call it after each tombstone.
+    ///
+    /// # Errors
+    /// As [`Follower::next`].
+    pub async fn skip_collected(&mut self) -> Result<Position, Unavailable> {
+        if self.ready.is_empty() && self.stream.is_none() {
+            let rest = Span::new(self.next, Position(u64::MAX));
+            let kept = self.log.skip_trimmed(rest).await?;
+            if self.log.trimmed().await? <= self.next {
+                self.next = kept;
+                self.requested = Mutex::default();
+            }
+        }
+        Ok(self.next)
     }
 
     /// Requests the entries from `next` on. The reply is collected later.

@@ -9,6 +9,7 @@
 //! the stream.
 
 mod bulk;
+mod listed;
 mod merge;
 mod pick;
 mod reader;
@@ -17,6 +18,7 @@ mod scan;
 use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Span, StreamId};
 
+pub(crate) use self::listed::StreamPart;
 pub use self::merge::{MergedEntry, MergedReader};
 pub use self::reader::StreamReader;
 use crate::cluster::retry::Unavailable;

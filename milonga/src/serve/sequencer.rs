@@ -24,12 +24,13 @@ pub(super) fn assemble(settings: SettingsReader) -> Outcome<ServiceParts> {
     let node = open_node(&settings, ServerRole::Sequencer)?;
     let service = Sequencer::start(node.host.clone(), node.caller.cluster, &config);
     let ready = readiness::of_sequencer(&node, &settings, Arc::clone(&service));
+    let drained = Arc::clone(&service);
     Ok(ServiceParts {
         node,
         settings,
         ready,
         service,
         disk: None,
-        finish: Box::pin(async {}),
+        finish: Box::pin(async move { drained.drain() }),
     })
 }

@@ -188,8 +188,7 @@ impl Player {
 
     /// Queries the end and replays up to it.
     pub(crate) async fn play_to_end(&mut self) -> Result<End, PlayError> {
-        let queried = self.playback.queried_streams().unwrap_or_default();
-        let end = self.log.end_of(&queried).await?;
+        let end = self.playback.query_end().await?;
         self.play(&end).await?;
         Ok(end)
     }
@@ -207,7 +206,7 @@ impl Player {
         position: Position,
         term: Term,
     ) -> Result<(), PlayError> {
-        self.playback.begin_to(position, term, BTreeMap::new());
+        self.playback.begin_to(position, term);
         while self.play_batch().await? {}
         Ok(())
     }
@@ -256,6 +255,7 @@ impl Player {
                 self.playback.pass(**position);
             }
         }
+        self.playback.release_consumed();
         Ok(true)
     }
 
@@ -266,25 +266,7 @@ impl Player {
         own: Position,
         before: &StreamsBefore,
     ) -> Result<(), PlayError> {
-        let mut last: BTreeMap<_, _> = before
-            .streams
-            .iter()
-            .map(|link| (link.stream, link.backpointers.clone()))
-            .collect();
-        let Some(mut others) = self.playback.queried_streams() else {
-            return Ok(());
-        };
-        others.retain(|stream| !last.contains_key(stream));
-        if !others.is_empty() {
-            let now = self.log.unconfirmed_end_of(&others).await?;
-            let is_below = |link: &StreamLink| match &link.backpointers {
-                Backpointers::Known(named) => named.first().is_none_or(|newest| *newest < own),
-                Backpointers::Unknown => false,
-            };
-            let known = now.streams.into_iter().filter(is_below);
-            last.extend(known.map(|link| (link.stream, link.backpointers)));
-        }
-        self.playback.begin_to(own, before.term, last);
+        self.playback.begin_below(own, before).await?;
         while self.play_batch().await? {}
         Ok(())
     }
@@ -477,7 +459,7 @@ impl Player {
         decider.play_to(of, term).await?;
         self.merge(decider);
         // No applied record lies between both positions, so replay continues from the common one.
-        self.playback.begin_to(end, term, BTreeMap::new());
+        self.playback.begin_to(end, term);
         Ok(())
     }
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use metrics::Gauge;
 use milonga_client::{
-    End, EntryKind, Log, MergedEntry, MergedReader, Options, StreamReader, Unavailable,
+    End, EntryKind, Log, MergedEntry, MergedReader, Options, StreamReader, StreamsBefore,
+    Subscription, Unavailable,
 };
 use milonga_host::Host;
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
-use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
+use milonga_wire::{Position, Span, StreamId, StreamLink, Term};
 use tokio::sync::oneshot;
 
 use crate::metrics::playback_lag;
@@ -19,6 +20,7 @@ use crate::metrics::playback_lag;
 const LARGE_BATCH: usize = 512;
 
 /// Source of the next batch.
+#[allow(clippy::large_enum_variant)] // A playback has one, and nearly always the larger.
 enum BatchSource {
     /// Reads it on request.
     Here(MergedReader),
@@ -32,7 +34,9 @@ type FetchedBatch = Result<Option<Vec<MergedEntry>>, Unavailable>;
 pub(crate) struct Playback {
     log: Log,
     /// Each stream with the position from which it is needed.
-    streams: Arc<BTreeMap<StreamId, Position>>,
+    streams: BTreeMap<StreamId, Position>,
+    /// Has the same streams, if the playback serves a process.
+    subscription: Option<Arc<Subscription>>,
     /// All records below it that were issued up to `term` were consumed.
     played: Position,
     term: Term,
@@ -55,7 +59,8 @@ impl Playback {
         };
         Self {
             log: log.with_options(options),
-            streams: Arc::default(),
+            streams: BTreeMap::new(),
+            subscription: None,
             played: Position::FIRST,
             term: Term::GENESIS,
             applied: None,
@@ -74,15 +79,30 @@ impl Playback {
         &self.log
     }
 
-    /// Streams to query the sequencer for. None if there are more than a query may name.
-    pub(crate) fn queried_streams(&self) -> Option<Vec<StreamId>> {
-        let is_small = self.streams.len() <= STREAMS_PER_ENTRY_MAX;
-        is_small.then(|| self.streams.keys().copied().collect())
+    /// Subscribes to the streams that are set from now on.
+    pub(crate) fn subscribe(&mut self) -> Arc<Subscription> {
+        let subscription = Arc::new(self.log.subscribe_as_writer());
+        self.subscription = Some(Arc::clone(&subscription));
+        subscription
+    }
+
+    /// Queries a confirmed end, and what the streams have below it.
+    pub(crate) async fn query_end(&self) -> Result<End, Unavailable> {
+        if let Some(subscription) = &self.subscription {
+            return subscription.end().await;
+        }
+        // The reader asks for any others.
+        let streams = self.streams.keys().take(STREAMS_PER_ENTRY_MAX);
+        let streams: Vec<_> = streams.copied().collect();
+        self.log.end_of(&streams).await
     }
 
     /// Sets the streams to read. New ones must have been replayed up to the same position.
     pub(crate) fn set_streams(&mut self, streams: impl IntoIterator<Item = (StreamId, Position)>) {
-        self.streams = Arc::new(streams.into_iter().collect());
+        self.streams = streams.into_iter().collect();
+        if let Some(subscription) = &self.subscription {
+            subscription.set_streams(self.streams.keys().copied());
+        }
         self.reading = None;
         self.ready.clear();
     }
@@ -99,27 +119,73 @@ impl Playback {
     /// Prepares to read up to `end`: up to the counter, since positions above it were not issued in
     /// its term (O5).
     pub(crate) fn begin(&mut self, end: &End) {
-        let last = end
-            .streams
-            .iter()
-            .map(|link| (link.stream, link.backpointers.clone()))
-            .collect();
-        self.begin_to(end.counter, end.term, last);
+        if self.subscription.is_some() {
+            self.begin_to(end.counter, end.term);
+        } else {
+            self.begin_after(end.counter, end.term, &end.streams);
+        }
     }
 
-    /// Prepares to read up to `end`. `last` holds the last positions of the streams.
-    pub(crate) fn begin_to(
+    /// Like [`Playback::begin`], with the subscription of another playback, if it has these
+    /// streams.
+    pub(crate) fn begin_with(&mut self, subscription: &Subscription, end: &End) {
+        if !self.streams.keys().all(|it| subscription.contains(*it)) {
+            return self.begin(end);
+        }
+        let span = self.unread(end.counter, end.term);
+        let reader = subscription.reader(&self.streams, span, end.term);
+        self.start(reader, end.counter, end.term);
+    }
+
+    /// Prepares to read up to `own`, a record whose token named `before`.
+    pub(crate) async fn begin_below(
         &mut self,
-        end: Position,
-        term: Term,
-        last: BTreeMap<StreamId, Backpointers>,
-    ) {
+        own: Position,
+        before: &StreamsBefore,
+    ) -> Result<(), Unavailable> {
+        let is_named = |stream: &StreamId| before.streams.iter().any(|it| it.stream == *stream);
+        match &self.subscription {
+            Some(subscription) if !self.streams.keys().all(is_named) => {
+                subscription.learn_below(before.term, own).await?;
+                self.begin_to(own, before.term);
+            }
+            Some(_) | None => self.begin_after(own, before.term, &before.streams),
+        }
+        Ok(())
+    }
+
+    /// Prepares to read up to `end`.
+    pub(crate) fn begin_to(&mut self, end: Position, term: Term) {
+        let Some(subscription) = &self.subscription else {
+            return self.begin_after(end, term, &[]);
+        };
+        let reader = subscription.reader(&self.streams, self.unread(end, term), term);
+        self.start(reader, end, term);
+    }
+
+    /// Like [`Playback::begin_to`], from the last positions of some streams. Visits all streams.
+    fn begin_after(&mut self, end: Position, term: Term, last: &[StreamLink]) {
+        let span = self.unread(end, term);
+        let last = last.iter().map(|it| (it.stream, it.backpointers.clone()));
+        let reader = MergedReader::new(&self.log, &self.streams, &last.collect(), span);
+        self.start(reader, end, term);
+    }
+
+    fn unread(&self, end: Position, term: Term) -> Span {
+        Span::new(self.next(term).min(end), end)
+    }
+
+    fn start(&mut self, reader: MergedReader, end: Position, term: Term) {
         self.ready.clear();
-        let behind = end.0.saturating_sub(self.played.0);
-        self.set_lag(behind);
-        let span = Span::new(self.next(term).min(end), end);
-        let reader = MergedReader::new(&self.log, Arc::clone(&self.streams), last, span);
+        self.set_lag(end.since(self.played));
         self.reading = Some((BatchSource::Here(reader), end, term));
+    }
+
+    /// Lets the subscription forget what was consumed.
+    pub(crate) fn release_consumed(&self) {
+        if let Some(subscription) = &self.subscription {
+            subscription.release_below(self.term, self.played);
+        }
     }
 
     /// True if everything below `end` was consumed, perhaps in a later term.
@@ -169,9 +235,9 @@ impl Playback {
                 if let Some(first) = found.iter().position(later) {
                     let end = found[first].entry.position;
                     found.truncate(first);
-                    let streams = Arc::clone(&self.streams);
                     let empty = Span::new(end, end);
-                    let nothing = MergedReader::new(&self.log, streams, BTreeMap::new(), empty);
+                    let nothing =
+                        MergedReader::new(&self.log, &BTreeMap::new(), &BTreeMap::new(), empty);
                     self.reading = Some((BatchSource::Here(nothing), end, term));
                 }
                 self.ready = found.into();
@@ -179,6 +245,7 @@ impl Playback {
             }
             Ok(None) => {
                 (self.played, self.term) = (end, term);
+                self.release_consumed();
                 self.set_lag(0);
                 self.reading = None;
                 Ok(false)
@@ -341,7 +408,7 @@ mod tests {
         let mut playback = Playback::new(&log);
         playback.set_streams([(stream, Position::FIRST)]);
         let end = log.end_of(&[stream]).await.unwrap();
-        playback.begin_to(Position(1), end.term, BTreeMap::new());
+        playback.begin_to(Position(1), end.term);
         assert_eq!(all(&mut playback).await, [0]);
         playback.begin(&end);
         assert!(playback.fetch().await.unwrap());

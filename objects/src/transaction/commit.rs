@@ -242,7 +242,6 @@ impl Objects {
             return Ok((position, waiter.take(position)));
         }
         let records = std::slice::from_ref(&encoded.record);
-        let _update = self.begin_update();
         let appended = log
             .append_batch(records, streams)
             .await

@@ -316,6 +316,8 @@ impl Lock {
         let owner = owner.into();
         let request = request(owner.clone(), lease, true)?;
         let mut observed = ObservedLeases::default();
+        // The request itself is the first change.
+        let mut changes = self.changes();
         let mut began = self.now();
         let (_, outcome) = self.update_leased(&request).await?;
         self.check_named()?;
@@ -323,7 +325,8 @@ impl Lock {
             return Ok(LockGuard::new(self, fence, lease, began));
         }
         loop {
-            self.pause(lease).await;
+            let check = observed.next_check().unwrap_or(lease / 4);
+            changes.wait_within(Some(check)).await?;
             began = self.now();
             let found = |state: &LockState| {
                 let waits = state.waiting().any(|waiting| waiting.owner == owner);
@@ -377,12 +380,6 @@ impl Lock {
 
     fn now(&self) -> Moment {
         self.log().host().clock.now()
-    }
-
-    async fn pause(&self, lease: Duration) {
-        let host = self.log().host();
-        let pause = (lease / 20).clamp(Duration::from_millis(5), Duration::from_millis(250));
-        host.clock.sleep(host.random.jittered(pause)).await;
     }
 
     /// Expires a holder that did not renew for its whole lease, by the local clock.

@@ -44,6 +44,16 @@ impl ObservedLeases {
             .map(|(lease, _)| *lease)
     }
 
+    /// Time until the next observation is due; `None` without leases.
+    pub(crate) fn next_check(&self) -> Option<Duration> {
+        let due = |(lifetime, counted): &(Duration, Duration)| {
+            // An expiry that has failed is not repeated at once.
+            let left = lifetime.saturating_sub(*counted);
+            left.clamp(*lifetime / 20, *lifetime / 4)
+        };
+        self.leases.values().map(due).min()
+    }
+
     pub(crate) fn shortest_lifetime(&self) -> Option<Duration> {
         self.leases.values().map(|(lifetime, _)| *lifetime).min()
     }

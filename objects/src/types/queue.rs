@@ -28,9 +28,6 @@ use crate::types::lease_renewal::{LEASE_MIN, LeaseRenewal};
 use crate::types::observed_leases::ObservedLeases;
 use crate::{Object, ObjectPart, PartVersion, Transaction, View};
 
-/// Shortest and longest pause before the queue is checked again. The pause doubles.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
-
 /// Update of a queue, as encoded in the log.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum QueueUpdate {
@@ -301,7 +298,7 @@ impl Queue {
     /// # Errors
     /// As [`Queue::pop`].
     pub fn wait(&self) -> BoxFuture<'_, Result<VersionedValue, DecideError>> {
-        Box::pin(self.wait_for(|| self.pop()))
+        Box::pin(self.wait_for(None, || self.pop()))
     }
 
     /// Like [`Queue::wait`], but returns `None` if the queue stays empty for `timeout`. An attempt
@@ -365,7 +362,8 @@ impl Queue {
         lease: Duration,
     ) -> Result<ClaimedElement, LockError> {
         let owner = owner.into();
-        self.wait_for(|| self.claim(owner.clone(), lease)).await
+        self.wait_for(None, || self.claim(owner.clone(), lease))
+            .await
     }
 
     /// Like [`Queue::wait_to_claim`], with a timeout as in [`Queue::wait_within`].
@@ -398,28 +396,34 @@ impl Queue {
             let taken = take().await?;
             Ok((taken.is_some() || clock.now().since(began) >= timeout).then_some(taken))
         };
-        self.wait_for(attempt).await
+        self.wait_for(Some(timeout), attempt).await
     }
 
-    /// Repeats `take` until there is an element, and expires unrenewed claims meanwhile.
-    async fn wait_for<T, E, F>(&self, take: impl Fn() -> F) -> Result<T, E>
+    /// Repeats `take` until there is an element, and expires unrenewed claims meanwhile. One
+    /// attempt is made when `timeout` has passed.
+    async fn wait_for<T, E, F>(
+        &self,
+        timeout: Option<Duration>,
+        take: impl Fn() -> F,
+    ) -> Result<T, E>
     where
         F: Future<Output = Result<Option<T>, E>>,
     {
-        let host = self.log().host();
-        let mut pause = BACKOFF.0;
+        let clock = &self.log().host().clock;
+        let began = clock.now();
+        let mut changes = self.changes();
         let mut observed = ObservedLeases::default();
         loop {
             if let Some(taken) = take().await? {
                 return Ok(taken);
             }
-            host.clock.sleep(host.random.jittered(pause)).await;
-            pause = (pause * 2).min(BACKOFF.1);
-            if self.sync().await.is_ok()
-                && let Err(error) = self.expire_unrenewed(&mut observed).await
-            {
+            if let Err(error) = self.expire_unrenewed(&mut observed).await {
                 tracing::debug!(%error, "could not check claims");
             }
+            let left = timeout.map(|it| it.saturating_sub(clock.now().since(began)));
+            let time = left.into_iter().chain(observed.next_check()).min();
+            // The next attempt reports an error that lasts.
+            let _ = changes.wait_within(time).await;
         }
     }
 

@@ -27,7 +27,7 @@ impl Objects {
         let log = log.clone();
         let streams = streams.to_vec();
         Box::pin(run_unpaused(Box::pin(async move {
-            let _update = objects.begin_update();
+            let _update = objects.begin_large_update();
             let mut appends = parts::append_large(&log, &encoding, &streams).await?;
             let position = appends[0].0.positions[0];
             let last = appends.iter().flat_map(|(it, _)| &it.positions).max();

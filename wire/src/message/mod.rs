@@ -2,6 +2,7 @@
 
 pub(crate) mod layout;
 pub(crate) mod sequencer;
+pub(crate) mod subscription;
 pub(crate) mod unit;
 
 use std::collections::BTreeMap;

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Backpointers, DecidedLayout, Position, ServerName, Stamp, StreamId, StreamLink, Term};
+use crate::{
+    AnswerTiming, Backpointers, DecidedLayout, MovesRequest, Position, ServerName, Stamp, StreamId,
+    StreamLink, StreamMoves, Term,
+};
 
 /// Last positions of a stream, at bootstrap.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -94,6 +97,14 @@ pub enum SequencerRequest {
         /// Streams of interest.
         streams: Vec<StreamId>,
     },
+    /// Asks for the end of the log, and for the streams of a subscription that have moved.
+    Moves(MovesRequest),
+    /// Asks for the end of the log as soon as a position is issued. Waits like
+    /// [`AnswerTiming::OnMove`].
+    WaitFor {
+        /// The position.
+        position: Position,
+    },
 }
 
 impl SequencerRequest {
@@ -103,6 +114,12 @@ impl SequencerRequest {
             Self::Tokens { .. } | Self::PlacedTokens { .. } => "take tokens",
             Self::End { .. } => "end",
             Self::Tail { .. } => "tail",
+            Self::Moves(request) => match request.timing {
+                AnswerTiming::Confirmed => "end",
+                AnswerTiming::Immediate => "tail",
+                AnswerTiming::OnMove => "wait",
+            },
+            Self::WaitFor { .. } => "wait",
             Self::Seal => "seal",
             Self::Bootstrap(_) => "bootstrap",
             Self::Probe => "probe",
@@ -146,7 +163,8 @@ pub struct TokenHolder {
 pub enum SequencerReply {
     /// Reply to a request for tokens.
     Token(Token),
-    /// Reply to [`SequencerRequest::End`] and [`SequencerRequest::Tail`].
+    /// Reply to [`SequencerRequest::End`], [`SequencerRequest::Tail`] and
+    /// [`SequencerRequest::WaitFor`].
     End {
         /// End of the log, at or above every append acknowledged before the request.
         end: Position,
@@ -178,4 +196,14 @@ pub enum SequencerReply {
         /// The end of the mirror now.
         end: Position,
     },
+    /// Reply to [`SequencerRequest::Moves`].
+    Moves {
+        /// The sequencer's counter.
+        end: Position,
+        /// The streams that the request adds, and those that have moved.
+        streams: Vec<StreamMoves>,
+    },
+    /// Reply to [`SequencerRequest::Moves`]: the sequencer does not have the subscription. Register
+    /// its streams again, under another id.
+    SubscriptionDropped,
 }

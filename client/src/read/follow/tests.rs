@@ -67,8 +67,8 @@ async fn a_follower_that_resolves_no_holes_waits_for_appends_in_flight() {
     assert!(matches!(entry.kind, EntryKind::Data { .. }), "{entry:?}");
 }
 
-/// H34: a follower that waits, at a hole right below the end or at the end itself, pauses between
-/// its reads, and asks the sequencer no more often than that.
+/// H34: a follower that waits, at a hole right below the end, pauses between its reads. At the end
+/// itself it sends one request a second.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_follower_asks_for_the_end_with_pauses() {
     const TIME: Duration = Duration::from_secs(10);
@@ -93,9 +93,14 @@ async fn a_waiting_follower_asks_for_the_end_with_pauses() {
         assert!(clock.within(TIME, following).await.is_err());
 
         assert_eq!(follower.position(), waits_at);
-        let looks = (TIME.as_millis() / PAUSES.1.as_millis()) as usize;
-        let asked = cluster.seen("q-", "end");
-        assert!((looks / 2..looks + 32).contains(&asked), "{asked}");
+        let looks = (TIME.as_millis() / HOLE_PAUSES.1.as_millis()) as usize;
+        let asked = cluster.count(|seen| seen.server.starts_with("q-"));
+        let expected = if resolve {
+            10..16
+        } else {
+            looks / 2..looks + 32
+        };
+        assert!(expected.contains(&asked), "{asked}");
     }
 }
 

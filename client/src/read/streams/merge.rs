@@ -1,120 +1,29 @@
 //! Reads several streams as one sequence, in the order of the log.
 //!
-//! A short part of the log is scanned once for all streams. In a long part, and where entries are
-//! large, each stream is read by itself, and the results are merged.
+//! Streams whose positions a subscription has listed are read together. Each of the others is read
+//! by itself, and the results are merged. Records of other streams are read only if the sequencer
+//! does not know a stream's past.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
+use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
+use super::bulk::names_all_from;
+use super::listed::{ListedReader, StreamPart};
 use super::reader::StreamReader;
-use super::scan::{SCAN_POSITIONS, are_large, mean_bytes};
+use super::scan::SCAN_POSITIONS;
+use crate::append::own::OwnAppends;
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::{Entry, EntryKind};
 
-/// A scan of this many positions, or bytes, costs about as much as a read of one stream through the
-/// indexes.
-const LANE_POSITIONS: u64 = 128;
-const LANE_BYTES: u64 = 128 << 10;
-
-/// The streams that one read asks for. A process may follow thousands, so a short read must not
-/// visit them all.
-struct WantedStreams {
-    starts: Arc<BTreeMap<StreamId, Position>>,
-    last: BTreeMap<StreamId, Backpointers>,
-    /// The part of the log that is left to read.
-    rest: Span,
-}
-
-impl WantedStreams {
-    /// Position from which a stream is read; `None` if it is known to have no entry in the rest.
-    fn first_position(&self, stream: StreamId, start: Position) -> Option<Position> {
-        let from = start.max(self.rest.start);
-        let has_new = match self.last.get(&stream) {
-            Some(Backpointers::Known(named)) => named.first().is_some_and(|last| *last >= from),
-            Some(Backpointers::Unknown) | None => true,
-        };
-        (has_new && from < self.rest.end).then_some(from)
-    }
-
-    /// Streams that may have entries in the rest, with their first positions.
-    fn pending_streams(&self) -> impl Iterator<Item = (StreamId, Position)> {
-        let starts = self.starts.iter().take_while(|_| !self.rest.is_empty());
-        starts.filter_map(|(stream, start)| Some((*stream, self.first_position(*stream, *start)?)))
-    }
-
-    /// Removes the positions below all pending streams from the rest.
-    fn skip_to_first(&mut self) {
-        let mut first = self.rest.end;
-        for (_, from) in self.pending_streams() {
-            first = first.min(from);
-            if first == self.rest.start {
-                break;
-            }
-        }
-        self.rest.start = first;
-    }
-
-    /// True if enough streams share the rest that one scan is cheaper than a read of each.
-    fn is_scan_cheaper(&self) -> bool {
-        // Without last positions there may be thousands of streams, and each would need a query.
-        let per_stream = if self.last.is_empty() {
-            SCAN_POSITIONS
-        } else {
-            LANE_POSITIONS
-        };
-        let further = self.rest.len().saturating_sub(SCAN_POSITIONS);
-        self.has_pending(further / per_stream + 2)
-    }
-
-    /// Like [`WantedStreams::is_scan_cheaper`], if the rest has entries like these.
-    fn is_scan_cheaper_after(&self, entries: &[Entry]) -> bool {
-        let bytes = self.rest.len().saturating_mul(mean_bytes(entries));
-        !are_large(entries) || self.has_pending(bytes / LANE_BYTES + 1)
-    }
-
-    fn has_pending(&self, streams_min: u64) -> bool {
-        let needed = usize::try_from(streams_min).unwrap_or(usize::MAX);
-        self.pending_streams().take(needed).count() == needed
-    }
-
-    /// Selects the entries of these streams. `entries` begin at `rest.start`, and none is trimmed.
-    fn select_entries(&self, mut entries: Vec<Entry>) -> Vec<MergedEntry> {
-        entries.retain(|entry| match &entry.kind {
-            EntryKind::Data { streams, .. } => streams.iter().any(|link| {
-                let start = self.starts.get(&link.stream);
-                let from = start.and_then(|start| self.first_position(link.stream, *start));
-                from.is_some_and(|from| from <= entry.position)
-            }),
-            EntryKind::Unknown | EntryKind::Unwritten => true,
-            EntryKind::Junk { .. } | EntryKind::Trimmed | EntryKind::Collected => false,
-        });
-        let found = |entry| MergedEntry { of: None, entry };
-        entries.into_iter().map(found).collect()
-    }
-
-    fn open_lanes(&self, log: &Log) -> Vec<StreamLane> {
-        let lane = |(stream, from)| {
-            let span = Span::new(from, self.rest.end);
-            let last = self.last.get(&stream);
-            StreamLane {
-                stream,
-                reader: StreamReader::new(log, stream, span, last.cloned()),
-                ready: VecDeque::new(),
-                is_done: false,
-            }
-        };
-        self.pending_streams().map(lane).collect()
-    }
-}
-
 /// An entry that the reader of several streams must see.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MergedEntry {
-    /// The stream that a trimmed entry concerns; `None` for all of them.
+    /// The stream that a trimmed entry concerns; `None` for other entries.
     pub of: Option<StreamId>,
     /// A record of at least one of the streams, or a lost or trimmed position.
     pub entry: Entry,
@@ -123,22 +32,19 @@ pub struct MergedEntry {
 /// Reads several streams up to a common end. Dropping a pending call loses nothing.
 pub struct MergedReader {
     log: Log,
-    plan: MergePlan,
+    end: Position,
+    /// The parts and the client's own appends, until the first call hands them to readers.
+    parts: Vec<StreamPart>,
+    own: Option<(Arc<OwnAppends>, Term)>,
+    listed: ListedReader,
+    listed_lane: MergeLane,
+    readers: Vec<(StreamReader, MergeLane)>,
 }
 
-enum MergePlan {
-    /// Read every position once. None was trimmed so far.
-    Scan {
-        wanted: WantedStreams,
-        prefers_lanes: bool,
-    },
-    /// Read each stream by itself.
-    Lanes(Vec<StreamLane>),
-}
-
-struct StreamLane {
-    stream: StreamId,
-    reader: StreamReader,
+/// The entries of one reader that wait for their turn.
+#[derive(Default)]
+struct MergeLane {
+    stream: Option<StreamId>,
     ready: VecDeque<Entry>,
     is_done: bool,
 }
@@ -147,26 +53,39 @@ impl MergedReader {
     /// Reads the entries in `span` of the streams in `starts`, each from its position on. `last`
     /// holds the last positions of the streams that the caller asked the sequencer for. Sends
     /// nothing yet.
+    ///
+    /// This visits every stream. For repeated reads of many, use
+    /// [`Subscription::reader`](crate::Subscription::reader).
     pub fn new(
         log: &Log,
-        starts: Arc<BTreeMap<StreamId, Position>>,
-        last: BTreeMap<StreamId, Backpointers>,
+        starts: &BTreeMap<StreamId, Position>,
+        last: &BTreeMap<StreamId, Backpointers>,
         span: Span,
     ) -> Self {
-        let rest = span;
-        let mut wanted = WantedStreams { starts, last, rest };
-        wanted.skip_to_first();
-        let plan = if wanted.is_scan_cheaper() {
-            MergePlan::Scan {
-                wanted,
-                prefers_lanes: false,
-            }
-        } else {
-            MergePlan::Lanes(wanted.open_lanes(log))
-        };
+        let parts = starts.iter().map(|(stream, start)| StreamPart {
+            stream: *stream,
+            from: span.start.max(*start),
+            last: last.get(stream).cloned(),
+            positions: None,
+        });
+        Self::of_parts(log, parts.collect(), span.end, None)
+    }
+
+    pub(crate) fn of_parts(
+        log: &Log,
+        mut parts: Vec<StreamPart>,
+        end: Position,
+        own: Option<(Arc<OwnAppends>, Term)>,
+    ) -> Self {
+        parts.retain(|part| part.from < end);
         Self {
             log: log.clone(),
-            plan,
+            end,
+            parts,
+            own,
+            listed: ListedReader::default(),
+            listed_lane: MergeLane::default(),
+            readers: vec![],
         }
     }
 
@@ -180,98 +99,137 @@ impl MergedReader {
 
     fn read_next(&mut self) -> BoxFuture<'_, Result<Option<Vec<MergedEntry>>, Unavailable>> {
         Box::pin(async move {
-            if let MergePlan::Scan {
-                wanted,
-                prefers_lanes,
-            } = &mut self.plan
-            {
-                while !wanted.rest.is_empty() && !*prefers_lanes {
-                    let some = self.log.read_some(wanted.rest).await?;
-                    if some
-                        .iter()
-                        .any(|entry| matches!(entry.kind, EntryKind::Trimmed))
-                    {
-                        break;
-                    }
-                    // Without an entry, a later term has begun, and the rest was never written.
-                    let end = some.last().map(|entry| entry.position.next());
-                    *prefers_lanes = !wanted.is_scan_cheaper_after(&some);
-                    let picked = wanted.select_entries(some);
-                    wanted.rest.start = end.unwrap_or(wanted.rest.end);
-                    if !picked.is_empty() {
-                        return Ok(Some(picked));
-                    }
-                }
-                // A gap in one stream must be reported before all later entries of any stream, so
-                // each is read by itself from here on.
-                let mut lanes = wanted.open_lanes(&self.log);
-                // Otherwise each would scan the same positions again.
-                for lane in &mut lanes {
-                    lane.reader.scan_positions = 0;
-                }
-                self.plan = MergePlan::Lanes(lanes);
+            if !self.parts.is_empty() {
+                self.ask_last_positions().await?;
+                self.assign_parts();
             }
-            let MergePlan::Lanes(lanes) = &mut self.plan else {
-                return Ok(None);
-            };
-            let filled = join_all(lanes.iter_mut().map(StreamLane::fill)).await;
-            filled.into_iter().collect::<Result<(), _>>()?;
-            let merged = merge(lanes);
+            while self.listed_lane.ready.is_empty() && !self.listed.is_done() {
+                let (entries, doubted) = self.listed.next(&self.log).await?;
+                self.listed_lane.ready = entries.into();
+                self.open_readers(doubted);
+            }
+            self.listed_lane.is_done = self.listed.is_done();
+            let starved = self.readers.iter_mut().filter(|(_, it)| it.is_starved());
+            let fills: Vec<_> = starved.map(|(reader, lane)| lane.fill(reader)).collect();
+            join_all(fills)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+            let lanes = self.readers.iter_mut().map(|(_, lane)| lane);
+            let merged = merge(lanes.chain([&mut self.listed_lane]).collect());
             Ok((!merged.is_empty()).then_some(merged))
         })
     }
-}
 
-impl StreamLane {
-    async fn fill(&mut self) -> Result<(), Unavailable> {
-        if self.ready.is_empty() && !self.is_done {
-            match self.reader.next().await? {
-                Some(entries) => self.ready = entries.into(),
-                None => self.is_done = true,
+    /// Asks for the last positions that the caller did not have. The end was issued already, so the
+    /// answers need no confirmation.
+    async fn ask_last_positions(&mut self) -> Result<(), Unavailable> {
+        let mut lacking: Vec<_> = self
+            .parts
+            .iter_mut()
+            .filter(|it| it.last.is_none())
+            .collect();
+        for parts in lacking.chunks_mut(STREAMS_PER_ENTRY_MAX) {
+            let streams: Vec<_> = parts.iter().map(|part| part.stream).collect();
+            let end = self.log.unconfirmed_end_of(&streams).await?;
+            for (part, link) in parts.iter_mut().zip(end.streams) {
+                part.last = Some(link.backpointers);
             }
         }
         Ok(())
     }
 
-    fn next_at(&self) -> Option<Position> {
-        self.ready.front().map(|entry| entry.position)
+    fn assign_parts(&mut self) {
+        let mut parts = std::mem::take(&mut self.parts);
+        // Each stream with an unknown past would scan the same positions, so they share one scan.
+        let is_unknown =
+            |it: &StreamPart| it.positions.is_none() && it.last == Some(Backpointers::Unknown);
+        let unknown = parts.iter().filter(|it| is_unknown(it)).count() as u64;
+        for part in parts.iter_mut().filter(|it| is_unknown(it)) {
+            let span = Span::new(part.from, self.end);
+            if span.len() <= SCAN_POSITIONS * (unknown - 1) {
+                part.positions = Some(vec![span]);
+            }
+        }
+        let (listed, others) = parts.into_iter().partition(|it| it.positions.is_some());
+        self.listed = ListedReader::new(listed, self.own.take());
+        self.open_readers(others);
+    }
+
+    fn open_readers(&mut self, parts: Vec<StreamPart>) {
+        for part in parts {
+            let span = Span::new(part.from, self.end);
+            let last = part.last.and_then(|last| last_in(span, last));
+            let reader = StreamReader::new(&self.log, part.stream, span, last);
+            let lane = MergeLane {
+                stream: Some(part.stream),
+                ..MergeLane::default()
+            };
+            self.readers.push((reader, lane));
+        }
+    }
+}
+
+/// The last positions of a stream for a reader of `span`, from those at a later time. `None` if
+/// newer positions may have displaced some that it needs.
+fn last_in(span: Span, mut last: Backpointers) -> Option<Backpointers> {
+    if let Backpointers::Known(named) = &mut last
+        && named.first() >= Some(&span.end)
+    {
+        if !names_all_from(named, span.start) {
+            return None;
+        }
+        named.retain(|position| *position < span.end);
+    }
+    Some(last)
+}
+
+impl MergeLane {
+    fn is_starved(&self) -> bool {
+        self.ready.is_empty() && !self.is_done
+    }
+
+    async fn fill(&mut self, reader: &mut StreamReader) -> Result<(), Unavailable> {
+        match reader.next().await? {
+            Some(entries) => self.ready = entries.into(),
+            None => self.is_done = true,
+        }
+        Ok(())
+    }
+
+    /// The rank of the next entry. A gap comes before a record at the same position, which another
+    /// of its streams may have kept.
+    fn next_rank(&self) -> Option<(Position, bool)> {
+        let entry = self.ready.front()?;
+        Some((entry.position, entry.payload().is_some()))
     }
 }
 
 /// Merges all lanes in order, each record once, up to the point where one of them must be refilled.
-fn merge(lanes: &mut [StreamLane]) -> Vec<MergedEntry> {
-    if let [lane] = lanes {
+/// None is starved at first.
+fn merge(mut lanes: Vec<&mut MergeLane>) -> Vec<MergedEntry> {
+    lanes.retain(|lane| !lane.ready.is_empty());
+    if let [lane] = &mut lanes[..] {
         let stream = lane.stream;
         let entries = lane.ready.drain(..);
         return entries.map(|entry| found(stream, entry)).collect();
     }
     let mut merged = vec![];
-    loop {
-        if lanes
-            .iter()
-            .any(|lane| lane.ready.is_empty() && !lane.is_done)
-        {
-            return merged;
-        }
-        let Some(next) = lanes.iter().filter_map(StreamLane::next_at).min() else {
-            return merged;
-        };
-        let mut is_added = false;
-        for lane in lanes.iter_mut().filter(|lane| lane.next_at() == Some(next)) {
-            let Some(entry) = lane.ready.pop_front() else {
-                continue;
-            };
-            let is_data = matches!(entry.kind, EntryKind::Data { .. });
-            if !(is_data && is_added) {
-                merged.push(found(lane.stream, entry));
-            }
-            is_added |= is_data;
+    while !lanes.iter().any(|lane| lane.is_starved())
+        && let Some(next) = lanes.iter().filter_map(|lane| lane.next_rank()).min()
+    {
+        let (_, is_record) = next;
+        let due = lanes.iter_mut().filter(|it| it.next_rank() == Some(next));
+        for (number, lane) in due.enumerate() {
+            let entry = lane.ready.pop_front().filter(|_| number == 0 || !is_record);
+            merged.extend(entry.map(|entry| found(lane.stream, entry)));
         }
     }
+    merged
 }
 
-fn found(stream: StreamId, entry: Entry) -> MergedEntry {
-    let of = matches!(entry.kind, EntryKind::Trimmed).then_some(stream);
+fn found(stream: Option<StreamId>, entry: Entry) -> MergedEntry {
+    let of = stream.filter(|_| entry.kind == EntryKind::Trimmed);
     MergedEntry { of, entry }
 }
 
@@ -294,7 +252,7 @@ mod tests {
         let starts = links().map(|link| (link.stream, Position::FIRST));
         let last = links().map(|link| (link.stream, link.backpointers.clone()));
         let span = Span::new(Position::FIRST, end.counter);
-        MergedReader::new(log, Arc::new(starts.collect()), last.collect(), span)
+        MergedReader::new(log, &starts.collect(), &last.collect(), span)
     }
 
     async fn all(mut together: MergedReader) -> Vec<u64> {
@@ -305,8 +263,7 @@ mod tests {
         positions
     }
 
-    /// Each record is returned once and in order, whether the log is scanned or each stream is read
-    /// by itself.
+    /// Each record is returned once and in order, from a short or a long part of the log.
     #[tokio::test(start_paused = true)]
     async fn several_streams_come_as_one_sequence_and_nothing_twice() {
         for gap in [0, 9_000] {
@@ -325,7 +282,6 @@ mod tests {
             }
             let end = log.end_of(&[stream(2), stream(3)]).await.unwrap();
             let together = reader(&log, &end);
-            assert_eq!(matches!(together.plan, MergePlan::Scan { .. }), gap == 0);
             assert_eq!(all(together).await, expected);
         }
     }
@@ -368,11 +324,14 @@ mod tests {
             read_bytes: 1,
             ..log.options().clone()
         });
-        for (streams, reads_max) in [(200, 31), (8, 10)] {
+        for (streams, is_known, reads_max) in [(200, true, 1), (8, true, 1), (200, false, 31)] {
+            if !is_known {
+                (1..=streams).for_each(|number| cluster.forget_stream(stream(number)));
+                cluster.next_term().await;
+            }
             let starts = (1..=streams).map(|number| (stream(number), Position::FIRST));
             let before = cluster.seen("u", "read");
-            let together =
-                MergedReader::new(&log, Arc::new(starts.collect()), BTreeMap::new(), span);
+            let together = MergedReader::new(&log, &starts.collect(), &BTreeMap::new(), span);
             assert_eq!(all(together).await, [30]);
             let reads = cluster.seen("u", "read") - before;
             assert!(reads <= reads_max, "{streams} streams, {reads} reads");
@@ -409,20 +368,17 @@ mod tests {
         /// Merging keeps the order, and neither repeats nor drops a record.
         #[test]
         fn merging_keeps_order_and_loses_nothing(lanes in prop::collection::vec(prop::collection::btree_set(0_u64..30, 0..12), 1..4)) {
-            let cluster = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-            let log = cluster.block_on(async { Cluster::new(1, 1, 4).client(Role::Writer) });
             let entry = |position: &u64| Entry {
                 position: Position(*position),
                 kind: EntryKind::Data { term: milonga_wire::Term::GENESIS, stamp: milonga_wire::Stamp { session: milonga_wire::Session([0; 16]), request: 0, record: 0 }, time_ms: 0, streams: vec![], payload: bytes::Bytes::new() },
             };
-            let mut made: Vec<StreamLane> = (0_u8..).zip(&lanes).map(|(number, positions)| StreamLane {
-                stream: stream(number),
-                reader: StreamReader::new(&log, stream(number), Span::new(Position(0), Position(0)), None),
+            let mut made: Vec<MergeLane> = (0_u8..).zip(&lanes).map(|(number, positions)| MergeLane {
+                stream: Some(stream(number)),
                 ready: positions.iter().map(entry).collect(),
                 is_done: true,
             }).collect();
             let all: std::collections::BTreeSet<u64> = lanes.into_iter().flatten().collect();
-            let merged: Vec<u64> = merge(&mut made).iter().map(|found| found.entry.position.0).collect();
+            let merged: Vec<u64> = merge(made.iter_mut().collect()).iter().map(|found| found.entry.position.0).collect();
             prop_assert_eq!(merged, all.into_iter().collect::<Vec<_>>());
         }
     }

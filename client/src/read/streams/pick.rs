@@ -1,7 +1,7 @@
 //! Selects the entries that the reader of one stream must see. Pure.
 
 use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Backpointers, Position, Span, StreamId};
+use milonga_wire::{Backpointers, Span, StreamId};
 
 use crate::read::entry::{Entry, EntryKind};
 
@@ -47,11 +47,6 @@ impl Picker {
         picked
     }
 
-    /// The first trimmed position that may have belonged to the stream, if that is not decided yet.
-    pub(super) fn doubted(&self) -> Option<Position> {
-        self.trimmed.map(|trimmed| trimmed.start)
-    }
-
     /// The marker of records missing at the end of the stream, whose last positions are `last`.
     pub(super) fn end(&mut self, last: &Backpointers) -> Option<Entry> {
         self.gap(last)
@@ -79,7 +74,7 @@ impl Picker {
 
 #[cfg(test)]
 mod tests {
-    use milonga_wire::{Session, Stamp, StreamLink, Term};
+    use milonga_wire::{Position, Session, Stamp, StreamLink, Term};
 
     use super::*;
 

@@ -1,11 +1,9 @@
-//! The reader of one stream: scans short parts, and reads long ones, and those with large entries,
-//! through the indexes.
+//! The reader of one stream, through the units' indexes.
 
 use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
-use super::bulk::{ProofStart, batch, names_all_from, top_of};
-use super::scan::{SCAN_POSITIONS, StreamScan};
+use super::bulk::{ProofStart, batch, top_of};
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
 use crate::read::entry::Entry;
@@ -13,7 +11,7 @@ use crate::read::tombstones::KnownTrim;
 
 /// Reads a part of one stream, batch by batch. Dropping a pending call loses nothing.
 ///
-/// Long parts are found through the stream indexes of all chains, and proved complete by
+/// Its records are found through the stream indexes of all chains, and proved complete by
 /// backpointers, so entries of other streams are not read. Memory use is that of one batch,
 /// whatever the length of the stream.
 pub struct StreamReader {
@@ -22,15 +20,8 @@ pub struct StreamReader {
     rest: Span,
     /// The last positions of the stream at the end of the span, if the sequencer named them.
     last: Option<Backpointers>,
-    /// Chosen by the first call.
-    plan: Option<ReadPlan>,
-    /// Spans up to this length are scanned.
-    pub(super) scan_positions: u64,
-}
-
-enum ReadPlan {
-    Scan(StreamScan),
-    Bulk(ProofStart),
+    /// Found by the first call.
+    top: Option<ProofStart>,
 }
 
 impl StreamReader {
@@ -40,8 +31,7 @@ impl StreamReader {
             trim: KnownTrim::new(stream),
             rest: span,
             last,
-            plan: None,
-            scan_positions: SCAN_POSITIONS,
+            top: None,
         }
     }
 
@@ -65,29 +55,10 @@ impl StreamReader {
 
     fn read_next(&mut self) -> BoxFuture<'_, Result<Option<Vec<Entry>>, Unavailable>> {
         Box::pin(async move {
-            let top = loop {
-                match &mut self.plan {
-                    None => self.plan = Some(self.choose_plan().await?),
-                    Some(ReadPlan::Bulk(top)) => break top,
-                    Some(ReadPlan::Scan(scan)) => {
-                        if let Some(rest) = scan.rest_of_large() {
-                            self.rest.start = rest;
-                            self.plan = Some(ReadPlan::Bulk(self.top(self.rest.end).await?));
-                        } else {
-                            if scan.is_in_doubt() {
-                                let top =
-                                    top_of(&self.log, self.trim.stream, self.rest.end).await?;
-                                scan.set_last(top.before);
-                            }
-                            match scan.next().await? {
-                                Some(entries) if entries.is_empty() => {}
-                                found => return Ok(found),
-                            }
-                        }
-                    }
-                }
-            };
-            while !self.rest.is_empty() {
+            if self.top.is_none() && !self.rest.is_empty() {
+                self.top = Some(self.find_top().await?);
+            }
+            while let Some(top) = self.top.as_ref().filter(|_| !self.rest.is_empty()) {
                 let (mut entries, end) =
                     batch(&self.log, &mut self.trim, self.rest.start, top).await?;
                 self.rest.start = end;
@@ -100,8 +71,8 @@ impl StreamReader {
         })
     }
 
-    /// Chooses a scan for a short span, unless `last` names all new positions, else the indexes.
-    async fn choose_plan(&mut self) -> Result<ReadPlan, Unavailable> {
+    /// The first record of the stream above the span, or its end. Cuts the span after its last one.
+    async fn find_top(&mut self) -> Result<ProofStart, Unavailable> {
         let top = self.rest.end;
         if let Some(Backpointers::Known(named)) = &self.last {
             let newest = named
@@ -109,19 +80,6 @@ impl StreamReader {
                 .map_or(Position::FIRST, |newest| newest.next());
             self.rest.end = newest.clamp(self.rest.start, self.rest.end);
         }
-        let start = self.rest.start;
-        let is_named = |last: &Backpointers| matches!(last, Backpointers::Known(named) if names_all_from(named, start));
-        let log = &self.log;
-        let last = &self.last;
-        if self.rest.len() <= self.scan_positions && !last.as_ref().is_some_and(is_named) {
-            let scan = StreamScan::new(log, self.trim, self.rest, last.clone());
-            return Ok(ReadPlan::Scan(scan));
-        }
-        Ok(ReadPlan::Bulk(self.top(top).await?))
-    }
-
-    /// The record of the stream at or above `top`, or the end of the stream, as far as it is known.
-    async fn top(&self, top: Position) -> Result<ProofStart, Unavailable> {
         match &self.last {
             Some(before) => Ok(ProofStart {
                 position: top,

@@ -84,7 +84,6 @@ async fn a_stream_is_read_while_any_unit_is_down() {
         let end = log.end_of(&[STREAM]).await.unwrap();
         let span = Span::new(Position(0), end.counter);
         let mut reader = log.stream_reader(STREAM, span, Some(&end.streams[0].backpointers));
-        reader.scan_positions = 0;
         let mut found = 0;
         while let Some(entries) = reader.next().await.unwrap() {
             found += entries.len();
@@ -121,10 +120,10 @@ async fn a_walk_steps_over_a_burnt_position() {
         cluster.burn(3_000, &[]);
     }
     assert_eq!(positions(&read(&log, 0).await), expected);
-    // The heads fill the stream's unwritten positions one by one, and of the others those that hold
-    // the watermark back.
+    // The heads fill the stream's unwritten positions in six places, and of the others those that
+    // hold the watermark back.
     let fills = cluster.seen("u-00", "fill") + cluster.seen("u-10", "fill");
-    assert!((12..=16).contains(&fills), "{fills}");
+    assert!((6..=16).contains(&fills), "{fills}");
 }
 
 /// C8, O5: the last positions that the sequencer names may be issued again in a later term, to
@@ -307,7 +306,6 @@ async fn make(cluster: &Cluster, log: &Log, events: &[Event]) -> (Vec<u64>, u64)
 
 async fn in_bulk(log: &Log, span: Span, last: Option<&Backpointers>) -> Vec<Entry> {
     let mut reader = StreamReader::new(log, STREAM, span, last.cloned());
-    reader.scan_positions = 0;
     let mut entries = vec![];
     while let Some(some) = reader.next().await.unwrap() {
         entries.extend(some);

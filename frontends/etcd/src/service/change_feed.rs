@@ -3,8 +3,6 @@
 //! - ETCD-10 Compactions spare the changes that such an object has not got, for as long as it
 //!   exists.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use milonga_host::BoxFuture;
 use milonga_objects::{DecideError, Objects, OpenError, PlayError, View};
@@ -14,8 +12,6 @@ use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
 
 /// Bytes of events that are read at a time.
 const BYTES: usize = 256 << 10;
-/// Pause between two looks: from the first to the second, doubling.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// A change of one key.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -112,7 +108,7 @@ impl KeyChanges {
     /// [`KeyChangesError`].
     pub fn wait(&mut self) -> BoxFuture<'_, Result<Vec<EtcdChange>, KeyChangesError>> {
         Box::pin(async move {
-            let mut pause = PAUSES.0;
+            let mut changes = self.view.changes();
             loop {
                 let synced = self.view.sync().await;
                 if self.view.is_removed() {
@@ -153,8 +149,7 @@ impl KeyChanges {
                     return Ok(wanted);
                 }
                 if last >= revision {
-                    self.view.log().host().clock.sleep(pause).await;
-                    pause = (pause * 2).min(PAUSES.1);
+                    changes.wait().await?;
                 }
             }
         })
@@ -180,6 +175,7 @@ mod tests {
     use super::*;
     use crate::protocol::{CompactionRequest, PutRequest};
     use crate::service::replica::Access::Full;
+    use crate::service::replica::PAUSE;
     use crate::service::testing::frontend;
 
     /// ETCD-10.
@@ -218,7 +214,7 @@ mod tests {
         let found = changes.wait().await.unwrap().into_iter();
         assert_eq!(found.map(|it| it.revision).collect::<Vec<_>>(), [2, 3, 4]);
 
-        let next = objects.log().host().clock.within(PAUSES.1, changes.wait());
+        let next = objects.log().host().clock.within(PAUSE, changes.wait());
         assert!(next.await.is_err());
         assert_eq!(write().await, 4);
         assert_eq!(write().await, 5);
@@ -282,7 +278,7 @@ mod tests {
 
         objects.remove("etcd").await.unwrap();
 
-        let waited = objects.log().host().clock.within(PAUSES.1, changes.wait());
+        let waited = objects.log().host().clock.within(PAUSE, changes.wait());
         assert!(matches!(waited.await, Ok(Err(KeyChangesError::Removed))));
         assert!(matches!(open(Some(5)).await, Err(KeyChangesError::Removed)));
         assert_eq!(objects.look_up("etcd").await.unwrap(), None);

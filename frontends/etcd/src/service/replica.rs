@@ -10,12 +10,9 @@ use milonga_client::{Log, Unavailable};
 use milonga_frontend_server::roles::may_append;
 use milonga_host::Host;
 use milonga_host::sync::Mutex;
-use milonga_objects::{DecideError, Objects, OpenError, PlayError, UpdateError, View};
+use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, UpdateError, View};
 use milonga_wire::{Caller, Position, Refusal};
-use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::config::FrontendInfo;
 use super::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
@@ -23,9 +20,9 @@ use crate::protocol::error::EtcdError;
 use crate::protocol::{HeaderResponse, ResponseHeader};
 use crate::state::keyspace::{Keyspace, KeyspaceOutcome, KeyspaceUpdate, SortedKeys, UpdateEffect};
 
-/// Shortest and longest pause between two syncs with the log while there are watchers.
-const WATCHED_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
-/// Pause between two syncs without watchers, and between two checks of the leases.
+/// Shortest pause between two syncs that keep the copy within [`FrontendInfo::stale_max`].
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Pause between two checks of the contact with the log, and of the leases.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
 /// Age of its copy above which a serializable read syncs first, if the log is near: about the lag
 /// of a follower in etcd.
@@ -59,9 +56,6 @@ pub(super) struct Replica {
     /// The last sync was fast.
     is_near: AtomicBool,
     sync_time: Mutex<Duration>,
-    /// Has a token for each [`KeySubscription`].
-    subscriptions: TaskTracker,
-    watched: Notify,
     pub(super) waiters: Arc<Mutex<KeyWaiters>>,
     /// Ends the task that wakes the waiters.
     _until_dropped: DropGuard,
@@ -90,13 +84,11 @@ impl Replica {
             stale_max: info.stale_max,
             is_near: AtomicBool::new(false),
             sync_time: Mutex::default(),
-            subscriptions: TaskTracker::new(),
-            watched: Notify::new(),
             waiters: Arc::default(),
             _until_dropped: dropped.clone().drop_guard(),
         });
         let tasks = &log.host().tasks;
-        tasks.spawn(follow_log(Arc::downgrade(&replica)));
+        tasks.spawn(keep_contact(Arc::downgrade(&replica)));
         let waking = wake_waiters(replica.view.clone(), Arc::clone(&replica.waiters));
         tasks.spawn(async move {
             dropped.run_until_cancelled(waking).await;
@@ -134,13 +126,12 @@ impl Replica {
         self.view.log().host()
     }
 
-    /// Replays what others appended. Returns the next pause.
-    async fn follow(&self, pause: Duration) -> Duration {
+    /// Confirms that the copy is current, and measures how long that takes. Returns the next pause.
+    async fn check_contact(&self) -> Duration {
         let log = self.view.log();
         if let Ok(decided) = log.layout().await {
             self.term.store(decided.layout.term.0, Ordering::Relaxed);
         }
-        let before = self.view.read_stale(Keyspace::revision);
         let synced = self.view.sync().await;
         let took = self.view.objects().age().unwrap_or_default();
         let is_near = synced.is_ok() && took <= NEAR_SYNC;
@@ -150,16 +141,10 @@ impl Replica {
             return PAUSE;
         }
         *self.sync_time.lock() = took;
-        if self.subscriptions.is_empty() {
-            // Reads of a copy with a longest age need not wait for a newer one: the next sync takes
-            // as long as this one.
-            let due = |age: Duration| (age / 2).saturating_sub(took).max(WATCHED_PAUSES.0);
-            PAUSE.min(self.stale_max.map_or(PAUSE, due))
-        } else if self.view.read_stale(Keyspace::revision) > before {
-            WATCHED_PAUSES.0
-        } else {
-            (pause * 2).clamp(WATCHED_PAUSES.0, WATCHED_PAUSES.1)
-        }
+        // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
+        // long as this one.
+        let due = |age: Duration| (age / 2).saturating_sub(took).max(PAUSE_MIN);
+        PAUSE.min(self.stale_max.map_or(PAUSE, due))
     }
 
     /// True if this front end has not followed the log for five seconds, like a member of etcd
@@ -178,12 +163,10 @@ impl Replica {
     }
 
     pub(super) fn subscribe(self: &Arc<Self>) -> KeySubscription {
-        let subscription = KeySubscription {
+        KeySubscription {
             replica: Arc::clone(self),
-            _token: self.subscriptions.token(),
-        };
-        self.watched.notify_one();
-        subscription
+            _following: self.view.objects().follow(),
+        }
     }
 
     pub(super) fn header(&self, revision: i64) -> ResponseHeader {
@@ -260,19 +243,17 @@ impl Replica {
     }
 }
 
-async fn follow_log(follower: Weak<Replica>) {
-    let mut pause = PAUSE;
-    while let Some(replica) = follower.upgrade() {
-        pause = replica.follow(pause).await;
-        let watched = replica.watched.notified();
-        let _ = replica.host().clock.within(pause, watched).await;
+async fn keep_contact(replica: Weak<Replica>) {
+    while let Some(replica) = replica.upgrade() {
+        let pause = replica.check_contact().await;
+        replica.host().clock.sleep(pause).await;
     }
 }
 
-/// The source of a task's waiters. While one exists, the front end follows the log closely.
+/// The source of a task's waiters. While one exists, the sequencer reports each change.
 pub(super) struct KeySubscription {
     replica: Arc<Replica>,
-    _token: TaskTrackerToken,
+    _following: FollowGuard,
 }
 
 impl KeySubscription {

@@ -8,11 +8,12 @@ use axum::response::sse::{Event, KeepAlive};
 use axum::response::{IntoResponse, Response, Sse};
 use futures_util::{StreamExt, stream};
 use milonga_client::EntryKind;
-use milonga_frontend_server::entries::{PrintedEntry, belongs_to};
+use milonga_frontend_server::entries::PrintedEntry;
 use milonga_frontend_server::terminal::json;
 
 use super::context::LogApi;
 use super::read::SKIPPED_MIN;
+use super::shared_tail::TailStep;
 use crate::protocol::error::ApiError;
 use crate::protocol::request::FollowRequest;
 
@@ -33,40 +34,42 @@ pub(super) async fn follow(
     // Without an id, a client that reconnects before its first record would begin later.
     let last = (i128::from(end.0) - 1).to_string();
     let first = from.is_none().then(|| Event::default().id(last));
-    let trimmed = api.log.trimmed().await?;
+    let trimmed = match stream {
+        Some(stream) => api.log.stream_trimmed(stream).await?,
+        None => api.log.trimmed().await?,
+    };
     let gap = (start < trimmed).then(|| {
         let gap = json(&PrintedEntry::trimmed(start, trimmed));
         Event::default().event("trimmed").data(gap)
     });
     let following = (
         api.clone(),
-        api.tail.follow(&api.log, start.max(trimmed), end),
+        api.tail.follow(&api.log, stream, start.max(trimmed), end),
     );
     let events = stream::unfold(Some(following), move |following| async move {
         let (api, mut follower) = following?;
-        let mut skipped = 0;
+        let from = follower.position();
         loop {
             // After an error, or a trim that has overtaken it, the client connects again.
-            let entry = follower.next().await?;
-            let position = entry.position;
+            let TailStep { position, entry } = follower.next().await?;
             // The id comes last: some clients resume after it even if the rest of its event never
             // came.
             let with_id = |event: Event| event.id(position.to_string());
-            match entry.kind {
-                EntryKind::Trimmed | EntryKind::Collected => return None,
-                EntryKind::Unknown => {
+            match entry.as_ref().map(|it| &it.kind) {
+                Some(EntryKind::Trimmed) => return None,
+                Some(EntryKind::Unknown) => {
                     let why = ApiError::Unreadable(position).body().to_string();
                     return Some((Event::default().event("unreadable").data(why), None));
                 }
-                EntryKind::Data { .. } if belongs_to(&entry, stream) => {
-                    let printed = api.names.printed(&[entry]).await;
+                Some(EntryKind::Data { .. }) => {
+                    let printed = api.names.printed(entry.as_slice()).await;
                     let event = Event::default().data(json(&printed[0]));
                     return Some((with_id(event), Some((api, follower))));
                 }
-                EntryKind::Data { .. } | EntryKind::Junk { .. } => skipped += 1,
-                EntryKind::Unwritten => {}
+                Some(EntryKind::Collected | EntryKind::Junk { .. } | EntryKind::Unwritten)
+                | None => {}
             }
-            if skipped == SKIPPED_MIN {
+            if position.next().since(from) >= SKIPPED_MIN {
                 return Some((with_id(Event::default()), Some((api, follower))));
             }
         }

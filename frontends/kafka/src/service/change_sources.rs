@@ -13,8 +13,6 @@ use crate::protocol::batch::TopicRecord;
 
 /// Changes that are read at a time.
 const RECORDS_MAX: usize = 1_000;
-/// Shortest and longest backoff between polls for changes.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 /// Polling interval for the lowest position that a map needs.
 const POLL: Duration = Duration::from_secs(10);
 /// Partitions of a change feed: a record of the log belongs to 64 streams at most.
@@ -69,7 +67,6 @@ impl MapChanges {
     /// Waits for changes, once the topic has all earlier ones.
     async fn next(&mut self) -> Result<Vec<(u64, TopicRecord)>, String> {
         let clock = self.map.log().host().clock.clone();
-        let mut pause = PAUSES.0;
         loop {
             if let Some(to) = self.passed.take() {
                 self.move_cursor(to).await?;
@@ -91,8 +88,11 @@ impl MapChanges {
             if !changes.is_empty() {
                 return Ok(changes);
             }
-            clock.sleep(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+            if self.passed.is_none() {
+                let left = POLL.saturating_sub(clock.now().since(self.polled));
+                let waited = clock.within(left, self.watch.wait()).await;
+                waited.unwrap_or(Ok(())).map_err(text)?;
+            }
         }
     }
 

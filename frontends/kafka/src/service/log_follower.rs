@@ -5,18 +5,15 @@ use std::time::Duration;
 
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
-use tokio::sync::{Notify, watch};
+use milonga_objects::{FollowGuard, PlayError};
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::service::namespace::Namespace;
 use crate::state::catalog::{BrokerAddress, Catalog};
 
-/// Shortest and longest pause between two syncs with the log while consumers wait for records.
-/// Records written here arrive without a sync: producers and consumers of a partition use the same
-/// front end. Each sync takes the servers' time, and delays a write.
-const AWAITED_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(50));
-/// Pause between two syncs while no consumer waits.
+/// Pause between two checks of the contact with the log.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time without the log after which clients go to other front ends.
 pub(crate) const OFFLINE_AFTER: Duration = Duration::from_secs(8);
@@ -32,7 +29,6 @@ pub(crate) struct LogFollower {
     outages: watch::Sender<u64>,
     /// Has a token for each fetch that waits for records.
     waiting_fetches: TaskTracker,
-    awaited: Notify,
 }
 
 impl LogFollower {
@@ -41,25 +37,25 @@ impl LogFollower {
             synced: Mutex::new(None),
             outages: watch::Sender::new(0),
             waiting_fetches: TaskTracker::new(),
-            awaited: Notify::new(),
             namespace,
             address,
         }
     }
 
-    /// Follows the log in the background until this is dropped. The copies must be current.
+    /// Checks the contact in the background until this is dropped. The copies must be current.
     pub(crate) fn start(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
         let clock = self.namespace.clock().clone();
         *self.synced.lock() = Some(clock.now());
         self.namespace.log().host().tasks.spawn(async move {
-            let mut pause = AWAITED_PAUSES.0;
+            let mut has_contact = true;
             while let Some(follower) = weak.upgrade() {
-                pause = follower.follow(pause).await;
-                clock.sleep(pause).await;
-                if follower.waiting_fetches() == 0 {
-                    let _ = clock.within(PAUSE, follower.awaited.notified()).await;
+                let checked = follower.check_contact().await;
+                if let (Err(error), true) = (&checked, has_contact) {
+                    tracing::warn!(%error, "the log cannot be followed; clients are sent away");
                 }
+                has_contact = checked.is_ok();
+                clock.sleep(PAUSE).await;
             }
         });
     }
@@ -80,45 +76,37 @@ impl LogFollower {
         self.outages.subscribe()
     }
 
-    /// Follows the log closely until the token is dropped.
-    pub(crate) fn follow_closely(&self) -> TaskTrackerToken {
-        let token = self.waiting_fetches.token();
-        self.awaited.notify_one();
-        token
+    /// Has the sequencer report the records of other front ends, until the result is dropped.
+    pub(crate) fn follow_closely(&self) -> (FollowGuard, TaskTrackerToken) {
+        let following = self.namespace.catalog.objects().follow();
+        (following, self.waiting_fetches.token())
     }
 
     /// The number of tokens from [`LogFollower::follow_closely`] that are held.
+    #[cfg(test)]
     pub(crate) fn waiting_fetches(&self) -> usize {
         self.waiting_fetches.len()
     }
 
-    /// Replays the records that other front ends appended. Returns the next pause.
-    async fn follow(&self, pause: Duration) -> Duration {
-        let before = self.namespace.catalog.played();
+    /// Confirms that the copies are current.
+    async fn check_contact(&self) -> Result<(), PlayError> {
         if let Err(error) = self.namespace.catalog.sync().await {
             if self.namespace.log().check_current().is_err() {
                 *self.synced.lock() = None;
             }
-            if pause < PAUSE {
-                tracing::warn!(%error, "the log cannot be followed; clients are sent away");
-            }
-            return PAUSE;
+            return Err(error);
         }
         // Producers would keep trying here. Once the former source follows the new one, its
         // catalogue lists the front ends there, and leads clients to them.
         let own = &self.address;
         let lists_own = |catalog: &Catalog| catalog.brokers().any(|(_, address, _)| address == own);
         if self.namespace.log().is_mirror() && self.namespace.read_stale(lists_own) {
-            return PAUSE;
+            return Ok(());
         }
         if self.online_period().is_none() {
             self.outages.send_modify(|count| *count += 1);
         }
         *self.synced.lock() = Some(self.namespace.clock().now());
-        if self.namespace.catalog.played() > before {
-            AWAITED_PAUSES.0
-        } else {
-            (pause * 2).clamp(AWAITED_PAUSES.0, AWAITED_PAUSES.1)
-        }
+        Ok(())
     }
 }

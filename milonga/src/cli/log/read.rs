@@ -12,7 +12,7 @@ use milonga_frontend_server::entries::{
     PrintedEntry, belongs_to, check_start, kind_name, lacks_name,
 };
 use milonga_objects::cursors::{CursorCondition, CursorOutcome as Moved};
-use milonga_objects::{Cursors, Objects, kind_of_record};
+use milonga_objects::{ChangeSignal, Cursors, Objects, kind_of_record};
 use milonga_wire::{Backpointers, Position, Span, StreamId};
 
 use crate::cli::arguments::{StreamArgument, TimeArgument, parse_cursor_name, parse_time};
@@ -26,9 +26,8 @@ const TRIMMED_MAX: u64 = 16;
 /// Entries after which a follower saves its cursor, even if it has not caught up.
 const CURSOR_LAG_MAX: u32 = 1_000;
 
-/// Time for the user of a cursor to answer a newcomer, and the newcomer's polling interval.
+/// Time for the user of a cursor to answer a newcomer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReadArguments {
@@ -265,7 +264,8 @@ impl FollowArguments {
             printer.on_error = left_unread;
         }
         printer.read_names(&log).await;
-        let mut follower = log.follow(from);
+        let mut follower =
+            stream.map_or_else(|| log.follow(from), |it| log.follow_stream(it, from));
         let mut left = self.count.unwrap_or(u64::MAX);
         let mut closed = Box::pin(stdout_closed());
         // Entries since the cursor was saved.
@@ -277,13 +277,17 @@ impl FollowArguments {
                     printer.report_trimmed();
                     if let Some(cursor) = &mut cursor {
                         // Moves of this cursor are no reason to save it again.
-                        let to = cursor.at.filter(|_| passed == 0);
+                        let to = cursor.at.filter(|_| passed == 0 && stream.is_none());
                         cursor.move_to(to.unwrap_or(follower.position())).await?;
                     }
                     passed = 0;
                     tokio::select! {
                         biased;
-                        next = follower.next() => next,
+                        waited = follower.wait() => match waited {
+                            Ok(()) => continue,
+                            Err(error) => Err(error),
+                        },
+                        () = await_newcomer(cursor.as_mut()), if stream.is_some() => continue,
                         () = &mut closed => return (printer.on_error)(io::ErrorKind::BrokenPipe.into()),
                     }
                 }
@@ -311,7 +315,14 @@ impl FollowArguments {
                     if lacks_name(&entry, &printer.names) {
                         printer.read_names(&log).await;
                     }
-                    printer.all(&[entry])?;
+                    printer.all(std::slice::from_ref(&entry))?;
+                    if entry.kind == EntryKind::Collected && printer.trimmed.len() > TRIMMED_MAX {
+                        printer.trimmed.end = follower.skip_collected().await?;
+                    } else if let (EntryKind::Trimmed, Some(stream)) = (&entry.kind, stream) {
+                        // A stream's follower reports only the start of each gap.
+                        let kept = log.stream_trimmed(stream).await?;
+                        printer.kept_from = printer.kept_from.map(|from| from.max(kept));
+                    }
                     passed += 1;
                     if let Some(cursor) = cursor.as_mut().filter(|_| passed >= CURSOR_LAG_MAX) {
                         printer.flush()?;
@@ -339,6 +350,16 @@ impl FollowArguments {
     }
 }
 
+/// Waits until any cursor has moved. A follower of the whole log reads those moves itself.
+async fn await_newcomer(cursor: Option<&mut ExclusiveCursor>) {
+    let Some(cursor) = cursor else {
+        return std::future::pending().await;
+    };
+    // The check that follows reports an error that lasts.
+    let _ = cursor.changes.wait().await;
+    cursor.contested = true;
+}
+
 /// With a cursor, a closed pipe is a failure: its reader may have died before it had everything.
 #[allow(clippy::needless_pass_by_value)] // Fits `or_else`.
 fn left_unread(error: io::Error) -> Outcome {
@@ -354,6 +375,7 @@ fn left_unread(error: io::Error) -> Outcome {
 /// writes, and after a crash the cursor is free within [`ANSWER_TIMEOUT`].
 struct ExclusiveCursor {
     cursors: Cursors,
+    changes: ChangeSignal,
     name: String,
     at: Option<Position>,
     /// Precondition of the next move.
@@ -367,6 +389,7 @@ impl ExclusiveCursor {
         let cursors = Cursors::of(&Objects::new(log));
         let found = cursors.get(&name).await?;
         let mut cursor = Self {
+            changes: cursors.changes(),
             cursors,
             name,
             at: found.map(|found| found.position),
@@ -387,7 +410,11 @@ impl ExclusiveCursor {
         let clock = &log.host().clock;
         let until = clock.now().plus(ANSWER_TIMEOUT);
         while clock.now() < until {
-            clock.sleep(POLL_INTERVAL).await;
+            let left = until.since(clock.now());
+            clock
+                .within(left, cursor.changes.wait())
+                .await
+                .unwrap_or(Ok(()))?;
             let now = cursor.cursors.get(&cursor.name).await?;
             if now.is_none_or(|now| now.version != version) {
                 return Err(cursor.in_use());

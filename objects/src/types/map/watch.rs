@@ -1,22 +1,19 @@
 //! Watches: the changes of a map from a position on, each once and in order.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;
 use milonga_wire::Position;
 
 use super::{Map, MapOutcome, MapState, MapUpdate, MapValue, StoredEntry};
+use crate::follow::ChangeSignal;
 use crate::replay::any_object::AnyObject;
 use crate::replay::player::Player;
 use crate::snapshot::manifests_and_gap;
 use crate::{
     ImageError, ImageReader, ImageWriter, Keys, Object, ObjectPart, PartVersion, PlayError,
 };
-
-/// Shortest and longest pause of a watch that has caught up. The pause doubles.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// A change of one key.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -38,7 +35,7 @@ pub struct Watch {
     /// Values that the map has at the start come first, if they were written at or above this.
     values_from: Position,
     player: Option<Player>,
-    pause: Duration,
+    changes: ChangeSignal,
     last_returned: Option<Position>,
 }
 
@@ -138,7 +135,7 @@ impl Map {
             from,
             values_from: from,
             player: None,
-            pause: BACKOFF.0,
+            changes: self.changes(),
             last_returned: None,
         }
     }
@@ -197,12 +194,18 @@ impl Watch {
     pub async fn next(&mut self) -> Result<KeyChange, PlayError> {
         loop {
             if let Some(change) = self.next_ready().await? {
-                self.pause = BACKOFF.0;
                 return Ok(change);
             }
-            self.map.log().host().clock.sleep(self.pause).await;
-            self.pause = (self.pause * 2).min(BACKOFF.1);
+            self.wait().await?;
         }
+    }
+
+    /// Waits, after [`Watch::next_ready`] has returned `None`, until there may be another change.
+    ///
+    /// # Errors
+    /// As [`Watch::next`].
+    pub async fn wait(&mut self) -> Result<(), PlayError> {
+        self.changes.wait().await
     }
 
     /// Returns the next change; `None` after every change that was acknowledged before this call.
@@ -284,7 +287,9 @@ impl Watch {
                     if own.is_some() && own == newest {
                         return Ok(None);
                     }
-                    player.playback.begin(&end);
+                    player
+                        .playback
+                        .begin_with(map.objects().subscription(), &end);
                 }
                 player.play_batch().await?;
             }
