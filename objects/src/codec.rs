@@ -50,6 +50,8 @@ pub(crate) enum ObjectRecord<'a> {
     Value(#[serde(skip)] &'a [u8]),
     /// One of several records of an update or a transaction.
     Wide(WideRecord, #[serde(skip)] &'a [u8]),
+    /// The object was removed, and its history is about to be freed. All copies stop here.
+    End,
 }
 
 /// Header of a record of a large update (`wide/parts.rs`) or a wide transaction (`wide/groups.rs`).
@@ -240,8 +242,8 @@ pub enum AbortReason {
     },
     /// A transaction with the same idempotency key took place before, at this position.
     Repeated(Position),
-    /// Its writer took too long: other replicas have ended it, or records that it depends on may be
-    /// trimmed.
+    /// Its writer took too long: other replicas have ended it, a checked object was removed, or
+    /// snapshots that it resets to may be trimmed.
     Late,
 }
 
@@ -343,7 +345,9 @@ impl ObjectRecord<'_> {
             | ObjectRecord::Wide(_, bytes)
             | ObjectRecord::Value(bytes) => *bytes = rest,
             ObjectRecord::Commit(commit) => commit.check().and(check_end(rest))?,
-            ObjectRecord::Decision(_) | ObjectRecord::Manifest(_) => check_end(rest)?,
+            ObjectRecord::Decision(_) | ObjectRecord::Manifest(_) | ObjectRecord::End => {
+                check_end(rest)?;
+            }
         }
         Ok(record)
     }
@@ -453,6 +457,7 @@ pub fn kind_of_record(bytes: &[u8]) -> Result<&'static str, OperationError> {
         ObjectRecord::Chunk(..) => "part of a snapshot",
         ObjectRecord::Manifest(_) => "snapshot",
         ObjectRecord::Value(_) => "value",
+        ObjectRecord::End => "end of an object",
         ObjectRecord::Wide(WideRecord::Part(_) | WideRecord::Abandon(_), _) => "part of an update",
         ObjectRecord::Wide(..) => "part of a transaction",
     })
@@ -476,6 +481,10 @@ pub(crate) fn commit(commit: CommitRecord) -> Result<Bytes, TooLarge> {
 /// Encodes some of the writes of a transaction, whose size was checked.
 pub(crate) fn share(writes: CommitRecord) -> Vec<u8> {
     begin(&ObjectRecord::Commit(writes))
+}
+
+pub(crate) fn end() -> Bytes {
+    begin(&ObjectRecord::End).into()
 }
 
 pub(crate) fn wide(head: WideRecord, rest: &[u8]) -> Bytes {
@@ -612,6 +621,14 @@ mod tests {
 
         assert_eq!(chunk(b"p").unwrap().as_ref(), [1, 4, b'p']);
         assert_eq!(value(b"v").unwrap().as_ref(), [1, 6, b'v']);
+        let part = PartHead {
+            id: [9; 16],
+            number: 2,
+            count: 3,
+        };
+        let expected = [&[1, 7, 0][..], &[9; 16], &[2, 3, b'p']].concat();
+        assert_eq!(wide(WideRecord::Part(part), b"p"), expected);
+        assert_eq!(end().as_ref(), [1, 8]);
     }
 
     /// O3: a record of a newer program stops an older one with a typed error.
@@ -642,7 +659,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), head in 0_u8..8) {
+        fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), head in 0_u8..9) {
             let _ = ObjectRecord::parse(&bytes);
             let _ = decode::<MapUpdate>(&bytes);
             let mut versioned = vec![FORMAT_VERSION, head];

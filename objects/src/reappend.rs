@@ -23,6 +23,7 @@ pub fn is_bound_to_position(streams: &[StreamId], record: &[u8]) -> bool {
             WideRecord::peek(record),
             None | Some(WideRecord::Part(_) | WideRecord::Abandon(_))
         ),
+        Ok(ObjectRecord::End) => true,
         Ok(_) | Err(_) => false,
     };
     refers_to_positions || streams.iter().any(|stream| internal.contains(stream))

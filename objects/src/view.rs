@@ -426,6 +426,7 @@ impl<O: Object> View<O> {
             }
             ObjectRecord::Chunk(..)
             | ObjectRecord::Value(_)
+            | ObjectRecord::End
             | ObjectRecord::Wide(..)
             | ObjectRecord::Decision(_)
             | ObjectRecord::Manifest(_) => Ok(vec![]),

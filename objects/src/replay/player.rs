@@ -30,7 +30,7 @@ const RECORDS_PER_LOCK: usize = 256;
 /// long, other replicas decide it.
 pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Further time before a transaction is aborted whose checked objects were freed without its
-/// outcome. Processes that still have those objects publish the outcome sooner.
+/// outcome. After a forced trim, processes that still have those objects publish it sooner.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Shortest and longest pause between two searches for a decision. The pause doubles.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
@@ -655,6 +655,10 @@ impl Player {
             .into_iter()
             .filter_map(|object| state.stopped(object));
         Ok(match stopped.next() {
+            // No copy gets past the end of an object, so none has committed it (10.4).
+            Some(PlayError::Removed) => {
+                ReplayedDecision::Decided(TransactionOutcome::Aborted(AbortReason::Late))
+            }
             Some(PlayError::Trimmed(at)) => ReplayedDecision::Trimmed(*at),
             Some(why) => ReplayedDecision::Impossible(format!(
                 "the checked objects cannot be replayed: {why}"

@@ -298,6 +298,9 @@ impl ReplayState {
             }
             // These were read ahead of replay, too.
             Ok(ObjectRecord::Wide(..)) => {}
+            Ok(ObjectRecord::End) => {
+                self.for_each_object(links, position, |object| object.stop(PlayError::Removed));
+            }
             Ok(ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_) | ObjectRecord::Value(_)) => {
                 self.for_each_object(links, position, |object| {
                     let why = OperationError::malformed("a part of a snapshot, or a value");

@@ -1,4 +1,5 @@
-//! The large updates and wide transactions that replay is in the middle of. Pure.
+//! The large updates and wide transactions that replay is in the middle of, and the writers in this
+//! process that wait for their checks.
 
 use std::collections::BTreeMap;
 

@@ -508,6 +508,7 @@ impl TransactionBuilder {
                 ObjectRecord::Decision(_)
                 | ObjectRecord::Chunk(..)
                 | ObjectRecord::Manifest(_)
+                | ObjectRecord::End
                 | ObjectRecord::Wide(..)
                 | ObjectRecord::Value(_) => false,
             };

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, SpaceClass, StreamId};
 
 use crate::codec::{
-    CommitRecord, ObjectRecord, PartHead, TransactionDecision, WideId, WideRecord, is_same_set,
+    self, CommitRecord, ObjectRecord, PartHead, TransactionDecision, WideId, WideRecord,
+    is_same_set,
 };
-use crate::error::{PlayError, SnapshotError};
+use crate::error::{PlayError, SnapshotError, UpdateError};
 use crate::objects::Objects;
 use crate::replay::player::{Player, ReplayedDecision, WRITER_TIMEOUT, append_decision};
 use crate::replay::record_feed::read_stream;
@@ -23,9 +24,9 @@ use crate::wide::{groups, parts};
 
 impl Objects {
     /// Publishes the missing outcomes of the transactions that depend on `stream`, which is read
-    /// from `from` on. After that, the stream may be trimmed up to where it ended before this call.
+    /// from `from` on.
     ///
-    /// A snapshot does the same, so this is for objects that are removed. `from` is the position as
+    /// Snapshots and [`Objects::end_stream`] do the same. `from` is the position as
     /// of which the newest snapshot was made, or any lower one.
     ///
     /// # Errors
@@ -37,18 +38,55 @@ impl Objects {
     ) -> BoxFuture<'_, Result<(), SnapshotError>> {
         Box::pin(async move {
             let mut open = BTreeMap::new();
-            let mut reader = read_stream(self.log(), stream, from)
-                .await
-                .map_err(PlayError::from)?;
-            while let Some(entries) = reader.next().await.map_err(PlayError::from)? {
-                for entry in entries {
-                    if let Some(record) = StreamRecord::of(&readable(entry)?) {
-                        track_open(&mut open, record);
-                    }
-                }
+            self.scan_open(stream, from, &mut open).await?;
+            self.close_all(stream, open.into_keys().collect()).await
+        })
+    }
+
+    /// Stops all copies of the object of `stream` forever, and then acts like
+    /// [`Objects::publish_outcomes`]. After that, the stream may be trimmed up to where it ended
+    /// before this call. Retention does this for removed objects (10.4 in `docs/protocol.md`).
+    ///
+    /// # Errors
+    /// [`SnapshotError`]. Call it again: it appends only what is missing.
+    pub fn end_stream(
+        &self,
+        stream: StreamId,
+        from: Position,
+    ) -> BoxFuture<'_, Result<(), SnapshotError>> {
+        Box::pin(async move {
+            let mut open = BTreeMap::new();
+            if let Some(rest) = self.scan_open(stream, from, &mut open).await? {
+                let log = self.log_for(SpaceClass::Reserve);
+                log.append_to(codec::end(), &[stream])
+                    .await
+                    .map_err(UpdateError::from)?;
+                self.scan_open(stream, rest, &mut open).await?;
             }
             self.close_all(stream, open.into_keys().collect()).await
         })
+    }
+
+    /// Tracks the open transactions of `stream`. Returns the position after its last record; `None`
+    /// if it has an end record.
+    async fn scan_open(
+        &self,
+        stream: StreamId,
+        from: Position,
+        open: &mut BTreeMap<Position, Vec<StreamId>>,
+    ) -> Result<Option<Position>, PlayError> {
+        let end = codec::end();
+        let mut rest = Some(from);
+        let mut reader = read_stream(self.log(), stream, from).await?;
+        while let Some(entries) = reader.next().await? {
+            for entry in entries {
+                if let Some(record) = StreamRecord::of(&readable(entry)?) {
+                    rest = rest.and((record.payload != end).then_some(record.position.next()));
+                    track_open(open, record);
+                }
+            }
+        }
+        Ok(rest)
     }
 
     /// Like [`Objects::publish_outcomes`], for the snapshot of a loaded object. It sends no request

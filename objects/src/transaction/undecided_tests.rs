@@ -5,7 +5,7 @@ use milonga_wire::{Position, Role, StreamId, StreamTrim};
 
 use crate::codec::{AbortReason, ObjectId, TransactionDecision, TransactionOutcome, VersionCheck};
 use crate::replay::player::publish_decision;
-use crate::testing::{Cluster, Fault, Gate};
+use crate::testing::{Cluster, Fault, Gate, once};
 use crate::transaction::commit::tests::{append_untold, number, process, text, value};
 use crate::{Map, ObjectPart, Objects, PartVersion, PlayError, Transaction, Writes};
 
@@ -250,4 +250,39 @@ async fn a_transaction_is_aborted_if_a_checked_object_was_freed_before_it() {
         outcome,
         Some(TransactionOutcome::Aborted(AbortReason::Late))
     );
+}
+
+/// 10.4: its copy of the checked map is unchanged, but other replicas could not confirm that.
+#[tokio::test(start_paused = true)]
+async fn a_paused_writer_does_not_commit_after_a_checked_object_has_ended() {
+    for trimmed in 0..=2 {
+        let cluster = Cluster::new(1, 2, 3);
+        let (objects, [checked, written]) = process(&cluster, ["a", "c"]);
+        checked.put("k", "1").await.unwrap();
+        let gate = Gate::new();
+        cluster.rule(once("q", "take tokens", Fault::Hold(gate.clone())));
+        let paused = objects.transact(|txn| {
+            txn.put(&written, "k", "2");
+            txn.get(&checked, b"k")
+        });
+        let frees = async {
+            gate.arrived().await;
+            let (other, []) = process(&cluster, []);
+            for _ in 0..2 {
+                other
+                    .end_stream(checked.stream(), Position::FIRST)
+                    .await
+                    .unwrap();
+            }
+            assert_eq!(other.log().end().await.unwrap().counter, Position(2));
+            trim_stream(&cluster, "a", Position(trimmed)).await;
+            gate.open();
+        };
+
+        let (answer, ()) = join(paused, frees).await;
+
+        assert!(answer.is_err(), "{trimmed}");
+        assert_eq!(value(&written, "k").await, 0);
+        assert_eq!(value(&process(&cluster, ["c"]).1[0], "k").await, 0);
+    }
 }

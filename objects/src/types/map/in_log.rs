@@ -127,6 +127,7 @@ impl StoredValue {
             ObjectRecord::Decision(_)
             | ObjectRecord::Chunk(..)
             | ObjectRecord::Manifest(_)
+            | ObjectRecord::End
             | ObjectRecord::Wide(..) => None,
         }
     }
