@@ -8,7 +8,7 @@ use std::sync::Arc;
 use milonga_client::control::{self, Genesis, RestoreError, SavedLog};
 use milonga_client::{AppendError, Log, Position};
 use milonga_objects::retention::{
-    Retention, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
+    RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
 };
 use milonga_objects::{Objects, UpdateError};
 use milonga_wire::DecidedLayout;
@@ -118,7 +118,7 @@ impl PendingRestore {
             // This comes first, so that no caretaker reads the restored policy without it.
             control::begin_restore(log, genesis, saved.identity(), end).await?;
             let policy = RetentionPolicy::of(&Objects::new(log));
-            let record = policy.record(&RetentionUpdate::Retain(Retention::default()))?;
+            let record = policy.record(&RetentionUpdate::KeepAll)?;
             log.append_batch(&[record], &[policy.stream()]).await?;
         }
         let restored =
@@ -143,10 +143,10 @@ impl PendingRestore {
             Err(why) => observer.notify(RestoreNotice::ObjectsUnchecked(why)),
         }
         remove_mirror_cursors(log, self.end).await;
-        let retention = policy.read(RetentionState::retention).await;
+        let has_limit = policy.read(RetentionState::has_limit).await;
         RestoredLog {
             layout,
-            has_retention_limit: retention.is_ok_and(Retention::has_limit),
+            has_retention_limit: has_limit.unwrap_or(false),
         }
     }
 }

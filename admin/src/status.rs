@@ -1,13 +1,13 @@
 //! Cluster status: the newest layout, the state of each server, and a fix for each issue.
 
 mod issues;
+mod space;
 
 use std::fmt;
 use std::time::Duration;
 
 use milonga_client::control::{ClusterProbe, ProbedServer, probe_all};
-use milonga_client::{Log, Position, Unavailable, control};
-use milonga_objects::{Objects, RetentionPolicy};
+use milonga_client::{Log, Unavailable, control};
 use milonga_wire::{
     Address, Chain, Layout, ServerEntry, ServerKind, ServerState, Spread, WriteMode,
 };
@@ -276,22 +276,6 @@ impl ClusterStatus {
                 .chain(unissued_writes(&probe))
                 .collect(),
             metrics,
-        })
-    }
-
-    /// Advice if trims are far behind the retention; a mirror follows those of its source.
-    /// It replays objects, so [`ClusterStatus::of`] leaves it out.
-    pub async fn blocked_trim(&self, objects: &Objects) -> Option<ClusterIssue> {
-        let trimmed = Position(self.trimmed.filter(|_| !self.mirror)?);
-        let due = RetentionPolicy::of(objects)
-            .find_overdue(trimmed)
-            .await
-            .ok()??;
-        Some(ClusterIssue {
-            code: "trim-blocked",
-            subject: "the log".to_owned(),
-            text: format!("is trimmed to {trimmed}, but its retention releases all below {due}"),
-            fix: "`milonga log retention` shows what needs those records".to_owned(),
         })
     }
 

@@ -105,7 +105,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the log keeps growing, since records that its retention releases are still needed"
-          fix: "`milonga log retention` shows what needs them (trim-blocked)"
+          fix: "`milonga cluster status` names the cursor that needs them (trim-blocked)"
       - alert: MilongaEtcdQuota
         expr: milonga_etcd_quota_used_ratio > 0.8
         for: 5m

@@ -21,7 +21,7 @@ use milonga_frontend_server::refusal::RefusalClass;
 use milonga_host::CallError;
 use milonga_objects::lock::LockError;
 use milonga_objects::map::LeaseError;
-use milonga_objects::retention::RetentionError;
+use milonga_objects::retention::{RetentionError, StreamTrimError};
 use milonga_objects::{
     AtError, DecideError, OpenError, PlayError, RollBackError, SnapshotError, UpdateError,
 };
@@ -360,7 +360,12 @@ convert! {
         Failed: TooShort,
         Conflict: Ended,
     }
-    RetentionError wraps Play | Decide | Open | Lock | Snapshot | Trim {}
+    RetentionError wraps Play | Decide | Open | Lock | Snapshot | Trim {
+        Unavailable: Transact,
+    }
+    StreamTrimError wraps Failed {
+        Conflict: Needed | Overtaken,
+    }
     RollBackError wraps Open | At | Update {
         Usage: Nothing,
         NotFound: NotFound,

@@ -158,7 +158,7 @@ async fn fills_up(name: &str) {
     };
     let mut filler = Filler::new(&field);
     filler.fill().await;
-    field.names("disk-full", name, "milonga log trim").await;
+    field.names("disk-full", name, "milonga stream list").await;
 
     // The other chain takes its share, every second record.
     let mut elsewhere = 0;
@@ -229,7 +229,9 @@ async fn a_cluster_whose_only_chain_is_full_is_unavailable() {
 
     Filler::new(&field).fill().await;
 
-    field.names("disk-full", "unit-1", "milonga log trim").await;
+    field
+        .names("disk-full", "unit-1", "milonga stream list")
+        .await;
     assert_eq!(field.status()["health"], "unavailable");
 }
 

@@ -303,3 +303,37 @@ fn a_blocked_retention_is_reported() {
     dev.run(&["retain", "--once"]).done();
     assert!(!is_reported());
 }
+
+#[test]
+fn a_stream_is_limited_trimmed_and_deleted_by_its_name() {
+    let dev = Dev::start(&SMALL);
+    let run = |line: &str| dev.run(&line.split(' ').collect::<Vec<_>>());
+    let append = ["log", "append", "--stream", "orders", "--lines", "-"];
+    dev.feed(&append, "0123456789\n".repeat(10).as_bytes())
+        .done();
+    run("kv put k v").done();
+    run("cursor set billing 4 --stream orders").done();
+
+    let largest = run("stream list -o json").done().lines().remove(0);
+    assert_eq!(largest["name"], "orders");
+    assert_eq!(largest["bytes"], 100);
+    assert_eq!(largest["held_by"][0]["what"], "cursor billing");
+    run("stream delete orders").refused(4, &["cursor billing", "cursor delete"]);
+    run("stream delete default").refused(4, &["object default", "object remove"]);
+    assert_eq!(
+        run("stream trim orders 4 -o json").done().json()["trimmed"],
+        4
+    );
+
+    run("cursor delete billing").done();
+    run("stream retention orders --size 20B").done();
+    run("retain --once").done();
+    assert_eq!(
+        run("stream show orders -o json").done().json()["records"],
+        2
+    );
+
+    run("stream delete orders").done();
+    run("stream show orders").refused(5, &["no stream `orders`"]);
+    assert_eq!(run("kv get k").done().out, "v\n");
+}

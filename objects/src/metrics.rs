@@ -33,12 +33,12 @@ pub(crate) fn playback_lag() -> Gauge {
     gauge!(name)
 }
 
-/// 1 while a need keeps trims far behind the retention.
+/// 1 while a cursor keeps streams far beyond their limits.
 pub(crate) fn retention_blocked() -> Gauge {
     let name = "milonga_retention_blocked";
     describe_gauge!(
         name,
-        "1 while an object or a cursor keeps trims far behind the retention, otherwise 0."
+        "1 while a cursor keeps streams far beyond their limits, otherwise 0."
     );
     gauge!(name)
 }

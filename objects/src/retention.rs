@@ -1,28 +1,27 @@
 //! Retention: which records are still needed, and trimming the others.
 //!
-//! ```text
-//!  0 ──────────────── lowest need ────────────── end of what may go by age and size ───────── end
-//!      may be trimmed              is kept, since something needs it
-//! ```
-//! A named object needs its history from its newest snapshot on. A cursor needs everything from its
-//! position on. A reader that loads a large snapshot pins the records that it reads. Records that
-//! the retention policy keeps stay even if nothing needs them.
+//! Each stream has a trim point of its own, which a [`RetentionTask`] raises:
 //!
-//! - R1 [`RetentionPolicy::trim`] trims nothing at or above the lowest need.
+//! | stream | is trimmed up to |
+//! |---|---|
+//! | of an object, and of its snapshots | its newest snapshot, unless its history is small |
+//! | of a removed object | its end |
+//! | any other | what its retention releases; by default, nothing |
+//!
+//! A cursor keeps a stream, or all streams, from its position on. So does a pin, which expires. The
+//! start of the whole log is trimmed only as far as no stream needs it.
+//!
+//! - R1 Only a forced trim deletes records that an object, a cursor or a pin needs.
 //! - R2 A reader whose snapshot is trimmed while it loads it finds a part missing, looks again, and
 //!   starts from a later one.
 //! - R3 A snapshot written for a roll-back is needed until a later snapshot is as of a position at
 //!   which no roll-back can refer to it any more.
-//! - R4 A replica that starts from an object's newest snapshot may have to decide later
-//!   transactions on it, and replays the objects that they checked. So every other object must keep
-//!   a snapshot as of no later position, or its start.
 //! - R5 Outcomes of transactions below a snapshot are published before the snapshot is written. So
 //!   replicas that replay records below it need not decide them.
 //! - R6 A position that was issued for an object's stream and never written is needed like a
 //!   record: once it is trimmed, a reader cannot tell that it held nothing.
 //! - R7 In a log without new records of clients, retention ends up writing no more records, even if
-//!   a trim stays blocked. Exceptions: a limit of age makes its snapshots due again, and each round
-//!   takes the lock for a blocking object that fails, or that the sequencer has forgotten.
+//!   a trim stays blocked. Exception: it takes the lock again and again for an object that fails.
 //! - R9 An object is lost only by a trim. If its start depends on a record that no unit can read,
 //!   nothing is trimmed until that is repaired, or declared lost.
 //!
@@ -32,14 +31,20 @@
 
 mod decisions;
 mod force;
+mod holds;
 mod lease_search;
 mod leases;
 mod needs;
 mod pin;
 mod size;
+mod snapshot_lock;
 mod snapshots;
 mod state;
+mod streams;
+mod survey;
 mod task;
+mod trim_points;
+mod trimmer;
 
 use std::time::Duration;
 
@@ -48,11 +53,13 @@ use milonga_host::clock::millis;
 use milonga_wire::{Position, StreamId};
 
 pub use force::ForcedTrim;
+pub use holds::{RangeOwner, RequiredRange};
 pub use leases::LeaseWatch;
-pub use needs::{RangeOwner, RequiredRange, RetentionError, TrimResult};
+pub use needs::{RetentionError, TrimResult};
 pub(crate) use pin::ReadPin;
-pub use snapshots::SNAPSHOT_LOCK;
+pub use snapshot_lock::SNAPSHOT_LOCK;
 pub use state::{Pin, Retention, RetentionState, RetentionUpdate, SnapshotInterval, TimedEnd};
+pub use streams::{BlockingCursor, NO_STREAM_NAME, StreamSummary, StreamTrimError};
 pub use task::RetentionTask;
 
 use crate::error::DecideError;
@@ -61,7 +68,7 @@ use crate::{Object, Objects, View};
 /// Default limit for the size of snapshots that a retention task handles, in bytes.
 pub const MEMORY: u64 = 256 << 20;
 
-/// Retention policy of a log, and its pins.
+/// Retention policy of a log and its streams, with their pins and trim points.
 pub type RetentionPolicy = View<RetentionState>;
 
 impl RetentionPolicy {
@@ -82,7 +89,11 @@ impl RetentionPolicy {
     ) -> BoxFuture<'_, Result<Position, DecideError>> {
         Box::pin(async move {
             let lease_ms = millis(lease);
-            let pin = RetentionUpdate::Pin(Pin { from, lease_ms });
+            let pin = RetentionUpdate::Pin(Pin {
+                stream: None,
+                from,
+                lease_ms,
+            });
             let (name, ()) = self.update(&pin).await?;
             Ok(name)
         })
@@ -100,5 +111,7 @@ impl RetentionPolicy {
     }
 }
 
+#[cfg(test)]
+mod stream_tests;
 #[cfg(test)]
 mod tests;

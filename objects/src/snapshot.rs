@@ -282,7 +282,7 @@ async fn read_pinned(
     if manifest.bytes < PINNED_BYTES || !log.caller().may_resolve() {
         return read(log, manifest, None).await;
     }
-    let mut pinned = ReadPin::new(log, manifest.needs()).await;
+    let mut pinned = ReadPin::new(log, manifest.object.stream, manifest.needs()).await;
     let image = read(log, manifest, Some(&mut pinned)).await;
     pinned.release().await;
     image

@@ -832,7 +832,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             ))
         }
         ServerState::Full => {
-            let fix = "run `milonga log trim POSITION --snapshots`, add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
+            let fix = "trim or delete one of the largest streams in `milonga stream list`, add space or inodes, or `milonga cluster replace UNIT ADDRESS`; with other chains, `milonga cluster remove chain CHAIN` sends new records to those";
             Some(issue(
                 "disk-full",
                 name,

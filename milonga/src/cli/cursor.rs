@@ -4,12 +4,12 @@ use clap::Subcommand;
 use milonga_client::Position;
 use milonga_frontend_server::entries::check_start;
 use milonga_objects::cursors::{Cursor, CursorCondition, CursorOutcome as MoveOutcome};
-use milonga_objects::{Cursors, Objects};
+use milonga_objects::{Cursors, Objects, RetentionPolicy};
 
-use super::arguments::{parse_cursor_name, parse_position};
+use super::arguments::{StreamArgument, is_feed_cursor, parse_cursor_name, parse_position};
 use super::context::CommandContext;
 use crate::failure::{Failure, Outcome};
-use crate::output::printed;
+use crate::output::{notice, printed};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CursorCommand {
@@ -27,7 +27,7 @@ pub(super) enum CursorCommand {
     },
     /// Creates or moves a cursor. The log keeps the records from its position on.
     #[command(after_help = "Example:
-  milonga cursor set billing 0 --absent
+  milonga cursor set billing 0 --absent --stream orders
   milonga cursor set billing 4712 --expect-version 4711")]
     Set {
         /// Name of the cursor.
@@ -36,6 +36,10 @@ pub(super) enum CursorCommand {
         /// Next position to read.
         #[arg(value_parser = parse_position)]
         position: u64,
+        /// Keeps only this stream, named as in `milonga stream list`. Without it, a cursor keeps
+        /// the stream that it had, and a new one keeps all streams.
+        #[arg(long, value_name = "STREAM")]
+        stream: Option<StreamArgument>,
         /// Exits 4 and changes nothing unless the cursor has this version, which `cursor get -o
         /// json` prints.
         #[arg(long, value_name = "VERSION")]
@@ -69,18 +73,25 @@ impl CursorCommand {
         match self {
             Self::Get { name } => {
                 let cursor = find(&name).await?;
-                print_cursor(context, &name, cursor, cursor.position.to_string())
+                print_cursor(
+                    context,
+                    &cursors,
+                    &name,
+                    cursor,
+                    cursor.position.to_string(),
+                )
             }
             Self::List => {
                 for (name, cursor) in cursors.all().await? {
                     let text = format!("{name} {}", cursor.position);
-                    print_cursor(context, &name, cursor, text)?;
+                    print_cursor(context, &cursors, &name, cursor, text)?;
                 }
                 Ok(())
             }
             Self::Set {
                 name,
                 position,
+                stream,
                 expect_version,
                 absent,
             } => {
@@ -91,10 +102,13 @@ impl CursorCommand {
                 }
                 let expect = condition(expect_version, absent);
                 let position = check_start(&log, Position(position)).await?;
-                let (version, moved) = cursors.move_to(&name, position, expect).await?;
+                let (version, moved) = match stream {
+                    Some(stream) => move_in(&cursors, &name, &stream, position, expect).await?,
+                    None => cursors.move_to(&name, position, expect).await?,
+                };
                 check_outcome(context, &name, moved)?;
                 let cursor = Cursor { position, version };
-                print_cursor(context, &name, cursor, position.to_string())
+                print_cursor(context, &cursors, &name, cursor, position.to_string())
             }
             Self::Delete {
                 name,
@@ -111,6 +125,28 @@ impl CursorCommand {
     }
 }
 
+/// Moves a cursor into a stream, and warns if a trim came first.
+async fn move_in(
+    cursors: &Cursors,
+    name: &str,
+    stream: &StreamArgument,
+    to: Position,
+    expect: CursorCondition,
+) -> Outcome<(Position, MoveOutcome)> {
+    let policy = RetentionPolicy::of(cursors.objects());
+    let all = policy.streams().await?;
+    let stream = super::stream::find(&all, stream)?.map_or(stream.0, |it| it.stream);
+    let moved = cursors.move_in(name, Some(stream), to, expect).await?;
+    if let Ok(trimmed) = policy.trim_point(stream).await
+        && trimmed > to
+    {
+        notice(format_args!(
+            "warning: the stream is already trimmed to {trimmed}"
+        ));
+    }
+    Ok(moved)
+}
+
 fn condition(version: Option<u64>, absent: bool) -> CursorCondition {
     match version {
         Some(version) => CursorCondition::Version(Position(version)),
@@ -119,18 +155,18 @@ fn condition(version: Option<u64>, absent: bool) -> CursorCondition {
     }
 }
 
-/// True for the form `NAMESPACE/TOPIC/0@POSITION`: a change feed names its cursor after its first
-/// partition.
-pub(super) fn is_feed_cursor(name: &str) -> bool {
-    name.rsplit_once("/0@")
-        .is_some_and(|(_, created)| created.parse::<u64>().is_ok())
-}
-
-fn print_cursor(context: &CommandContext, name: &str, cursor: Cursor, text: String) -> Outcome {
+fn print_cursor(
+    context: &CommandContext,
+    cursors: &Cursors,
+    name: &str,
+    cursor: Cursor,
+    text: String,
+) -> Outcome {
     let Cursor { position, version } = cursor;
+    let stream = cursors.read_stale(|all| all.stream_of(name));
     context
         .output
-        .one(&printed! { name, position, version }, || text)
+        .one(&printed! { name, position, version, stream }, || text)
 }
 
 /// Fails with the cursor's actual state if a precondition did not hold.

@@ -13,7 +13,7 @@ const MILONGA: &CommandGroups = &[
     ("Try it", &["dev", "demo"]),
     (
         "Read and write",
-        &["log", "kv", "lock", "queue", "cursor", "object"],
+        &["log", "stream", "kv", "lock", "queue", "cursor", "object"],
     ),
     ("Serve other clients", &["etcd", "kafka", "http"]),
     (

@@ -38,6 +38,7 @@ mod reference_tests;
 mod retain;
 mod servers;
 mod status;
+mod stream;
 mod verify;
 
 use std::io::IsTerminal;
@@ -176,6 +177,14 @@ enum Command {
   milonga log read 0.."
     )]
     Log(log::LogCommand),
+    /// Shows the space that streams take, and frees it.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga stream list
+  milonga stream retention orders --age 7d"
+    )]
+    Stream(stream::StreamCommand),
     /// Manages cursors: named positions from which readers continue.
     #[command(
         subcommand,
@@ -211,7 +220,7 @@ enum Command {
   milonga object roll-back orders --to 4711"
     )]
     Object(object::ObjectCommand),
-    /// Applies the retention: writes snapshots of objects, then trims the log.
+    /// Applies the retention: writes snapshots of objects, then trims streams.
     ///
     /// The caretakers beside the layout servers do this by themselves. Run it for objects that are
     /// too large for their memory, or in a cluster without caretakers.
@@ -308,6 +317,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Certs(certs) => certs.run(&context),
         Command::Cluster(cluster) => block_on(&context, cluster.run(&context)),
         Command::Log(log) => block_on(&context, log.run(&context)),
+        Command::Stream(stream) => block_on(&context, stream.run(&context)),
         Command::Cursor(cursor) => block_on(&context, cursor.run(&context)),
         Command::Lock(lock) => block_on(&context, lock.run(&context)),
         Command::Queue(queue) => block_on(&context, queue.run(&context)),

@@ -32,9 +32,10 @@ impl RetainCommand {
             task.run().await;
             return Ok(());
         }
+        task = task.grace(std::time::Duration::ZERO);
         let Some(result) = Box::pin(task.work()).await? else {
             let nothing = printed! { trimmed: None::<Position> };
-            let text = || "nothing to trim".to_owned();
+            let text = || "done; the retention of the log releases nothing".to_owned();
             return context.output.one(&nothing, text);
         };
         print_trim(context, &result, SNAPSHOTS_HINT)

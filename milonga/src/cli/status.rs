@@ -41,13 +41,13 @@ pub(super) async fn run(context: &CommandContext, wait: bool) -> Outcome {
                 let clock = &log.host().clock;
                 let mut listed = FrontEndList::new(&objects);
                 // The deadline holds for each read of the log, and slow units may need many.
-                let (rows, blocked) = tokio::join!(
+                let (rows, space) = tokio::join!(
                     biased;
                     clock.within(DEADLINE, listed.read()),
-                    clock.within(DEADLINE, status.blocked_trim(&objects))
+                    clock.within(DEADLINE, status.space_advice(&objects))
                 );
                 front_ends = rows.unwrap_or_default();
-                status.advice.extend(blocked.ok().flatten());
+                status.advice.extend(space.unwrap_or_default());
             }
             print(&status, &front_ends, context)?;
             return check_health(&status, wait);

@@ -45,6 +45,8 @@ pub(crate) trait AnyObject: Any + Send {
     /// Applies an update, unless one with its idempotency key took place before. Keeps the outcome
     /// for waiting callers if the update is `mine`.
     fn update(&mut self, at: Position, mine: bool, once: Option<&IdempotencyKey>, update: &[u8]);
+    /// Notes a record of its stream, whether that is an update or not.
+    fn pass(&mut self, position: Position);
     /// Resets the state to a snapshot.
     fn reset(&mut self, at: Position, image: ImageReader);
     fn version_of(&self, part: &ObjectPart) -> PartVersion;
@@ -110,6 +112,8 @@ pub(crate) struct TypedObject<O: Object> {
     from: Position,
     /// Position of the last update.
     pub(crate) changed: Option<Position>,
+    /// Position of the last record of its stream that was replayed here.
+    pub(crate) passed: Option<Position>,
     stopped: Option<PlayError>,
     unsaved: UpdateVolume,
     once: KeyTable,
@@ -128,6 +132,7 @@ impl<O: Object> TypedObject<O> {
             state,
             from: Position::FIRST,
             changed: None,
+            passed: None,
             stopped: None,
             unsaved: UpdateVolume::default(),
             once: KeyTable::default(),
@@ -270,6 +275,10 @@ impl<O: Object> AnyObject for TypedObject<O> {
         if mine {
             self.outcomes.add(at, outcome);
         }
+    }
+
+    fn pass(&mut self, position: Position) {
+        self.passed = Some(position);
     }
 
     fn reset(&mut self, at: Position, image: ImageReader) {

@@ -219,7 +219,7 @@ async fn a_record_that_is_no_update_stops_every_copy_alike() {
     let copies = [process(&cluster, ["a"]), process(&cluster, ["a"])];
     let (objects, [map]) = &copies[0];
     map.put("k", "1").await.unwrap();
-    let stray = codec::value(b"a stray value").unwrap();
+    let stray = codec::chunk(b"a stray part").unwrap();
     let streams = [map.stream()];
     let position = objects.log().append_to(stray, &streams).await.unwrap();
     for (_, [map]) in &copies {

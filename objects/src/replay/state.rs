@@ -241,7 +241,7 @@ impl ReplayState {
             record => self.apply_record(position, mine, links, payload, record)?,
         }
         self.wide.joined = None;
-        self.note_changed(links);
+        self.note_changed(position, links);
         self.applied = Some(position);
         while self
             .decisions
@@ -296,14 +296,14 @@ impl ReplayState {
             Ok(ObjectRecord::Wide(WideRecord::Hold(id), _)) => {
                 self.pass_hold(position, links, id)?;
             }
-            // These were read ahead of replay, too.
-            Ok(ObjectRecord::Wide(..)) => {}
             Ok(ObjectRecord::End) => {
                 self.for_each_object(links, position, |object| object.stop(PlayError::Removed));
             }
-            Ok(ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_) | ObjectRecord::Value(_)) => {
+            // The former were read ahead of replay, too. A later update refers to a value.
+            Ok(ObjectRecord::Wide(..) | ObjectRecord::Value(_)) => {}
+            Ok(ObjectRecord::Chunk(..) | ObjectRecord::Manifest(_)) => {
                 self.for_each_object(links, position, |object| {
-                    let why = OperationError::malformed("a part of a snapshot, or a value");
+                    let why = OperationError::malformed("a part of a snapshot");
                     object.stop(PlayError::Operation { position, why });
                 });
             }
@@ -399,7 +399,7 @@ impl ReplayState {
                     self.wide.holds.insert(at, passed);
                 } else if let Some(writes) = &passed.writes {
                     self.apply_writes(position, &passed.links, writes);
-                    self.note_changed(&passed.links);
+                    self.note_changed(position, &passed.links);
                 }
             }
             self.applied = self.applied.max(Some(position));
@@ -407,10 +407,13 @@ impl ReplayState {
         Ok(())
     }
 
-    fn note_changed(&mut self, links: &[StreamLink]) {
-        let streams = links.iter().map(|link| link.stream);
-        let loaded = streams.filter(|stream| self.objects.contains_key(stream));
-        self.changed.extend(loaded);
+    fn note_changed(&mut self, position: Position, links: &[StreamLink]) {
+        for link in links {
+            for object in self.objects.get_mut(&link.stream).into_iter().flatten() {
+                object.pass(position);
+                self.changed.insert(link.stream);
+            }
+        }
     }
 
     /// Notes that the transaction at `position` depends on the loaded streams among `links`.

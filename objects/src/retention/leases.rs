@@ -208,7 +208,9 @@ impl LeaseWatch {
         let has_missed = match read_to {
             None => true,
             // Looking back, it meets trimmed records that it has read.
-            Some(to) if is_any_trimmed && !is_same_term => is_any_lost || log.trimmed().await? > to,
+            Some(to) if is_any_trimmed && !is_same_term => {
+                is_any_lost || log.stream_trimmed(shared).await? > to
+            }
             Some(_) => is_any_trimmed || is_any_lost,
         };
         Ok((leased, has_missed))

@@ -1,14 +1,15 @@
-//! Needs: the lowest position that each object, cursor and pin requires, and trims that respect it.
+//! Needs: the lowest position that each object, cursor and pin requires, and trims of the whole
+//! log that respect it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use milonga_client::{Entry, EntryKind, Log, TrimError};
 use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
+use super::holds::{RangeOwner, RequiredRange, StreamHolds};
 use super::{RetentionPolicy, RetentionState};
 use crate::codec::{ObjectId, ROLL_BACK_WINDOW, SnapshotManifest};
 use crate::cursors::CursorsState;
@@ -18,7 +19,7 @@ use crate::lock::LockError;
 use crate::replay::any_object::ObjectKind;
 use crate::replay::record_feed::read_stream;
 use crate::snapshot;
-use crate::{Cursors, Object, Objects, SnapshotError};
+use crate::{Cursors, Object, Objects, SnapshotError, TransactError};
 
 /// Objects of the runtime itself. Each has the stream named after its kind.
 pub(super) const RUNTIME: [&str; 3] = [
@@ -28,46 +29,6 @@ pub(super) const RUNTIME: [&str; 3] = [
 ];
 /// Objects examined concurrently.
 pub(super) const CONCURRENCY: usize = 16;
-
-/// The owner of a [`RequiredRange`]. It is displayed, also in JSON, as `cursor NAME`, `object NAME`
-/// or `pin POSITION`.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum RangeOwner {
-    /// The cursor of this name.
-    Cursor(String),
-    /// The object of this name.
-    Object(String),
-    /// The pin that was added at this position.
-    Pin(Position),
-}
-
-impl fmt::Display for RangeOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Cursor(name) => write!(f, "cursor {name}"),
-            Self::Object(name) => write!(f, "object {name}"),
-            Self::Pin(position) => write!(f, "pin {position}"),
-        }
-    }
-}
-
-impl Serialize for RangeOwner {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(self)
-    }
-}
-
-/// A part of the log that something needs.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub struct RequiredRange {
-    /// Its owner.
-    pub what: RangeOwner,
-    /// Lowest position needed.
-    pub from: Position,
-    /// Set after a roll-back: the object's past is kept until the log reaches this position.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub until: Option<Position>,
-}
 
 /// Result of a trim.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -97,6 +58,9 @@ pub enum RetentionError {
     /// A snapshot could not be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// Trim points are not known to have been decided.
+    #[error(transparent)]
+    Transact(#[from] TransactError<PlayError>),
     /// The log could not be trimmed.
     #[error(transparent)]
     Trim(#[from] TrimError),
@@ -108,15 +72,10 @@ pub(super) struct ObjectHistory {
     pub(super) object: ObjectId,
     /// The newest snapshot from which it can start.
     pub(super) newest: Option<SnapshotManifest>,
-    /// `as_of` of its newest snapshot, even if a part of that is lost.
-    pub(super) listed_as_of: Option<Position>,
     /// Its start and its snapshots, lowest first. Never empty.
     start_points: Vec<StartPoint>,
     /// Lowest position that it needs.
     pub(super) from: Position,
-    /// `from` is lower than the object's own needs, since transactions with other objects may have
-    /// to be decided (R4).
-    is_for_decisions: bool,
     /// Like `from`, but without snapshots kept for roll-backs. A newer snapshot does not release
     /// those before the log reaches `roll_back_until`.
     without_roll_back: Position,
@@ -141,11 +100,6 @@ impl ObjectHistory {
         self.without_roll_back < to || self.from < to && is_over
     }
 
-    /// True for the objects of the runtime and of the cluster, which are small.
-    pub(super) fn is_internal(&self) -> bool {
-        RUNTIME.contains(&self.object.kind.as_str()) || self.name.starts_with("milonga/")
-    }
-
     /// Size of the newest snapshot; 0 without one.
     pub(super) fn snapshot_bytes(&self) -> u64 {
         self.newest.as_ref().map_or(0, |newest| newest.bytes)
@@ -164,48 +118,10 @@ impl ObjectHistory {
         self.newest.as_ref().filter(|_| is_removed)
     }
 
-    /// Start points, each with the span in which a replica starts from it. The spans end at the
-    /// newest one.
-    fn earlier_starts(&self) -> impl Iterator<Item = (Span, StartPoint)> {
-        let points = &self.start_points;
-        let starts = points.iter().skip(1).map(|point| point.as_of);
-        let ends = starts.clone().chain([self.as_of()]);
-        let starts = [Position::FIRST].into_iter().chain(starts);
-        let spans = starts.zip(ends).map(|(start, end)| Span::new(start, end));
-        spans.zip(points.iter().copied())
-    }
-}
-
-/// R4: a replica that starts from an object's newest snapshot may have to decide transactions on
-/// it. There may be many thousands of objects, so this sweeps along the log once.
-fn extend_for_decisions(objects: &mut [ObjectHistory]) {
-    let mut starts: Vec<_> = objects
-        .iter()
-        .flat_map(ObjectHistory::earlier_starts)
-        .collect();
-    starts.sort_unstable_by_key(|(span, _)| span.start);
-    let mut starts = starts.into_iter().peekable();
-    let mut sorted: Vec<_> = objects.iter_mut().collect();
-    sorted.sort_unstable_by_key(|history| history.as_of());
-    // Needs, lowest first, each with the position at which it ends.
-    let mut with_roll_back = BTreeSet::new();
-    let mut without_roll_back = BTreeSet::new();
-    for history in sorted {
-        let at = history.as_of();
-        while let Some((span, point)) = starts.next_if(|(span, _)| span.start <= at) {
-            with_roll_back.insert((point.with_roll_back, span.end));
-            without_roll_back.insert((point.needs, span.end));
-        }
-        let lowest = |needs: &mut BTreeSet<(Position, Position)>, own: Position| {
-            while needs.first().is_some_and(|(_, end)| *end <= at) {
-                needs.pop_first();
-            }
-            needs.first().map_or(own, |(need, _)| own.min(*need))
-        };
-        let from = lowest(&mut with_roll_back, history.from);
-        history.is_for_decisions = from < history.from;
-        history.from = from;
-        history.without_roll_back = lowest(&mut without_roll_back, history.without_roll_back);
+    /// The lowest position that is needed to replay the object to every position from `from` on.
+    fn need_for(&self, from: Position) -> Position {
+        let start = self.start_points.iter().rfind(|it| it.as_of <= from);
+        start.map_or(from, |start| start.with_roll_back)
     }
 }
 
@@ -221,34 +137,51 @@ impl RetentionPolicy {
     async fn needs_and_histories(
         &self,
     ) -> Result<(Vec<RequiredRange>, Vec<ObjectHistory>), PlayError> {
-        let need = |what, from| {
-            let until = None;
-            (false, RequiredRange { what, from, until })
-        };
-        let mut needs = vec![];
-        for (name, cursor) in Cursors::of(self.objects()).all().await? {
-            needs.push(need(RangeOwner::Cursor(name), cursor.position));
-        }
-        let pins = self.read(|state| state.pins().collect::<Vec<_>>());
-        for (name, pin) in pins.await? {
-            needs.push(need(RangeOwner::Pin(name), pin.from));
+        let policy = self.read(Clone::clone).await?;
+        let cursors = Cursors::of(self.objects());
+        let holds = cursors.read(|it| StreamHolds::new(it, &policy)).await?;
+        let mut held: Vec<_> = holds.all().map(|(of, it)| (of, it.clone())).collect();
+        if policy.retained_streams().next().is_some() {
+            held.extend(self.needs_of_retention().await?);
         }
         let histories = self.histories().await?;
+        let by_stream: BTreeMap<_, _> = histories.iter().map(|it| (it.object.stream, it)).collect();
+        let mut needs = vec![];
+        for (stream, mut need) in held {
+            if let Some(history) = stream.and_then(|it| by_stream.get(&it))
+                && !matches!(need.what, RangeOwner::Pin(_))
+            {
+                need.from = history.need_for(need.from);
+            }
+            needs.push(need);
+        }
         for history in &histories {
-            let need = RequiredRange {
+            needs.push(RequiredRange {
                 what: RangeOwner::Object(history.name.clone()),
                 from: history.from,
                 until: history
                     .roll_back_until
                     .filter(|_| history.from < history.without_roll_back),
-            };
-            needs.push((history.is_for_decisions, need));
+            });
         }
-        // An object with needs of its own comes before those that need the same for its sake.
-        needs.sort_by_cached_key(|(for_decisions, need)| {
-            (need.from, *for_decisions, need.what.clone())
-        });
-        Ok((needs.into_iter().map(|(_, need)| need).collect(), histories))
+        needs.sort_by_cached_key(|need| (need.from, need.what.clone()));
+        Ok((needs, histories))
+    }
+
+    /// The needs of the streams that do not follow the retention of the log.
+    async fn needs_of_retention(
+        &self,
+    ) -> Result<Vec<(Option<StreamId>, RequiredRange)>, PlayError> {
+        let survey = self.survey().await?;
+        let mut needs = vec![];
+        for stream in survey.usage.keys().copied() {
+            if let Some(kept) = survey.own_retention(stream).and(survey.kept(stream)) {
+                let from = survey.released(self.log(), stream).await?.max(kept.start);
+                let need = RequiredRange::new(RangeOwner::Stream(stream), from);
+                needs.extend((from < kept.end).then_some((Some(stream), need)));
+            }
+        }
+        Ok(needs)
     }
 
     /// Returns the lowest need below `to` of an object that lacks a later snapshot. Unlike
@@ -266,7 +199,7 @@ impl RetentionPolicy {
                 .histories()
                 .await?
                 .into_iter()
-                .min_by_key(|it| (it.without_roll_back, it.is_for_decisions))
+                .min_by_key(|it| it.without_roll_back)
                 .filter(|it| it.without_roll_back < to);
             Ok(lowest.map(|history| RequiredRange {
                 what: RangeOwner::Object(history.name),
@@ -276,8 +209,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// Returns the lowest position that an object needs for itself, as the directory lists it.
-    /// `None` if it is lost.
+    /// Returns the lowest position at which a cursor on an object's stream keeps no more than the
+    /// object itself needs: just behind its newest snapshot. `None` if the object is lost.
     ///
     /// # Errors
     /// [`PlayError`].
@@ -287,19 +220,12 @@ impl RetentionPolicy {
         listed: &'a DirectoryEntry,
     ) -> BoxFuture<'a, Result<Option<Position>, PlayError>> {
         Box::pin(async move {
-            let object = ObjectId {
-                stream: listed.stream,
-                kind: listed.kind.clone(),
-            };
-            let history = read_history(
-                self.objects(),
-                name,
-                &object,
-                Some(listed.since),
-                Position::FIRST,
-            )
-            .await?;
-            Ok(history.map(|history| history.from))
+            let object = listed.id();
+            let recent = snapshot::list_recent(self.log(), &object).await?;
+            let behind = recent.newest().map_or(listed.since, |(at, _)| at.next());
+            let since = Some(listed.since);
+            let history = read_history(self.objects(), name, &object, since, Position::FIRST);
+            Ok(history.await?.map(|_| behind))
         })
     }
 
@@ -335,7 +261,6 @@ impl RetentionPolicy {
             });
             objects.extend(try_join_all(histories).await?.into_iter().flatten());
         }
-        extend_for_decisions(&mut objects);
         Ok(objects)
     }
 
@@ -443,16 +368,13 @@ async fn read_history(
         let (mut manifests, unreadable) = snapshot::manifests_and_gap(log, object).await?;
         let newest = manifests.last_key_value().map(|(position, _)| *position);
         let manifests = manifests.split_off(&to);
-        let listed = manifests.values().filter(|it| !it.is_past);
-        let listed_as_of = listed.map(|it| it.as_of).max();
         // If nothing else is left, later updates stay for a process that has the object loaded
         // (O12).
         let intact = without_lost(objects, &manifests).await?;
         for manifests in intact.iter().chain([&manifests]) {
-            if let Some(mut found) = history_of(log, name, object, since, manifests).await?
+            if let Some(found) = history_of(log, name, object, since, manifests).await?
                 && !is_lost(log, &found, to).await?
             {
-                found.listed_as_of = listed_as_of;
                 return Ok(Some(found));
             }
         }
@@ -536,10 +458,8 @@ async fn history_of(
         name: name.to_owned(),
         object: object.clone(),
         newest,
-        listed_as_of: None,
         start_points,
         from: last.with_roll_back,
-        is_for_decisions: false,
         without_roll_back: last.needs,
         roll_back_until,
     }))
@@ -596,62 +516,4 @@ async fn first_record(log: &Log, stream: StreamId) -> Result<Option<Entry>, Play
         }
     }
     Ok(None)
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn history(points: &[(u64, u64, u64)]) -> ObjectHistory {
-        let point = |(as_of, needs, with_roll_back): &(u64, u64, u64)| StartPoint {
-            as_of: Position(*as_of),
-            needs: Position(*needs),
-            with_roll_back: Position(*with_roll_back),
-        };
-        let mut start_points: Vec<_> = points.iter().map(point).collect();
-        start_points.sort_unstable();
-        let last = start_points[points.len() - 1];
-        ObjectHistory {
-            name: String::new(),
-            object: ObjectId {
-                stream: StreamId([0; 16]),
-                kind: String::new(),
-            },
-            newest: None,
-            listed_as_of: None,
-            start_points,
-            from: last.with_roll_back,
-            is_for_decisions: false,
-            without_roll_back: last.needs,
-            roll_back_until: None,
-        }
-    }
-
-    proptest! {
-        /// R4, compared with its definition for each pair of objects.
-        #[test]
-        fn each_object_needs_a_start_of_all_later_ones(
-            all in vec(vec((0_u64..12, 0_u64..30, 0_u64..30), 1..4), 0..6),
-        ) {
-            let before: Vec<_> = all.iter().map(|points| history(points)).collect();
-            let mut after: Vec<_> = all.iter().map(|points| history(points)).collect();
-
-            extend_for_decisions(&mut after);
-
-            for (own, extended) in before.iter().zip(after) {
-                let (mut from, mut without) = (own.from, own.without_roll_back);
-                for later in before.iter().filter(|it| it.as_of() > own.as_of()) {
-                    let points = &later.start_points;
-                    let start = points.iter().rfind(|point| point.as_of <= own.as_of());
-                    let start = start.unwrap_or(&points[0]);
-                    (from, without) = (from.min(start.with_roll_back), without.min(start.needs));
-                }
-                prop_assert_eq!((extended.from, extended.without_roll_back), (from, without));
-                prop_assert_eq!(extended.is_for_decisions, from < own.from);
-            }
-        }
-    }
 }

@@ -1,583 +1,479 @@
-//! Snapshots that retention writes: of objects with many new updates, and of those that block a
-//! trim.
+//! Snapshots that retention writes: of objects with many new updates or much garbage, and of those
+//! that block an admin's trim of the whole log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use milonga_client::{End, Log};
+use milonga_client::Log;
 use milonga_host::Moment;
-use milonga_wire::limits::BACKPOINTERS;
-use milonga_wire::{Backpointers, Position, Span, Term};
+use milonga_wire::{Position, SpaceClass, Span, StreamId};
 
 use super::needs::ObjectHistory;
-use super::size::estimate_bytes;
-use super::{MEMORY, RetentionError, RetentionPolicy, SnapshotInterval};
+use super::snapshot_lock::SnapshotLock;
+use super::survey::{StreamSurvey, SurveyedObject};
+use super::{MEMORY, RetentionError};
 use crate::codec::ObjectId;
-use crate::lock::LockGuard;
 use crate::map::{MapState, in_log};
-use crate::replay::any_object::{AnyObject, ObjectKind};
+use crate::replay::any_object::ObjectKind;
 use crate::untyped_view::UntypedView;
-use crate::{Lock, Map, Object, Objects, PlayError, UpdateVolume, snapshot};
+use crate::{Map, Object, Objects, PlayError, UpdateVolume, snapshot};
 
-/// Name of the lock that a task holds while it writes snapshots.
-pub const SNAPSHOT_LOCK: &str = "milonga/keeper";
-/// Lease of that lock.
-const LEASE: Duration = Duration::from_secs(15);
-/// Time after which a task lets others have the lock.
-const TURN: Duration = Duration::from_secs(10);
-/// An object is examined again once the log has grown by this fraction of the updates that make a
-/// snapshot due: one record may hold several updates.
-const CHECKS_PER_SNAPSHOT: u64 = 16;
-/// This fraction of the kept log is searched for values that are copied forward with those that
-/// block a trim.
-const COPY_AHEAD: u64 = 4;
-/// Objects with snapshots up to this size are examined concurrently, this many at a time.
+/// Objects up to this size are loaded concurrently, this many at a time.
 const SMALL_BYTES: u64 = 1 << 20;
-const CONCURRENCY: usize = 32;
+pub(super) const CONCURRENCY: usize = 32;
 /// Bytes that the snapshot of an empty object adds to a log unit's disk, at most.
 const SNAPSHOT_OVERHEAD_BYTES: u64 = 1 << 10;
+/// A snapshot is written for the sake of space if it frees this multiple of what it appends.
+const GAIN_FACTOR: u64 = 3;
+const IDLE_GAIN_FACTOR: u64 = 2;
+/// A few updates may have emptied a large object. It is loaded to find out at most once in this
+/// time, plus a second for each so many bytes of its snapshot.
+const LOAD_PAUSE: Duration = Duration::from_secs(15);
+const LOADED_BYTES_PER_SECOND: u64 = 512 << 10;
 
 /// Finds the objects that need a snapshot, and writes those.
 pub(super) struct SnapshotWriter {
-    policy: RetentionPolicy,
+    objects: Objects,
     /// Size of the largest snapshot that it handles.
     pub(super) memory: u64,
-    /// Bytes that it may still write, by a high estimate; `None` for no limit.
-    pub(super) budget_bytes: Option<AtomicU64>,
     /// Kinds of the objects that get snapshots; empty for all.
     pub(super) kinds: Vec<&'static str>,
     /// Name of the only object that gets snapshots; `None` for all.
     pub(super) name: Option<String>,
-    /// A later round makes up for snapshots that this one leaves to other tasks.
-    pub(super) has_next_round: bool,
-    lock: Option<Lock>,
-    log_size: LogSize,
-    /// Valid for the snapshot interval `every` and for `term`: a later term may issue positions
-    /// again.
-    examined: BTreeMap<ObjectId, LastExamination>,
-    every: SnapshotInterval,
-    term: Term,
-    /// Bytes of each map's values in the log, as of the last snapshot that was written here.
-    value_bytes: BTreeMap<ObjectId, u64>,
+    lock: SnapshotLock,
+    /// While a disk is full, the bytes that this round may still write into its reserve.
+    reserve_bytes: Option<AtomicU64>,
+    pub(super) examined: BTreeMap<StreamId, LastExamination>,
 }
 
-/// End of the log, and estimated bytes by which it has grown since the task started.
-#[derive(Clone, Copy, Default)]
-struct LogSize {
-    end: Position,
-    bytes: u64,
-}
-
-/// The last time that an object was loaded, or found unchanged.
+/// The last time that the state of an object was judged.
 #[derive(Clone, Copy)]
-struct LastExamination {
-    log_size: LogSize,
-    /// `None` after a failure.
-    outcome: Option<SnapshotOutcome>,
+pub(super) struct LastExamination {
+    /// Its updates at that time; `None` after a failure.
+    kept: Option<Span>,
+    /// It stays loaded and has just changed, so it is judged once more when it is idle.
+    is_busy: bool,
+    /// Until this time, only many new updates make it worth loading.
+    pause_end: Moment,
+    /// With fewer records in its stream, it has not reached its number of updates.
+    records_due: u64,
 }
 
-#[derive(Clone, Copy)]
-enum SnapshotOutcome {
-    NotDue,
-    /// At its present rate of updates, it is not due before the log has grown by so many positions.
-    DueAfter(u64),
-    Written {
-        /// For a map, the bytes of its values in the log.
-        value_bytes: Option<u64>,
-    },
-    /// The state refers to this position, so another snapshot would release nothing; or the
-    /// snapshot would be too large.
-    HeldAt(Position),
-}
-
-/// An object that has to be loaded to see whether it needs a snapshot.
-struct SnapshotCandidate {
-    history: ObjectHistory,
+/// An object that may need a snapshot.
+struct SnapshotCandidate<'a> {
+    object: &'a SurveyedObject,
     kind: ObjectKind,
-    blocks_trim: bool,
-    is_small: bool,
+    kept: Span,
+    records: u64,
+    /// Position and size of its newest snapshot.
+    manifest: Option<Position>,
+    saved_bytes: u64,
+    /// Upper bounds of the updates since that snapshot.
+    unsaved: UpdateVolume,
+    /// That snapshot has freed all that it can. Otherwise another one would wait for the same.
+    is_trimmed: bool,
 }
 
-/// The lock, held for the snapshots of several objects. Its records make the log grow, so taking it
-/// for each of thousands of objects would make the next round due (R7).
-struct LockTurn {
-    guard: LockGuard,
-    until: Moment,
+#[derive(Clone, Copy)]
+enum SnapshotPlan {
+    /// No snapshot is due before so many more updates, unless they are large.
+    Wait {
+        updates: u64,
+    },
+    Write {
+        bytes: u64,
+        copies_values: bool,
+    },
 }
 
 impl SnapshotWriter {
     pub(super) fn new(objects: &Objects) -> Self {
         Self {
-            policy: RetentionPolicy::of(objects),
+            objects: objects.clone(),
             memory: MEMORY,
-            budget_bytes: None,
             kinds: vec![],
             name: None,
-            has_next_round: true,
-            lock: None,
-            log_size: LogSize::default(),
+            lock: SnapshotLock::new(objects),
+            reserve_bytes: None,
             examined: BTreeMap::new(),
-            every: SnapshotInterval::default(),
-            term: Term::GENESIS,
-            value_bytes: BTreeMap::new(),
         }
     }
 
     fn log(&self) -> &Log {
-        self.policy.log()
+        self.objects.log()
     }
 
-    /// Bytes that a new snapshot of an object may add to the log.
-    pub(super) fn bytes_of(&self, history: &ObjectHistory) -> u64 {
-        let values = self.value_bytes.get(&history.object);
-        history.snapshot_bytes() + values.copied().unwrap_or_default()
+    /// The kind of an object, if this writer is responsible for it.
+    fn kind_of(&self, name: &str, object: &ObjectId) -> Option<ObjectKind> {
+        let is_own = self.name.as_ref().is_none_or(|own| own == name)
+            && (self.kinds.is_empty() || self.kinds.contains(&&*object.kind));
+        self.objects.kind(&object.kind).filter(|_| is_own)
     }
 
-    /// Writes due snapshots. Writes those that block a trim up to `to` twice, since the first ones
-    /// are older than those written after them (R4).
+    fn map_of(&self, object: &ObjectId) -> Option<Map> {
+        (object.kind == MapState::KIND).then(|| self.objects.host(object.stream))
+    }
+
+    /// Writes the snapshots that are due; on a full disk, those that free space, up to
+    /// `reserve_bytes`. Returns true if it may have written any. An object that cannot be replayed
+    /// does not keep others from getting theirs.
     pub(super) async fn write_due(
         &mut self,
-        histories: Vec<ObjectHistory>,
-        to: Position,
-        every: SnapshotInterval,
-    ) -> Result<(), RetentionError> {
-        if std::mem::replace(&mut self.every, every) != every {
-            self.examined.clear();
-        }
-        let existing: BTreeSet<_> = histories.iter().map(|it| &it.object).collect();
-        self.examined.retain(|it, _| existing.contains(it));
-        self.value_bytes.retain(|it, _| existing.contains(it));
-        let candidates = self.find_candidates(histories, to).await?;
-        if self.write_all(&candidates, to).await {
-            let histories = self.policy.histories().await?;
-            let candidates = self.find_candidates(histories, to).await?;
-            self.write_all(&candidates, to).await;
-        }
-        Ok(())
-    }
-
-    async fn find_candidates(
-        &mut self,
-        mut histories: Vec<ObjectHistory>,
-        to: Position,
-    ) -> Result<Vec<SnapshotCandidate>, PlayError> {
-        self.measure_log().await?;
-        histories.retain(|history| self.name.as_ref().is_none_or(|name| *name == history.name));
-        histories.retain(|it| self.kinds.is_empty() || self.kinds.contains(&&*it.object.kind));
-        // The last one needs no second snapshot (R4), so it should be the largest.
-        histories.sort_by_key(|history| (!history.is_internal(), history.snapshot_bytes()));
-        let to = self
-            .find_lowest_held(&histories)
-            .await?
-            .map_or(to, |held| to.min(held));
+        survey: &StreamSurvey,
+        reserve_bytes: Option<u64>,
+    ) -> Result<bool, RetentionError> {
+        self.reserve_bytes = reserve_bytes.map(AtomicU64::new);
+        let exists = |it: &SurveyedObject| it.removed.is_none();
+        self.examined
+            .retain(|stream, _| survey.objects.get(stream).is_some_and(exists));
         let mut candidates = vec![];
-        for history in histories {
-            let Some(kind) = self.policy.objects().kind(&history.object.kind) else {
-                continue;
-            };
-            let blocks_trim = history.blocks_trim(to, self.log_size.end);
-            if !blocks_trim && !self.may_be_due(&history).await? {
-                continue;
-            }
-            if history.snapshot_bytes() > self.memory {
-                tracing::info!(
-                    name = history.name,
-                    "snapshots are too large for this retention task; run one with a higher limit"
-                );
-                continue;
-            }
-            candidates.push(SnapshotCandidate {
-                is_small: self.is_small(&history).await?,
-                history,
-                kind,
-                blocks_trim,
-            });
+        for object in survey.objects.values().filter(|it| exists(it)) {
+            candidates.extend(self.find_candidate(survey, object).await?);
         }
-        Ok(candidates)
-    }
-
-    /// Updates of an object since its snapshot, if this process has it loaded.
-    fn unsaved(&self, history: &ObjectHistory) -> Option<UpdateVolume> {
-        let state = self.policy.objects().replay_state();
-        let loaded = state.any_playable(&history.object);
-        loaded.ok().map(AnyObject::unsaved)
-    }
-
-    async fn measure_log(&mut self) -> Result<(), PlayError> {
-        let End { term, counter, .. } = self.log().end().await?;
-        if std::mem::replace(&mut self.term, term) != term {
-            self.examined.clear();
+        let size = |it: &SnapshotCandidate<'_>| it.saved_bytes + it.unsaved.bytes;
+        candidates.sort_by_key(size);
+        for batch in batches(&candidates, |it| size(it) <= SMALL_BYTES) {
+            // A full disk may refuse the lock, which only saves work.
+            if let Err(error) = self.lock.keep_turn().await
+                && reserve_bytes.is_none()
+            {
+                return Err(error);
+            }
+            let plans = join_all(batch.iter().map(|it| self.write_if_due(survey, it))).await;
+            for (candidate, plan) in batch.iter().zip(plans) {
+                if let Err(error) = &plan {
+                    tracing::warn!(%error, name = candidate.object.name, "could not write a snapshot");
+                }
+                self.note(candidate, plan.ok().flatten());
+            }
         }
-        let added = Span::new(self.log_size.end.min(counter), counter);
-        self.log_size.bytes += estimate_bytes(self.log(), added).await?;
-        self.log_size.end = counter;
-        Ok(())
+        self.lock.end_turn().await;
+        Ok(!candidates.is_empty())
     }
 
-    /// The lowest position that an unchanged object is known to refer to. No snapshot lets a trim
-    /// pass it.
-    async fn find_lowest_held(
-        &self,
-        histories: &[ObjectHistory],
-    ) -> Result<Option<Position>, PlayError> {
-        let mut held: Vec<_> = histories
-            .iter()
-            .filter_map(|history| {
-                let last = self.examined.get(&history.object)?;
-                let Some(SnapshotOutcome::HeldAt(position)) = last.outcome else {
-                    return None;
-                };
-                Some((position, history, last.log_size.end))
+    /// Notes the plan that was carried out. Without one, the object is examined after a pause.
+    fn note(&mut self, candidate: &SnapshotCandidate<'_>, plan: Option<SnapshotPlan>) {
+        let (bytes, missing) = match plan {
+            Some(SnapshotPlan::Wait { updates }) => (candidate.saved_bytes, updates),
+            Some(SnapshotPlan::Write { bytes, .. }) => (bytes, 0),
+            None => (0, 0),
+        };
+        let pause = LOAD_PAUSE + Duration::from_secs(bytes / LOADED_BYTES_PER_SECOND);
+        let last = LastExamination {
+            is_busy: false,
+            kept: plan.map(|_| candidate.kept),
+            pause_end: self.log().host().clock.now().plus(pause),
+            records_due: candidate.records.saturating_add(missing),
+        };
+        self.examined.insert(candidate.object.id.stream, last);
+    }
+
+    /// Sends no request for an object that is small or unchanged, and loads none.
+    async fn find_candidate<'a>(
+        &mut self,
+        survey: &StreamSurvey,
+        object: &'a SurveyedObject,
+    ) -> Result<Option<SnapshotCandidate<'a>>, PlayError> {
+        let stream = object.id.stream;
+        let (Some(kind), Some(kept)) =
+            (self.kind_of(&object.name, &object.id), survey.kept(stream))
+        else {
+            return Ok(None);
+        };
+        let usage = &survey.usage[&stream];
+        let all = UpdateVolume {
+            updates: usage.records,
+            bytes: usage.bytes,
+        };
+        let every = survey.policy.every();
+        let worth = object.worth_bytes();
+        let last = self.examined.get(&stream).copied();
+        let is_paused = last.is_some_and(|it| self.log().host().clock.now() < it.pause_end);
+        let is_small = !every.is_reached_by(all) && survey.bytes(&object.streams) < worth;
+        if is_small
+            || last.is_some_and(|it| {
+                it.kept
+                    .map_or(is_paused, |then| then == kept && !it.is_busy)
             })
-            .collect();
-        held.sort_by_key(|(position, ..)| *position);
-        for (position, history, since) in held {
-            if self.count_records(history, since).await? == Some(0) {
-                return Ok(Some(position));
-            }
+        {
+            return Ok(None);
         }
+        let listed = snapshot::list_recent(self.log(), &object.id).await?;
+        let (manifest, newest) = listed.newest().unzip();
+        let as_of = newest.map_or(kept.start, |it| it.as_of);
+        let candidate = SnapshotCandidate {
+            object,
+            kind,
+            kept,
+            records: all.updates,
+            manifest,
+            saved_bytes: newest.map_or(0, |it| it.bytes),
+            unsaved: UpdateVolume {
+                updates: all.updates.min(kept.end.since(as_of)),
+                bytes: self.bytes_between(stream, as_of, kept.end).await?,
+            },
+            is_trimmed: newest.is_none_or(|it| kept.start >= it.lowest_update()),
+        };
+        let has_references = newest.is_some_and(|it| it.refers_to.is_some());
+        let is_too_large = candidate.saved_bytes > self.memory;
+        if is_too_large && !is_paused {
+            tracing::info!(
+                name = object.name,
+                "snapshots are too large for this retention task; run one with a higher limit"
+            );
+        }
+        let is_loaded = self.objects.replay_state().any_playable(&object.id).is_ok();
+        let plan = if is_too_large || as_of >= kept.end && !has_references {
+            SnapshotPlan::Wait { updates: 0 }
+        } else if is_loaded && let Ok(plan) = self.plan(survey, &candidate).await {
+            plan
+        } else if self.has_many_updates(survey, &candidate).await? {
+            return Ok(Some(candidate));
+        } else if candidate.is_trimmed
+            && (has_references || candidate.saved_bytes + candidate.unsaved.bytes >= worth)
+        {
+            return Ok((!is_paused).then_some(candidate));
+        } else {
+            SnapshotPlan::Wait { updates: 0 }
+        };
+        if matches!(plan, SnapshotPlan::Write { .. }) {
+            return Ok(Some(candidate));
+        }
+        // The object was not loaded, so no new pause begins.
+        let pause_end = last.map_or(self.log().host().clock.now(), |it| it.pause_end);
+        let is_same = |it: &LastExamination| it.kept.is_some_and(|then| then.start == kept.start);
+        let records_due = last.filter(is_same).map_or(0, |it| it.records_due);
+        let is_busy = is_loaded && !self.is_idle(&candidate);
+        self.examined.insert(
+            stream,
+            LastExamination {
+                kept: Some(kept),
+                is_busy,
+                pause_end,
+                records_due,
+            },
+        );
         Ok(None)
     }
 
-    /// Checks whether an object may have enough updates for a snapshot, without loading it.
-    async fn may_be_due(&mut self, history: &ObjectHistory) -> Result<bool, PlayError> {
-        let every = self.every.for_size(history.snapshot_bytes());
-        let now = self.log_size;
-        if self
-            .unsaved(history)
-            .is_some_and(|it| !every.is_reached_by(it))
-        {
-            return Ok(false);
-        }
-        let last = self
-            .examined
-            .get(&history.object)
-            .copied()
-            .unwrap_or(LastExamination {
-                log_size: LogSize {
-                    end: history.as_of(),
-                    bytes: 0,
-                },
-                outcome: Some(SnapshotOutcome::NotDue),
-            });
-        let then = last.log_size;
-        let mut positions = every.updates.div_ceil(CHECKS_PER_SNAPSHOT);
-        if let Some(SnapshotOutcome::DueAfter(expected)) = last.outcome {
-            positions = positions.max(expected);
-        }
-        let has_grown = now.end.since(then.end) >= positions;
-        if !has_grown && now.bytes - then.bytes < every.bytes {
-            return Ok(false);
-        }
-        if last.outcome.is_none() || self.count_records(history, then.end).await? != Some(0) {
-            return Ok(true);
-        }
-        let unchanged = LastExamination {
-            log_size: now,
-            ..last
-        };
-        self.examined.insert(history.object.clone(), unchanged);
-        Ok(false)
-    }
-
-    /// True if an object may be loaded beside others: it takes little memory, and has not failed.
-    async fn is_small(&self, history: &ObjectHistory) -> Result<bool, PlayError> {
-        let last = self.examined.get(&history.object);
-        if history.is_internal() || last.is_some_and(|last| last.outcome.is_none()) {
-            return Ok(false);
-        }
-        let bytes = self.bytes_of(history);
-        if let Some(unsaved) = self.unsaved(history) {
-            return Ok(bytes + unsaved.bytes <= SMALL_BYTES);
-        }
-        let has_few_records = self
-            .count_records(history, history.as_of())
-            .await?
-            .is_some();
-        Ok(has_few_records && bytes <= SMALL_BYTES)
-    }
-
-    /// Counts an object's records from `since` on; `None` if the sequencer cannot name them all.
-    async fn count_records(
+    /// True if an object may have reached its interval, or has had enough updates since its last
+    /// examination to pay for loading it.
+    async fn has_many_updates(
         &self,
-        history: &ObjectHistory,
-        since: Position,
-    ) -> Result<Option<usize>, PlayError> {
-        let end = self.log().end_of(&[history.object.stream]).await?;
-        let Some(Backpointers::Known(last)) = end.streams.first().map(|it| &it.backpointers) else {
-            return Ok(None);
-        };
-        let count = last.iter().filter(|position| **position >= since).count();
-        Ok((count < BACKPOINTERS).then_some(count))
+        survey: &StreamSurvey,
+        candidate: &SnapshotCandidate<'_>,
+    ) -> Result<bool, PlayError> {
+        let SnapshotCandidate {
+            object,
+            kept,
+            saved_bytes,
+            mut unsaved,
+            ..
+        } = *candidate;
+        let stream = object.id.stream;
+        let mut new_bytes = unsaved.bytes;
+        if let Some(last) = self.examined.get(&stream)
+            && let Some(then) = last.kept
+        {
+            if then.start == kept.start && candidate.records < last.records_due {
+                unsaved.updates = 0;
+            }
+            new_bytes = self.bytes_between(stream, then.end, kept.end).await?;
+        }
+        let loaded_bytes = saved_bytes + unsaved.bytes;
+        let pays = new_bytes >= object.worth_bytes().max(loaded_bytes / 2);
+        let every = survey.policy.every().for_size(saved_bytes);
+        Ok(every.is_reached_by(unsaved) || candidate.is_trimmed && pays)
     }
 
-    /// Writes the snapshots that are due. Returns true if an object that blocked the trim may have
-    /// a new one. An object that cannot be replayed doesn't keep others from getting theirs.
-    async fn write_all(&mut self, candidates: &[SnapshotCandidate], to: Position) -> bool {
-        let mut turn = None;
-        let mut is_any_blocking = false;
-        let runs = candidates.chunk_by(|one, next| one.is_small && next.is_small);
-        let batches: Vec<_> = runs.flat_map(|run| run.chunks(CONCURRENCY)).collect();
-        for batch in batches {
-            let outcomes = match self.keep_turn(&mut turn).await {
-                Ok(()) => join_all(batch.iter().map(|it| self.write_if_due(it, to))).await,
-                Err(error) => vec![Err(error); batch.len()],
-            };
-            for (candidate, outcome) in batch.iter().zip(outcomes) {
-                let ObjectHistory { name, object, .. } = &candidate.history;
-                match &outcome {
-                    Ok(SnapshotOutcome::HeldAt(_)) => {}
-                    Ok(outcome) => {
-                        is_any_blocking |= candidate.blocks_trim;
-                        if let SnapshotOutcome::Written {
-                            value_bytes: Some(bytes),
-                        } = outcome
-                        {
-                            self.value_bytes.insert(object.clone(), *bytes);
-                        }
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, name, "could not write a snapshot");
-                        // The lock may have been lost, and have another history now.
-                        self.end_turn(turn.take()).await;
-                        self.lock = None;
-                    }
+    async fn bytes_between(
+        &self,
+        stream: StreamId,
+        start: Position,
+        end: Position,
+    ) -> Result<u64, PlayError> {
+        if start >= end {
+            return Ok(0);
+        }
+        Ok(self
+            .log()
+            .stream_bytes(stream, Span::new(start, end))
+            .await?)
+    }
+
+    fn is_idle(&self, candidate: &SnapshotCandidate<'_>) -> bool {
+        let last = self.examined.get(&candidate.object.id.stream);
+        last.is_some_and(|last| last.kept == Some(candidate.kept))
+    }
+
+    /// Judges a loaded object.
+    async fn plan(
+        &self,
+        survey: &StreamSurvey,
+        candidate: &SnapshotCandidate<'_>,
+    ) -> Result<SnapshotPlan, PlayError> {
+        let SnapshotCandidate {
+            object,
+            kept,
+            saved_bytes,
+            mut unsaved,
+            ..
+        } = *candidate;
+        let stream = object.id.stream;
+        let (bytes, refers_to) = {
+            let state = self.objects.replay_state();
+            let loaded = state.any_playable(&object.id)?;
+            // A copy that stays loaded does not know of the snapshots of other processes.
+            unsaved.updates = unsaved.updates.min(loaded.unsaved().updates);
+            (
+                loaded.snapshot_bytes().unwrap_or(saved_bytes),
+                loaded.refers_to(),
+            )
+        };
+        let write = |bytes, copies_values| {
+            Ok(SnapshotPlan::Write {
+                bytes,
+                copies_values,
+            })
+        };
+        let factor = if self.is_idle(candidate) {
+            IDLE_GAIN_FACTOR
+        } else {
+            GAIN_FACTOR
+        };
+        let pays = |freed: u64, appended: u64| {
+            let least = appended.saturating_add(object.worth_bytes());
+            freed >= least.max(appended.saturating_mul(factor))
+        };
+        if candidate.is_trimmed {
+            let needed = refers_to.unwrap_or(kept.end);
+            let freed = self.bytes_between(stream, kept.start, needed).await?;
+            if let Some(map) = refers_to.and_then(|_| self.map_of(&object.id)) {
+                let appended = bytes + map.read_stale(in_log::value_bytes);
+                if pays(survey.bytes(&[stream]).saturating_sub(freed), appended) {
+                    return write(appended, true);
                 }
-                let log_size = self.log_size;
-                let outcome = outcome.ok();
-                let last = LastExamination { log_size, outcome };
-                self.examined.insert(object.clone(), last);
+            }
+            // R7: without new updates, the estimate alone must not make a snapshot due.
+            if unsaved.updates > 0 && pays(freed + saved_bytes, bytes) {
+                return write(bytes, false);
             }
         }
-        self.end_turn(turn).await;
-        is_any_blocking
+        let every = survey.policy.every().for_size(saved_bytes);
+        if every.is_reached_by(unsaved) && self.reserve_bytes.is_none() {
+            return write(bytes, false);
+        }
+        let updates = every.updates.saturating_sub(unsaved.updates);
+        Ok(SnapshotPlan::Wait { updates })
     }
 
-    /// Acquires the lock, unless this task has it and its turn goes on.
-    async fn keep_turn(&mut self, turn: &mut Option<LockTurn>) -> Result<(), RetentionError> {
-        let clock = self.log().host().clock.clone();
-        let is_over = |turn: &mut LockTurn| clock.now() >= turn.until || !turn.guard.is_held();
-        self.end_turn(turn.take_if(is_over)).await;
-        if turn.is_none() {
-            let lock = match self.lock.take() {
-                Some(lock) => lock,
-                None => Lock::open(self.policy.objects(), SNAPSHOT_LOCK).await?,
-            };
-            let owner = self.log().session().to_string();
-            let guard = Box::pin(self.lock.insert(lock).acquire(owner, LEASE)).await?;
-            let until = clock.now().plus(TURN);
-            *turn = Some(LockTurn { guard, until });
+    /// Loads an object, and carries out its plan; `None` if that must wait.
+    async fn write_if_due(
+        &self,
+        survey: &StreamSurvey,
+        candidate: &SnapshotCandidate<'_>,
+    ) -> Result<Option<SnapshotPlan>, RetentionError> {
+        let SurveyedObject { id, name, .. } = candidate.object;
+        // Another task may have written one while this one waited for the lock.
+        let listed = snapshot::list_recent(self.log(), id).await?;
+        if listed.newest().map(|(position, _)| position) != candidate.manifest {
+            return Ok(Some(SnapshotPlan::Wait { updates: 0 }));
         }
+        let view = UntypedView::new(&self.objects, id.stream, candidate.kind);
+        view.sync().await?;
+        let plan = self.plan(survey, candidate).await?;
+        let SnapshotPlan::Write {
+            bytes,
+            copies_values,
+        } = plan
+        else {
+            return Ok(Some(plan));
+        };
+        let mut log = self.log();
+        if let Some(reserve) = &self.reserve_bytes {
+            let take = |left: u64| left.checked_sub(bytes.saturating_add(SNAPSHOT_OVERHEAD_BYTES));
+            if reserve
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .is_err()
+            {
+                tracing::warn!(name, bytes, "a full disk has no room for a snapshot");
+                return Ok(None);
+            }
+            log = self.objects.log_for(SpaceClass::Reserve);
+        }
+        if copies_values && let Some(map) = self.map_of(id) {
+            in_log::move_values(&map, log, candidate.kept.end).await?;
+        }
+        let written = view.snapshot_with(log, Position::FIRST).await?;
+        tracing::info!(name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");
+        Ok(Some(plan))
+    }
+
+    /// Writes the snapshots without which the whole log cannot be trimmed up to `to`.
+    pub(super) async fn write_blocking(
+        &mut self,
+        survey: &StreamSurvey,
+        mut histories: Vec<ObjectHistory>,
+        to: Position,
+    ) -> Result<(), RetentionError> {
+        let end = self.log().end().await.map_err(PlayError::from)?.counter;
+        histories.retain(|it| {
+            let is_own = self.kind_of(&it.name, &it.object).is_some();
+            is_own && it.blocks_trim(to, end) && it.snapshot_bytes() <= self.memory
+        });
+        let size = |it: &ObjectHistory| it.snapshot_bytes() + survey.bytes(&[it.object.stream]);
+        histories.sort_by_key(size);
+        for batch in batches(&histories, |it| size(it) <= SMALL_BYTES) {
+            // A snapshot is as of the last applied record. That of the lock lies above `to` (R6).
+            self.lock.keep_turn().await?;
+            let written = join_all(batch.iter().map(|it| self.write_above(it, to))).await;
+            for (history, written) in batch.iter().zip(written) {
+                if let Err(error) = written {
+                    tracing::warn!(%error, name = history.name, "could not write a snapshot");
+                }
+            }
+        }
+        self.lock.end_turn().await;
         Ok(())
     }
 
-    async fn end_turn(&mut self, turn: Option<LockTurn>) {
-        if let Some(turn) = turn
-            && let Err(error) = turn.guard.release().await
-        {
-            tracing::info!(%error, "could not release the lock of retention; it expires");
-            self.lock = None;
-        }
-    }
-
-    /// Writes a snapshot if it is due. Only the task that has the lock replays the object.
-    async fn write_if_due(
+    async fn write_above(
         &self,
-        candidate: &SnapshotCandidate,
+        history: &ObjectHistory,
         to: Position,
-    ) -> Result<SnapshotOutcome, RetentionError> {
-        let history = &candidate.history;
-        let objects = self.policy.objects();
-        // Another task may have written one while this one waited for the lock. That one may still
-        // block the trim.
-        let newest = snapshot::manifests(self.log(), &history.object).await?;
-        let newest = newest.values().filter(|it| !it.is_past).map(|it| it.as_of);
-        if self.has_next_round && newest.max() > history.listed_as_of {
-            return Ok(SnapshotOutcome::NotDue);
-        }
-        let view = UntypedView::new(objects, history.object.stream, candidate.kind);
+    ) -> Result<(), RetentionError> {
+        let id = &history.object;
+        let Some(kind) = self.objects.kind(&id.kind) else {
+            return Ok(());
+        };
+        let view = UntypedView::new(&self.objects, id.stream, kind);
         view.sync().await?;
-        let every = self.every.for_size(history.snapshot_bytes());
-        let is_due = every.is_reached_by(view.unsaved());
-        if !candidate.blocks_trim && !is_due {
-            // Each examination loads the whole object.
-            let updates = view.unsaved().updates;
-            let positions = self.log_size.end.since(history.as_of());
-            let per_position = updates.div_ceil(positions.max(1)).max(1);
-            let missing = every.updates.saturating_sub(updates);
-            return Ok(SnapshotOutcome::DueAfter(missing / per_position));
-        }
-        let map =
-            (history.object.kind == MapState::KIND).then(|| objects.host(history.object.stream));
-        let values = |map: &Map| map.read_stale(in_log::value_bytes);
-        let bytes =
-            history.snapshot_bytes() + view.unsaved().bytes + map.as_ref().map_or(0, values);
-        let take = |left: u64| left.checked_sub(bytes + SNAPSHOT_OVERHEAD_BYTES);
-        if let Some(budget) = &self.budget_bytes
-            && (budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)).is_err()
-        {
-            return Ok(SnapshotOutcome::HeldAt(history.from));
-        }
+        let (bytes, refers_to) = {
+            let state = self.objects.replay_state();
+            let loaded = state.any_playable(id)?;
+            (
+                loaded.snapshot_bytes().unwrap_or(history.snapshot_bytes()),
+                loaded.refers_to(),
+            )
+        };
         // It could not fit into the reserve, which a forced trim needs.
-        if history.snapshot_bytes() > MEMORY && self.log().has_full_unit().await {
-            let state = objects.replay_state();
-            let (_, bytes) = state.any_playable(&history.object)?.snapshot().finish();
-            if bytes > MEMORY {
-                return Ok(SnapshotOutcome::NotDue);
-            }
+        if bytes > MEMORY && self.log().has_full_unit().await {
+            return Ok(());
         }
-        let mut value_bytes = None;
-        if let Some(map) = map {
-            if candidate.blocks_trim {
-                // Copies somewhat more than necessary, or the next round would find the next few.
-                let more = self.log_size.end.since(to) / COPY_AHEAD;
-                in_log::copy_forward(&map, to.plus(more)).await?;
-            }
-            value_bytes = Some(values(&map));
-        } else if !is_due && history.newest.is_some() {
-            // Its snapshot would make those of all other objects block the trim again (R4, R7).
-            let lowest = objects
-                .replay_state()
-                .any_playable(&history.object)?
-                .refers_to();
-            if let Some(position) = lowest.filter(|position| *position <= history.from) {
-                return Ok(SnapshotOutcome::HeldAt(position));
-            }
+        if let Some(map) = self.map_of(id) {
+            in_log::move_values(&map, self.log(), to).await?;
+        } else if history.newest.is_some() && refers_to.is_some_and(|it| it <= history.from) {
+            return Ok(());
         }
-        let written = view.snapshot_with(self.log(), to).await?;
-        tracing::info!(name = history.name, as_of = %written.as_of, bytes = written.bytes, "wrote a snapshot");
-        Ok(SnapshotOutcome::Written { value_bytes })
+        view.snapshot_with(self.log(), to).await?;
+        Ok(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::AtomicUsize;
-
-    use milonga_wire::Role;
-
-    use super::*;
-    use crate::Counter;
-    use crate::retention::tests::many_counters;
-    use crate::testing::Cluster;
-
-    /// Makes every object a candidate at first, and none due.
-    const EVERY: SnapshotInterval = SnapshotInterval {
-        updates: 16,
-        bytes: u64::MAX,
-    };
-
-    async fn run_round(writer: &mut SnapshotWriter) {
-        let histories = writer.policy.histories().await.unwrap();
-        let written = writer.write_due(histories, Position::FIRST, EVERY).await;
-        written.unwrap();
-    }
-
-    fn caretaker(cluster: &Cluster) -> SnapshotWriter {
-        SnapshotWriter::new(&Objects::new(&cluster.client(Role::Control)))
-    }
-
-    /// A caretaker runs for months, while topics and locks come and go.
-    #[tokio::test(start_paused = true)]
-    async fn a_removed_object_is_forgotten() {
-        let cluster = Cluster::new(1, 1, 1);
-        let (_, counters) = many_counters(&cluster, 2).await;
-        let mut writer = caretaker(&cluster);
-        run_round(&mut writer).await;
-        assert!(writer.examined.contains_key(counters[0].named()));
-
-        counters[0].objects().remove("0").await.unwrap();
-        run_round(&mut writer).await;
-
-        let is_known = |counter: &Counter| writer.examined.contains_key(counter.named());
-        assert!(!is_known(&counters[0]) && is_known(&counters[1]));
-    }
-
-    /// A new term may issue positions again, so new records may lie below the end that was noted.
-    #[tokio::test(start_paused = true)]
-    async fn examinations_end_with_their_term() {
-        let cluster = Cluster::new(1, 1, 1);
-        let (log, counters) = many_counters(&cluster, 1).await;
-        let mut writer = caretaker(&cluster);
-        writer.measure_log().await.unwrap();
-        cluster.burn(100, &[]);
-        let end = log.end().await.unwrap().counter;
-        let last = LastExamination {
-            log_size: LogSize { end, bytes: 0 },
-            outcome: Some(SnapshotOutcome::NotDue),
-        };
-        writer.examined.insert(counters[0].named().clone(), last);
-        writer.every = EVERY;
-
-        cluster.restart_sequencer("q-0");
-        cluster.next_term().await;
-        for _ in 0..EVERY.updates {
-            assert!(counters[0].add(1).await.unwrap() < end);
-        }
-        run_round(&mut writer).await;
-
-        let manifests = snapshot::manifests(&log, counters[0].named()).await;
-        assert_eq!(manifests.unwrap().len(), 1);
-    }
-
-    /// Regression: a large object was loaded sixteen times for each of its snapshots.
-    #[tokio::test(start_paused = true)]
-    async fn a_steadily_updated_object_is_loaded_twice_for_a_snapshot() {
-        let cluster = Cluster::new(1, 1, 1);
-        let (log, counters) = many_counters(&cluster, 1).await;
-        let counter = &counters[0];
-        let mut writer = caretaker(&cluster);
-        let every = SnapshotInterval {
-            updates: 1_600,
-            ..EVERY
-        };
-        let mut examinations = BTreeSet::new();
-        let mut rounds = 0;
-
-        while snapshot::manifests(&log, counter.named())
-            .await
-            .unwrap()
-            .is_empty()
-        {
-            join_all((0..100).map(|_| counter.add(1))).await;
-            let histories = writer.policy.histories().await.unwrap();
-            writer
-                .write_due(histories, Position::FIRST, every)
-                .await
-                .unwrap();
-            examinations.insert(writer.examined[counter.named()].log_size.end);
-            rounds += 1;
-        }
-
-        assert_eq!((rounds, examinations.len()), (16, 2));
-    }
-
-    /// The memory of a task is bounded by that of one large object, or of a few small ones.
-    #[tokio::test(start_paused = true)]
-    async fn only_a_limited_number_of_small_objects_is_loaded_at_a_time() {
-        let cluster = Cluster::new(1, 1, 1);
-        many_counters(&cluster, 3 * CONCURRENCY).await;
-        let mut writer = caretaker(&cluster);
-        let objects = writer.policy.objects().clone();
-        let loaded_max = Arc::new(AtomicUsize::new(0));
-        let runtime = objects.clone();
-        let seen = Arc::clone(&loaded_max);
-        cluster.rule(move |_, _| {
-            seen.fetch_max(runtime.replay_state().streams().len(), Ordering::Relaxed);
-            None
-        });
-
-        let histories = writer.policy.histories().await;
-        let end = objects.log().end().await;
-        writer
-            .write_due(histories.unwrap(), end.unwrap().counter, EVERY)
-            .await
-            .unwrap();
-
-        // The directory, the policy and the lock stay loaded.
-        assert_eq!(loaded_max.load(Ordering::Relaxed), CONCURRENCY + 3);
-    }
+/// Splits objects into those that are loaded together: one large object, or a few small ones.
+fn batches<T>(all: &[T], is_small: impl Fn(&T) -> bool) -> Vec<&[T]> {
+    let runs = all.chunk_by(|one, next| is_small(one) && is_small(next));
+    runs.flat_map(|run| run.chunks(CONCURRENCY)).collect()
 }

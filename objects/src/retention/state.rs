@@ -1,4 +1,4 @@
-//! State of retention: the policy, marks of time, and pins. Pure (O1).
+//! State of retention: the policy, marks of time, pins, and trim points. Pure (O1).
 //!
 //! - R11 Marks thin out with their distance from the newest one, in time and in bytes. So any limit
 //!   of age or size is met within a few percent, however long the log has been written to.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use milonga_client::CLOCKS_APART_MAX;
-use milonga_wire::{Position, SpaceClass, Span};
+use milonga_wire::{Position, SpaceClass, StreamId, StreamTrim};
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ImageError, ImageReader, ImageWriter};
@@ -16,7 +16,7 @@ use crate::{Object, UpdateVolume};
 const MARKS_MAX: usize = 4_096;
 const MARKS_THINNED: usize = 3_584;
 
-/// Amount of the log that is kept even if nothing needs it. By default, all of it.
+/// Amount of the log, or of a stream, that is kept even if nothing needs it. By default, all of it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Retention {
     /// Records older than this may be trimmed.
@@ -33,7 +33,7 @@ impl Retention {
 }
 
 /// Number and size of updates after which an object gets another snapshot. If its snapshots are
-/// larger than `bytes`, it takes as many times more updates.
+/// larger than half of `bytes`, it takes as many times more updates.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct SnapshotInterval {
     /// Number of updates.
@@ -60,7 +60,7 @@ impl SnapshotInterval {
     /// The interval for an object whose newest snapshot has this many bytes. A larger one is
     /// written less often, or most of the log would be snapshots.
     pub(super) fn for_size(self, bytes: u64) -> Self {
-        let times = (bytes / self.bytes.max(1)).max(1);
+        let times = (bytes.saturating_mul(2) / self.bytes.max(1)).max(1);
         Self {
             updates: self.updates.saturating_mul(times),
             bytes: self.bytes.saturating_mul(times),
@@ -82,6 +82,8 @@ pub struct TimedEnd {
 /// A reader's request to keep the log from a position on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Pin {
+    /// The stream that it keeps, with the snapshots of its object; `None` for all streams.
+    pub stream: Option<StreamId>,
     /// Lowest position needed.
     pub from: Position,
     /// Lifetime without renewal, in milliseconds.
@@ -89,9 +91,10 @@ pub struct Pin {
 }
 
 /// Update of the retention state, as encoded in the log.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum RetentionUpdate {
-    /// Sets the retention policy.
+    /// Sets the retention of the log: of records without a stream, and of native streams that have
+    /// none of their own.
     Retain(Retention),
     /// Notes the log's end at a certain time.
     Mark(TimedEnd),
@@ -101,6 +104,21 @@ pub enum RetentionUpdate {
     Unpin(Position),
     /// Sets after how many updates objects get snapshots.
     Snapshots(SnapshotInterval),
+    /// Sets the retention of one stream.
+    RetainStream {
+        /// The stream.
+        stream: StreamId,
+        /// Its retention; `None` for the default.
+        retention: Option<Retention>,
+    },
+    /// Raises trim points, without any check. [`crate::RetentionPolicy::trim_stream`] is safe.
+    Trim(Vec<StreamTrim>),
+    /// Like `Trim`, for a stream that loses its retention, and is forgotten once it is empty.
+    Delete(StreamTrim),
+    /// Drops trim points that the units have forgotten, unless they have risen since.
+    Forget(Vec<StreamTrim>),
+    /// Lifts all limits, and drops all trim points, so that a restored log keeps its records.
+    KeepAll,
 }
 
 /// State of retention.
@@ -111,6 +129,40 @@ pub struct RetentionState {
     /// In the order of the log. Times fall where the clocks were set back.
     marks: Vec<TimedEnd>,
     pins: BTreeMap<Position, Pin>,
+    streams: StreamPolicies,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+struct StreamPolicies {
+    retention: BTreeMap<StreamId, Retention>,
+    trims: BTreeMap<StreamId, Position>,
+    /// Positions of the deletions of native streams that were not trimmed again since.
+    deleted: BTreeMap<StreamId, Position>,
+}
+
+impl StreamPolicies {
+    /// GC-1: a trim point lies below its decision.
+    fn raise(&mut self, decided_at: Position, StreamTrim { stream, to }: StreamTrim) {
+        if to <= decided_at && to > self.trims.get(&stream).copied().unwrap_or_default() {
+            self.trims.insert(stream, to);
+            self.deleted.remove(&stream);
+        }
+    }
+
+    fn delete(&mut self, decided_at: Position, trim: StreamTrim) {
+        self.raise(decided_at, trim);
+        self.retention.remove(&trim.stream);
+        if self.trims.contains_key(&trim.stream) {
+            self.deleted.insert(trim.stream, decided_at);
+        }
+    }
+
+    fn forget(&mut self, StreamTrim { stream, to }: StreamTrim) {
+        if self.trims.get(&stream) == Some(&to) {
+            self.trims.remove(&stream);
+            self.deleted.remove(&stream);
+        }
+    }
 }
 
 impl RetentionState {
@@ -126,7 +178,45 @@ impl RetentionState {
 
     /// True if marks of time are written: retention by age or size needs them.
     pub fn wants_marks(&self) -> bool {
-        self.retention.has_limit()
+        let mut own = self.streams.retention.values();
+        self.retention.has_limit() || own.any(|it| it.age_ms.is_some())
+    }
+
+    /// True if the log or any stream has a limit of age or size.
+    pub fn has_limit(&self) -> bool {
+        let mut own = self.streams.retention.values();
+        self.retention.has_limit() || own.any(|it| it.has_limit())
+    }
+
+    /// The retention that was set for a stream.
+    pub fn retention_of(&self, stream: StreamId) -> Option<Retention> {
+        self.streams.retention.get(&stream).copied()
+    }
+
+    /// The streams with a retention of their own.
+    pub(super) fn retained_streams(&self) -> impl Iterator<Item = StreamId> {
+        self.streams.retention.keys().copied()
+    }
+
+    pub(super) fn has_same_limits(&self, other: &Self) -> bool {
+        self.retention == other.retention && self.streams.retention == other.streams.retention
+    }
+
+    /// The trim point that was decided for a stream. The units may not know it yet.
+    pub fn trim_point(&self, stream: StreamId) -> Position {
+        self.streams.trims.get(&stream).copied().unwrap_or_default()
+    }
+
+    pub(super) fn trim_points(&self) -> &BTreeMap<StreamId, Position> {
+        &self.streams.trims
+    }
+
+    /// The deleted native streams, with the positions of their deletions.
+    pub(super) fn deleted(&self) -> impl Iterator<Item = (StreamId, Position)> {
+        self.streams
+            .deleted
+            .iter()
+            .map(|(&stream, &at)| (stream, at))
     }
 
     /// The newest mark.
@@ -166,34 +256,12 @@ impl RetentionState {
     ///
     /// [`agreed_time`]: milonga_client::agreed_time
     pub fn retained_from(&self, now_ms: Option<u64>) -> Position {
-        self.retained_at_least(now_ms, 0)
-    }
-
-    /// Like [`RetentionState::retained_from`], with a size limit of at least `bytes_min`.
-    pub(super) fn retained_at_least(&self, now_ms: Option<u64>, bytes_min: u64) -> Position {
         let Retention { age_ms, bytes } = self.retention;
         let by_age = age_ms
             .zip(now_ms)
             .map(|(age, now)| self.older_than(age, now));
-        let by_size = bytes.map(|bytes| self.position_before(bytes.max(bytes_min)));
+        let by_size = bytes.map(|bytes| self.position_before(bytes));
         by_age.max(by_size).unwrap_or(Position::FIRST)
-    }
-
-    /// The position up to which a log that has the records `kept` should long have been trimmed, if
-    /// that would delete more than a fifth of them.
-    pub(super) fn overdue(
-        &self,
-        now_ms: Option<u64>,
-        bytes_min: u64,
-        kept: Span,
-    ) -> Option<Position> {
-        /// Positions by which trims may always be behind: snapshots have some.
-        const POSITIONS_MIN: u64 = 1_000;
-        /// Time for the rounds of retention, and for Kafka's copies of old batches.
-        const DELAY_MS: u64 = 10 * 60 * 1_000;
-        let delay_ms = self.retention.age_ms.unwrap_or_default().min(DELAY_MS);
-        let due = self.retained_at_least(now_ms.map(|now| now.saturating_sub(delay_ms)), bytes_min);
-        (due > kept.start.plus(POSITIONS_MIN.max(kept.len() / 5))).then_some(due)
     }
 
     fn add_mark(&mut self, mark: TimedEnd) {
@@ -256,7 +324,7 @@ fn thin_out(marks: &[TimedEnd], newest: TimedEnd, precision: u64) -> Vec<TimedEn
 /// First item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum SnapshotHead {
-    /// This number of `marks` follows, then the pins.
+    /// This number of `marks` follows, then the policies of streams, then the pins.
     V1 {
         retention: Retention,
         every: SnapshotInterval,
@@ -276,6 +344,28 @@ impl Object for RetentionState {
             RetentionUpdate::Pin(pin) => drop(self.pins.insert(position, pin)),
             RetentionUpdate::Unpin(name) => drop(self.pins.remove(&name)),
             RetentionUpdate::Snapshots(every) => self.every = every,
+            RetentionUpdate::RetainStream { stream, retention } => {
+                self.streams.retention.remove(&stream);
+                self.streams
+                    .retention
+                    .extend(retention.map(|it| (stream, it)));
+            }
+            RetentionUpdate::Trim(trims) => {
+                for trim in trims {
+                    self.streams.raise(position, trim);
+                }
+            }
+            RetentionUpdate::Delete(trim) => self.streams.delete(position, trim),
+            RetentionUpdate::Forget(trims) => {
+                for trim in trims {
+                    self.streams.forget(trim);
+                }
+            }
+            RetentionUpdate::KeepAll => {
+                self.retention = Retention::default();
+                let streams = std::mem::take(&mut self.streams).retention.into_keys();
+                self.streams.retention = streams.map(|it| (it, self.retention)).collect();
+            }
         }
     }
 
@@ -286,11 +376,16 @@ impl Object for RetentionState {
             marks: self.marks.len() as u64,
         });
         self.marks.iter().for_each(|mark| to.write(mark));
+        to.write(&self.streams);
         self.pins.iter().for_each(|pin| to.write(&pin));
     }
 
-    fn space(_: &RetentionUpdate) -> SpaceClass {
-        SpaceClass::Essential
+    fn space(update: &RetentionUpdate) -> SpaceClass {
+        if matches!(update, RetentionUpdate::Pin(_)) {
+            SpaceClass::Essential
+        } else {
+            SpaceClass::Reserve
+        }
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
@@ -305,6 +400,7 @@ impl Object for RetentionState {
             marks: (0..marks)
                 .map(|_| from.read_required())
                 .collect::<Result<_, _>>()?,
+            streams: from.read_required()?,
             pins: from.read_rest()?,
         })
     }

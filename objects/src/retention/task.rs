@@ -2,83 +2,58 @@
 
 use std::time::Duration;
 
-use milonga_client::{Log, agreed_time};
+use milonga_client::Log;
+use milonga_client::control::{ProbedServer, probe_all};
 use milonga_host::BoxFuture;
-use milonga_wire::{Position, Span};
+use milonga_wire::{Position, Role, ServerKind, ServerState, Span, StreamId};
 use tokio_util::sync::CancellationToken;
 
-use super::needs::ObjectHistory;
 use super::size::estimate_bytes;
 use super::snapshots::SnapshotWriter;
+use super::survey::StreamSurvey;
+use super::trimmer::StreamTrimmer;
 use super::{
-    LeaseWatch, Pin, RangeOwner, RequiredRange, RetentionError, RetentionPolicy, RetentionState,
-    RetentionUpdate, TimedEnd, TrimResult,
+    LeaseWatch, Pin, RetentionError, RetentionPolicy, RetentionState, RetentionUpdate, TimedEnd,
+    TrimResult,
 };
 use crate::metrics::retention_blocked;
 use crate::types::observed_leases::ObservedLeases;
-use crate::{Object, Objects, PlayError};
+use crate::{Cursors, Object, Objects, PlayError};
 
-/// Shortest interval between two rounds.
-const PAUSE: Duration = Duration::from_secs(10);
-/// Interval for each object in the log: a round asks the servers about all of them.
-const PAUSE_PER_OBJECT: Duration = Duration::from_millis(10);
+/// Interval between two rounds, and its increase for each stream that the units list.
+const PAUSE: Duration = Duration::from_secs(5);
+const PAUSE_PER_STREAM: Duration = Duration::from_micros(250);
+/// Shortest interval between two marks.
+const MARK_PAUSE_MS: u64 = 10_000;
 /// Records that a round itself may append. Growth by no more than these is not worth a mark.
 const OWN_RECORDS: u64 = 4;
-/// A size limit forces snapshots only beyond this multiple of the bytes of all objects. One round
-/// writes each object at most twice (R4), and must not make the next round due.
-const OBJECT_BYTES_FACTOR: u64 = 2;
-/// Bytes of all snapshots that a task writes into the reserve of a full disk. Each caretaker may do
-/// so, and the smallest reserve has 8 MiB.
-const RESERVE_BYTES_MAX: u64 = 1 << 20;
-
-/// The least size limit for objects with so many bytes.
-fn size_limit_min(bytes: impl Iterator<Item = u64>) -> u64 {
-    bytes.sum::<u64>().saturating_mul(OBJECT_BYTES_FACTOR)
-}
-
-impl RetentionPolicy {
-    /// The position up to which the log should long have been trimmed, if it is far above
-    /// `trimmed`: something needs old records, or no task runs. Appends nothing.
-    ///
-    /// # Errors
-    /// [`PlayError`].
-    pub fn find_overdue(
-        &self,
-        trimmed: Position,
-    ) -> BoxFuture<'_, Result<Option<Position>, PlayError>> {
-        Box::pin(async move {
-            let now_ms = match self.read(RetentionState::retention).await?.age_ms {
-                Some(_) => agreed_time(self.log()).await,
-                None => None,
-            };
-            let kept = Span::new(trimmed, self.played().max(trimmed));
-            let overdue = |bytes_min| self.read_stale(|it| it.overdue(now_ms, bytes_min, kept));
-            if overdue(0).is_none() {
-                return Ok(None);
-            }
-            let histories = self.histories().await?;
-            let bytes = histories.iter().map(ObjectHistory::snapshot_bytes);
-            Ok(overdue(size_limit_min(bytes)))
-        })
-    }
-}
+/// A trim of the whole log examines every object, so it waits one round for each so many.
+const OBJECTS_PER_ROUND: usize = 16;
+/// Rounds between two searches for cursors that block trims.
+const REPORT_ROUNDS: usize = 12;
+/// The snapshots of a round take at most this fraction of the space that a full disk has left.
+const RESERVE_FRACTION: u64 = 2;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Background task that carries out a [`RetentionPolicy`]. Any number may run at once: a lock lets
 /// one at a time write snapshots, and the other steps are idempotent.
 ///
 /// The task briefly loads every named object whose kind it knows when a snapshot may be due.
 /// Caretakers run tasks for the kinds of this crate; a process with kinds of its own runs one for
-/// those.
+/// those. Trims need the control role, but not the kinds.
 pub struct RetentionTask {
     policy: RetentionPolicy,
     snapshots: SnapshotWriter,
     pause: Duration,
     pins: ObservedLeases,
+    pub(super) trimmer: StreamTrimmer,
+    /// Stays loaded between rounds.
+    _cursors: Cursors,
+    rounds: usize,
+    /// The trim point of the whole log.
     trimmed: Position,
-    /// It has written a mark while no disk was full, and not used the reserve since.
-    may_use_reserve: bool,
-    /// The need that made the last trim overdue.
-    blocker: Option<RangeOwner>,
+    /// The cursors that were last found to block trims.
+    blockers: Vec<String>,
 }
 
 impl RetentionTask {
@@ -90,9 +65,20 @@ impl RetentionTask {
             pause: PAUSE,
             pins: ObservedLeases::default(),
             trimmed: Position::FIRST,
-            may_use_reserve: false,
-            blocker: None,
+            trimmer: StreamTrimmer::new(&RetentionPolicy::of(objects)),
+            _cursors: Cursors::of(objects),
+            rounds: 0,
+            blockers: vec![],
         }
+    }
+
+    /// Sets the time for which a snapshot or a removal must have been known before the records
+    /// behind it are trimmed, so that watches can read them. The default is ten seconds. A task
+    /// that runs only one round needs zero. A full disk ends the grace.
+    #[must_use]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.trimmer.grace = grace;
+        self
     }
 
     /// Sets the largest snapshot that the task handles. Larger objects don't fit its memory and
@@ -103,8 +89,8 @@ impl RetentionTask {
         self
     }
 
-    /// Writes snapshots of objects of type `O` only, and expires no leases: for a process with a
-    /// kind of its own, beside the caretakers. Each further call adds a type.
+    /// Writes snapshots of objects of type `O` only, and neither trims nor expires leases: for a
+    /// process with a kind of its own, beside the caretakers. Each further call adds a type.
     #[must_use]
     pub fn only<O: Object>(mut self) -> Self {
         self.snapshots.kinds.push(O::KIND);
@@ -150,109 +136,130 @@ impl RetentionTask {
         self.policy.log()
     }
 
-    /// Runs one round. Returns the trim, if anything was to be trimmed.
+    /// Runs one round. If the retention of the log releases any records, returns the position up to
+    /// which those without a stream are trimmed.
     ///
     /// # Errors
     /// [`RetentionError`].
     pub fn work(&mut self) -> BoxFuture<'_, Result<Option<TrimResult>, RetentionError>> {
         Box::pin(async move {
-            self.snapshots.has_next_round = true;
-            // The end comes first: after a pause between the two, new records must not look old.
+            // The end comes before the time: after a pause, new records must not look old.
             let end = self.log().end().await.map_err(PlayError::from)?.counter;
-            // Trimmed records cannot be restored, so no single clock decides.
-            let now_ms = agreed_time(self.log()).await;
-            if now_ms.is_none() {
-                tracing::warn!(
-                    "server clocks disagree, or too few answered; nothing is trimmed by age"
-                );
+            let reserve_bytes = self.reserve_bytes().await?;
+            let is_full = reserve_bytes.is_some();
+            // Failed appends must not stop the trims.
+            let mut noted = self.expire_pins().await;
+            let mut survey = self.policy.survey().await?;
+            self.pause = PAUSE + PAUSE_PER_STREAM * survey.usage.len() as u32;
+            if self.snapshots.kinds.is_empty() {
+                noted = noted.and(self.write_mark(&survey, end).await);
             }
-            let appends = async {
-                let has_written = self.write_mark(now_ms, end).await?;
-                self.expire_pins().await.map(|()| has_written)
-            };
-            let appended = appends.await;
-            // A full disk refuses those, and needs the trim most.
-            if self.log().has_full_unit().await {
-                Box::pin(self.use_reserve(now_ms, end)).await;
-            } else {
-                self.may_use_reserve |= appended?;
+            let written = Box::pin(self.snapshots.write_due(&survey, reserve_bytes)).await;
+            let mut result = None;
+            if self.snapshots.kinds.is_empty() && self.log().caller().may(Role::Control) {
+                if is_full {
+                    self.fill_holes().await;
+                }
+                if is_full || !matches!(written, Ok(false)) {
+                    survey = self.policy.survey().await?;
+                }
+                result = Box::pin(self.trim_all(&survey, is_full)).await?;
             }
-            let histories = self.policy.histories().await?;
-            self.pause = PAUSE.max(PAUSE_PER_OBJECT * histories.len() as u32);
-            let bytes = histories.iter().map(|it| self.snapshots.bytes_of(it));
-            let bytes_min = size_limit_min(bytes);
-            let known = |state: &RetentionState| {
-                (state.retained_at_least(now_ms, bytes_min), state.every())
-            };
-            let (released, every) = self.policy.read(known).await?;
-            self.snapshots.write_due(histories, released, every).await?;
-            // Read again: snapshots may take minutes, and an admin may have corrected the policy.
-            let to = self.policy.read(|it| it.retained_from(now_ms)).await?;
-            if to <= self.trimmed {
-                self.report_blocker(None);
-                return Ok(None);
-            }
-            let result = self.policy.trim(to).await?;
-            self.trimmed = result.trimmed;
-            let kept = Span::new(result.trimmed, end.max(result.trimmed));
-            let overdue = self
-                .policy
-                .read_stale(|it| it.overdue(now_ms, bytes_min, kept));
-            self.report_blocker(overdue.and(result.held_by.as_ref()));
-            Ok(Some(result))
+            noted.and(written).and(Ok(result))
         })
     }
 
-    /// Sets the gauge of overdue trims, and warns once of each need that blocks them.
-    fn report_blocker(&mut self, need: Option<&RequiredRange>) {
-        retention_blocked().set(u8::from(need.is_some()));
-        let before = std::mem::replace(&mut self.blocker, need.map(|need| need.what.clone()));
-        if let Some(need) = need.filter(|_| before != self.blocker) {
+    /// The bytes that snapshots may take, if a disk is full.
+    async fn reserve_bytes(&self) -> Result<Option<u64>, PlayError> {
+        let decided = self.log().layout().await?;
+        let layout = &decided.layout;
+        let open = layout.open_segment().chains.iter();
+        let units: Vec<_> = open
+            .flat_map(|chain| layout.units_of(chain))
+            .cloned()
+            .collect();
+        let probed = probe_all(self.log(), &units, ServerKind::LogUnit, PROBE_TIMEOUT).await;
+        let answers = probed.iter().filter_map(ProbedServer::answer);
+        let full = answers.filter(|unit| unit.state == ServerState::Full);
+        Ok(full.map(|unit| unit.free_bytes / RESERVE_FRACTION).min())
+    }
+
+    /// Refused appends leave holes, and no trim passes the watermark.
+    async fn fill_holes(&self) {
+        let log = self.log();
+        let filled = async { log.check_trim(log.end().await?.counter).await };
+        if let Err(error) = filled.await {
+            tracing::info!(%error, "holes may hold trims back");
+        }
+    }
+
+    /// Trims the streams, then the start of the log as far as that needs no snapshot.
+    async fn trim_all(
+        &mut self,
+        survey: &StreamSurvey,
+        is_full: bool,
+    ) -> Result<Option<TrimResult>, RetentionError> {
+        let is_complete = self.trimmer.trim(survey, is_full).await?;
+        let round = self.rounds;
+        self.rounds += 1;
+        if round.is_multiple_of(REPORT_ROUNDS) {
+            self.report_blockers(survey).await?;
+        }
+        // Read again, since an admin may have corrected the policy.
+        let released = self
+            .policy
+            .read(|it| it.retained_from(survey.now_ms))
+            .await?;
+        let to = released
+            .min(survey.policy.retained_from(survey.now_ms))
+            .min(survey.watermark);
+        if to == Position::FIRST || !is_complete {
+            return Ok(None);
+        }
+        if to > self.trimmed && round.is_multiple_of(1 + survey.objects.len() / OBJECTS_PER_ROUND) {
+            self.trimmed = self.policy.trim(to).await?.trimmed;
+        }
+        let to = survey.released(self.log(), StreamId::NONE).await?;
+        let held_by = survey
+            .holds
+            .lowest(&[StreamId::NONE])
+            .filter(|it| it.from < to);
+        Ok(Some(TrimResult {
+            trimmed: held_by.map_or(to, |hold| hold.from),
+            held_by: held_by.cloned(),
+        }))
+    }
+
+    /// Sets the gauge of blocked trims, and warns once of each cursor that blocks them.
+    async fn report_blockers(&mut self, survey: &StreamSurvey) -> Result<(), PlayError> {
+        let found = self.policy.blocking_cursors_in(survey).await?;
+        retention_blocked().set(u8::from(!found.is_empty()));
+        for new in found.iter().filter(|it| !self.blockers.contains(&it.name)) {
             tracing::warn!(
-                by = %need.what,
-                from = %need.from,
-                "retention cannot trim the log; see `milonga log retention`"
+                cursor = new.name,
+                bytes = new.bytes,
+                "retention cannot trim past a cursor; see `milonga stream list`"
             );
         }
+        self.blockers = found.into_iter().map(|it| it.name).collect();
+        Ok(())
     }
 
-    /// Writes a mark and small snapshots into the reserve, so that later rounds can trim. Once
-    /// until the disks have space again: the reserve must last for an admin's trim.
-    async fn use_reserve(&mut self, now_ms: Option<u64>, end: Position) {
-        let (retention, every) = self.policy.read_stale(|it| (it.retention(), it.every()));
-        let is_wanted = retention.has_limit() && self.snapshots.kinds.is_empty();
-        if !is_wanted || !std::mem::take(&mut self.may_use_reserve) {
-            return;
-        }
-        let mut task = Self::new(&Objects::new(
-            &self.log().with_space(milonga_client::SpaceClass::Reserve),
-        ));
-        task.snapshots.memory = RESERVE_BYTES_MAX;
-        task.snapshots.budget_bytes = Some(RESERVE_BYTES_MAX.into());
-        let save = async {
-            task.write_mark(now_ms, end).await?;
-            let histories = task.policy.histories().await?;
-            task.snapshots.write_due(histories, end, every).await
-        };
-        if let Err(error) = save.await {
-            tracing::warn!(%error, "retention cannot free a full disk; try `milonga log trim`");
-        }
-    }
-
-    /// Writes the snapshots that block a trim up to `to`, then trims up to there, but not beyond
-    /// the lowest need.
+    /// Writes the snapshots that block a trim of the whole log up to `to`, then trims up to there,
+    /// but not beyond the lowest need.
     ///
     /// # Errors
     /// [`RetentionError`].
     pub fn trim(&mut self, to: Position) -> BoxFuture<'_, Result<TrimResult, RetentionError>> {
         Box::pin(async move {
-            self.snapshots.has_next_round = false;
-            let every = self.policy.read(RetentionState::every).await?;
             let lost_parts = || self.policy.objects().losses().snapshot_parts.len();
             loop {
                 let known = lost_parts();
                 let histories = self.policy.histories().await?;
-                self.snapshots.write_due(histories, to, every).await?;
+                let survey = self.policy.survey().await?;
+                self.snapshots
+                    .write_blocking(&survey, histories, to)
+                    .await?;
                 let result = self.policy.trim(to).await?;
                 // Otherwise the trim has found a snapshot that must be replaced.
                 if lost_parts() == known {
@@ -262,32 +269,38 @@ impl RetentionTask {
         })
     }
 
-    /// Writes a mark with the log's end, if the log has grown and some time has passed. Returns
-    /// true if it did.
-    async fn write_mark(&self, now_ms: Option<u64>, end: Position) -> Result<bool, RetentionError> {
-        let Some(wall_ms) = now_ms else {
-            return Ok(false);
+    /// Writes a mark with the log's end, if a limit needs one and some time has passed.
+    async fn write_mark(&self, survey: &StreamSurvey, end: Position) -> Result<(), RetentionError> {
+        let Some(wall_ms) = survey.now_ms else {
+            if survey.policy.wants_marks() {
+                tracing::warn!(
+                    "server clocks disagree, or too few answered; nothing is trimmed by age"
+                );
+            }
+            return Ok(());
         };
-        let log = self.log();
-        let known = |state: &RetentionState| (state.wants_marks(), state.newest_mark());
-        let (is_wanted, newest) = self.policy.read(known).await?;
+        let newest = survey.policy.newest_mark();
+        let has_limit = survey.policy.retention().has_limit();
         let is_due = newest.is_none_or(|newest| {
-            let waited = wall_ms.abs_diff(newest.wall_ms);
-            waited >= PAUSE.as_millis() as u64 && newest.end.plus(OWN_RECORDS) < end
+            let has_grown = has_limit && newest.end.plus(OWN_RECORDS) < end;
+            wall_ms.abs_diff(newest.wall_ms) >= MARK_PAUSE_MS
+                && (has_grown || survey.has_ageing_record(newest.end))
         });
-        if !is_wanted || !is_due {
-            return Ok(false);
+        if !is_due {
+            return Ok(());
         }
-        let from = newest.map_or(Position::FIRST, |newest| newest.end);
-        let added = estimate_bytes(log, Span::new(from.min(end), end)).await;
-        let bytes = newest.map_or(0, |newest| newest.bytes) + added.map_err(PlayError::from)?;
+        let (from, mut bytes) = newest.map_or((Position::FIRST, 0), |it| (it.end, it.bytes));
+        if has_limit {
+            let added = estimate_bytes(self.log(), Span::new(from.min(end), end)).await;
+            bytes += added.map_err(PlayError::from)?;
+        }
         let mark = TimedEnd {
             wall_ms,
             end,
             bytes,
         };
         self.policy.update(&RetentionUpdate::Mark(mark)).await?;
-        Ok(true)
+        Ok(())
     }
 
     /// Removes pins that were not renewed for their whole lease, by the local clock.

@@ -214,58 +214,6 @@ async fn unpublished_outcomes_are_published_before_a_snapshot() {
     assert_eq!(decisions().await, 1);
 }
 
-/// R4: objects that a transaction checked are kept while a replica may have to decide it in its
-/// writer's place. Later replicas start above it.
-#[tokio::test(start_paused = true)]
-async fn records_that_decide_an_unpublished_transaction_are_kept() {
-    let cluster = Cluster::new(2, 2, 3);
-    let objects = Objects::new(&cluster.client(Role::Control));
-    let log = objects.log().clone();
-    let checked = Map::open(&objects, "checked").await.unwrap();
-    let written = Map::open(&objects, "written").await.unwrap();
-    checked.put("k", "1").await.unwrap();
-    written.put("k", "1").await.unwrap();
-    let stream = StreamId::of_name(DirectoryState::KIND);
-    let directory = objects.host::<DirectoryState>(stream);
-    objects.sync().await.unwrap();
-    directory.snapshot().await.unwrap();
-    written.snapshot().await.unwrap();
-    let slow = Objects::new(&cluster.client(Role::Writer));
-    let behind = Map::open(&slow, "written").await.unwrap();
-    assert_eq!(value(&behind, "k").await, 1);
-
-    let untold = append_untold(&objects, |txn| {
-        txn.get(&checked, b"k").unwrap();
-        txn.put(&written, "k", "2");
-    })
-    .await;
-    checked.put("k", "3").await.unwrap();
-    checked.snapshot().await.unwrap();
-    let policy = RetentionPolicy::of(&objects);
-    let end = log.end().await.unwrap().counter;
-    let kept = policy.trim(end).await.unwrap();
-    assert!(kept.trimmed < untold, "{kept:?}");
-    let late = Objects::new(&cluster.client(Role::Reader));
-    let again = Map::open(&late, "written").await.unwrap();
-    assert_eq!(value(&again, "k").await, 2);
-
-    // Now all snapshots contain the transaction. Its record is kept for the cursor.
-    for _ in 0..2 {
-        checked.put("k", "4").await.unwrap();
-        directory.snapshot().await.unwrap();
-        written.snapshot().await.unwrap();
-        checked.snapshot().await.unwrap();
-    }
-    let cursors = Cursors::of(&objects);
-    cursors
-        .move_to("c", untold, CursorCondition::Always)
-        .await
-        .unwrap();
-    let kept = policy.trim(end).await.unwrap();
-    assert_eq!(kept.trimmed, untold);
-    assert_eq!(value(&behind, "k").await, 2);
-}
-
 /// A process with a kind or an object of its own does not load the maps of others.
 #[tokio::test(start_paused = true)]
 async fn a_task_for_one_kind_or_name_leaves_the_others_alone() {
@@ -305,7 +253,7 @@ async fn a_task_for_one_kind_or_name_leaves_the_others_alone() {
     assert!(has_snapshot().await);
 }
 
-/// Retention by age: objects that block a trim get snapshots, abandoned pins expire, cursors stay.
+/// Retention by age: objects hold nothing up, abandoned pins expire, cursors stay.
 #[tokio::test(start_paused = true)]
 async fn old_records_are_trimmed_automatically() {
     let cluster = Cluster::new(2, 2, 3);
@@ -379,7 +327,7 @@ async fn a_large_object_gets_a_snapshot_after_more_updates() {
     let map = Map::open(&objects, "m").await.unwrap();
     let mut task = RetentionTask::new(&objects);
     let mut written = vec![];
-    for (key, size, updates) in [("large", 5_000, 1), ("small", 1, 20), ("small", 1, 60)] {
+    for (key, size, updates) in [("large", 5_000, 1), ("small", 1, 20), ("small", 1, 90)] {
         for _ in 0..updates {
             map.put(key, "x".repeat(size)).await.unwrap();
         }
@@ -443,12 +391,15 @@ async fn idle_beyond_the_size_limit(in_log_from: Option<u64>) {
         put_all().await;
         rounds().await;
     }
-    assert!(log.trimmed().await.unwrap() > idle);
+    for _ in 0..2 {
+        put_all().await;
+        rounds().await;
+    }
+    assert!(log.stream_trimmed(maps[0].stream()).await.unwrap() > idle);
 }
 
-/// Counters with one update each. A task examines an object once the log has grown by 40, and again
-/// within 640.
-pub(super) async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
+/// Counters with one update each.
+async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<Counter>) {
     let objects = Objects::new(&cluster.client(Role::Control));
     let every = SnapshotInterval {
         updates: 640,
@@ -466,7 +417,7 @@ pub(super) async fn many_counters(cluster: &Cluster, count: usize) -> (Log, Vec<
     (objects.log().clone(), counters)
 }
 
-/// R4. Regression: a caretaker's snapshot of an earlier state took the place of the trim's own, so
+/// Regression: a caretaker's snapshot of an earlier state took the place of the trim's own, so
 /// `log trim --snapshots --force` failed after it had deleted the records of Kafka.
 #[tokio::test(start_paused = true)]
 async fn a_trim_does_not_rely_on_the_snapshots_of_another_task() {
@@ -513,12 +464,11 @@ async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
         log.end().await.unwrap().counter.since(before)
     };
     assert_eq!(appended_by(&mut owner).await, 0, "all are loaded");
-    assert_eq!(appended_by(&mut caretaker).await, 3, "a new lock is used");
-    assert_eq!(appended_by(&mut caretaker).await, 0, "nothing is new");
+    assert_eq!(appended_by(&mut caretaker).await, 0, "all are small");
     for counter in &counters {
         counter.add(1).await.unwrap();
     }
-    assert_eq!(appended_by(&mut caretaker).await, 2);
+    assert_eq!(appended_by(&mut caretaker).await, 0);
 
     let every = RetentionUpdate::Snapshots(SnapshotInterval {
         updates: 2,
@@ -526,7 +476,8 @@ async fn a_round_takes_the_lock_once_and_loads_only_objects_with_new_updates() {
     });
     let policy = RetentionPolicy::of(counters[0].objects());
     policy.update(&every).await.unwrap();
-    caretaker.work().await.unwrap();
+    // The counters, the directory and the policy get snapshots; the lock is created, too.
+    assert_eq!(appended_by(&mut caretaker).await, 52 + 3);
     let manifests = snapshot::manifests(&log, counters[0].named()).await;
     assert_eq!(manifests.unwrap().len(), 1, "due by a shorter interval");
 }
@@ -599,8 +550,8 @@ async fn an_idle_log_stops_growing_though_objects_block_its_trim() {
     let idle = rounds().await;
 
     assert_eq!(rounds().await, idle);
-    let trimmed = log.trimmed().await.unwrap();
-    assert!(Position(80) < trimmed && trimmed <= held, "{trimmed}");
+    assert!(log.trimmed().await.unwrap() <= held);
+    assert!(log.stream_trimmed(StreamId::NONE).await.unwrap() > held);
 }
 
 /// Regression: a sample ended at the first large record, so those counted for a sixteenth.
@@ -700,43 +651,95 @@ async fn retain_for(objects: &Objects, age: Duration) -> RetentionTask {
 
 /// Regression: each round ended at its refused mark, so a burst filled the disks permanently.
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_trimmed_by_age_unless_that_needs_large_snapshots() {
-    const HOUR: Duration = Duration::from_secs(3_600);
-    // Each map is below the limit in the second case, too.
-    for (value_bytes, is_trimmed) in [(1, true), (400 << 10, false)] {
-        let cluster = Cluster::new(2, 1, 1_000);
-        let objects = Objects::new(&cluster.client(Role::Control));
-        let log = objects.log();
-        let mut last = Position::FIRST;
-        let mut task = retain_for(&objects, HOUR).await;
-        for name in ["a", "b", "c", "d", "e"] {
-            let map = Map::open(&objects, name).await.unwrap();
-            last = map.put("k", vec![0; value_bytes]).await.unwrap();
-        }
-        cluster.in_reserve("u-00");
+async fn a_full_disk_is_trimmed_by_age() {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let cluster = Cluster::new(2, 1, 1_000);
+    let objects = Objects::new(&cluster.client(Role::Control));
+    let log = objects.log();
+    let mut task = retain_for(&objects, MINUTE).await;
+    let map = Map::open(&objects, "m").await.unwrap();
+    map.put("k", vec![0; 900 << 10]).await.unwrap();
+    let last = log.append("old").await.unwrap();
+    cluster.in_reserve("u-00");
 
-        let mut ends = vec![];
-        for _ in 0..4 {
-            log.host().clock.sleep(2 * HOUR).await;
-            task.work().await.unwrap();
-            // As `milonga retain --once` does.
-            RetentionTask::new(&objects).work().await.unwrap();
-            let end = log.end().await.unwrap().counter;
-            let all = log
-                .read_each(&Span::new(last, end).positions().collect::<Vec<_>>())
-                .await;
-            ends.extend(
-                all.unwrap()
-                    .iter()
-                    .rev()
-                    .find(|it| it.payload().is_some())
-                    .map(|it| it.position),
-            );
-        }
-
-        assert_eq!(cluster.trimmed("u-00") > last, is_trimmed);
-        assert_eq!(ends[2], ends[3], "the reserve is not used up");
+    let mut ends = vec![];
+    for _ in 0..5 {
+        log.host().clock.sleep(2 * MINUTE).await;
+        task.work().await.unwrap();
+        // As `milonga retain --once` does.
+        RetentionTask::new(&objects).work().await.unwrap();
+        ends.push(log.end().await.unwrap().counter);
     }
+
+    assert!(log.read(last).await.unwrap().is_trimmed());
+    assert_eq!(ends[3], ends[4], "the reserve is not used up");
+}
+
+async fn snapshot_each_update(objects: &Objects) {
+    let every = SnapshotInterval {
+        updates: 1,
+        bytes: u64::MAX,
+    };
+    let update = RetentionUpdate::Snapshots(every);
+    RetentionPolicy::of(objects).update(&update).await.unwrap();
+}
+
+/// The memory of a task is bounded by that of one large object, or of a few small ones. It runs for
+/// months, while topics and locks come and go.
+#[tokio::test(start_paused = true)]
+async fn few_objects_are_loaded_at_a_time_and_removed_ones_are_forgotten() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    let cluster = Cluster::new(1, 1, 1);
+    let (_, counters) = many_counters(&cluster, 3 * snapshots::CONCURRENCY).await;
+    let objects = Objects::new(&cluster.client(Role::Control));
+    let policy = RetentionPolicy::of(&objects);
+    snapshot_each_update(&objects).await;
+    let mut writer = snapshots::SnapshotWriter::new(&objects);
+    let loaded_max = Arc::new(AtomicUsize::new(0));
+    let seen = Arc::clone(&loaded_max);
+    cluster.rule(move |_, _| {
+        seen.fetch_max(objects.replay_state().streams().len(), Ordering::Relaxed);
+        None
+    });
+
+    for is_listed in [true, false] {
+        let survey = policy.survey().await.unwrap();
+        writer.write_due(&survey, None).await.unwrap();
+        assert_eq!(
+            writer.examined.contains_key(&counters[0].stream()),
+            is_listed
+        );
+        policy.objects().remove("0").await.unwrap();
+    }
+
+    // The directory, the policy and the lock stay loaded.
+    assert_eq!(
+        loaded_max.load(Ordering::Relaxed),
+        snapshots::CONCURRENCY + 3
+    );
+}
+
+/// Regression: a large object was loaded sixteen times for each of its snapshots.
+#[tokio::test(start_paused = true)]
+async fn a_steadily_updated_object_is_loaded_once_or_twice_for_a_snapshot() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (log, counters) = many_counters(&cluster, 1).await;
+    let policy = RetentionPolicy::of(&Objects::new(&cluster.client(Role::Control)));
+    let mut writer = snapshots::SnapshotWriter::new(policy.objects());
+    let mut loads = 0;
+
+    for _ in 0..32 {
+        futures_util::future::join_all((0..40).map(|_| counters[0].add(1))).await;
+        log.append_batch(&vec!["other".into(); 40], &[])
+            .await
+            .unwrap();
+        let survey = policy.survey().await.unwrap();
+        loads += u32::from(writer.write_due(&survey, None).await.unwrap());
+    }
+
+    let manifests = snapshot::manifests(&log, counters[0].named()).await;
+    assert_eq!((manifests.unwrap().len(), loads), (2, 3));
 }
 
 /// Regression: the task of an etcd front end never learnt of the promotion, and the disks filled.
@@ -756,7 +759,7 @@ async fn a_task_that_ran_on_a_mirror_works_after_the_promotion() {
     control::promote(&log, None).await.unwrap();
     let counter = open_counter(&cluster).await;
     counter.add(1).await.unwrap();
-    retain_for(counter.objects(), minute).await;
+    snapshot_each_update(counter.objects()).await;
     log.host().clock.sleep(5 * minute).await;
 
     let snapshots = snapshot::manifests(&log, counter.named()).await;
@@ -773,6 +776,7 @@ async fn a_limit_that_is_removed_during_a_round_trims_nothing() {
     let minute = Duration::from_secs(60);
     log.append("kept").await.unwrap();
     let mut task = retain_for(&objects, minute).await;
+    snapshot_each_update(&objects).await;
     let lock = Lock::open(&objects, "milonga/keeper").await.unwrap();
     let held = lock.acquire("another", 10 * minute).await.unwrap();
     log.host().clock.sleep(2 * minute).await;
@@ -789,6 +793,7 @@ async fn a_limit_that_is_removed_during_a_round_trims_nothing() {
     let (trimmed, ()) = tokio::join!(biased; task.work(), corrects);
 
     assert_eq!(trimmed.unwrap(), None);
+    assert!(!log.read(Position::FIRST).await.unwrap().is_trimmed());
 }
 
 async fn open_counter(cluster: &Cluster) -> Counter {
@@ -1042,37 +1047,4 @@ async fn the_snapshot_of_an_unused_object_covers_no_unwritten_position() {
     let manifests = snapshot::manifests(objects.log(), Cursors::of(&objects).named()).await;
     let (_, manifest) = manifests.unwrap().pop_last().unwrap();
     assert!(manifest.as_of <= unwritten);
-}
-
-/// A burst of records that has just become old is no reason to call an operator.
-#[test]
-fn a_trim_is_overdue_once_it_is_late_and_a_large_part_of_the_log() {
-    const HOUR_MS: u64 = 3_600_000;
-    let mut state = RetentionState::default();
-    let age_ms = Some(HOUR_MS);
-    let bytes = None;
-    state.apply(
-        Position(0),
-        RetentionUpdate::Retain(Retention { age_ms, bytes }),
-    );
-    let wall_ms = HOUR_MS;
-    let end = Position(5_000);
-    let bytes = 0;
-    state.apply(
-        end,
-        RetentionUpdate::Mark(TimedEnd {
-            wall_ms,
-            end,
-            bytes,
-        }),
-    );
-    let overdue = |minutes: u64, trimmed, end| {
-        let kept = Span::new(Position(trimmed), Position(end));
-        state.overdue(Some(2 * HOUR_MS + minutes * 60_000), 0, kept)
-    };
-
-    assert_eq!(overdue(11, 0, 20_000), Some(end));
-    assert_eq!(overdue(9, 0, 20_000), None);
-    assert_eq!(overdue(11, 0, 30_000), None);
-    assert_eq!(overdue(11, 4_500, 5_000), None);
 }

@@ -136,6 +136,11 @@ impl DirectoryState {
             .map(|(name, listed)| (name.as_str(), listed))
     }
 
+    /// The removed objects whose streams are not forgotten yet.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = &RemovedObject> {
+        self.removed.values()
+    }
+
     fn open(
         &mut self,
         since: Position,
@@ -450,7 +455,8 @@ impl Objects {
     }
 
     /// Removes the object of a name with all its parts, and returns it. Caretakers then free their
-    /// space. Reads of their views fail with [`crate::PlayError::Removed`]. It works on a full disk.
+    /// space. Reads of their views fail with [`crate::PlayError::Removed`]. It works on a full
+    /// disk.
     ///
     /// # Errors
     /// [`OpenError`].

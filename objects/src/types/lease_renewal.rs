@@ -15,7 +15,7 @@ use crate::error::{DecideError, UpdateError};
 pub const LEASE_MIN: Duration = Duration::from_secs(1);
 
 /// Stream that lists leased objects, for [`crate::retention::LeaseWatch`].
-const LEASES_STREAM: &str = "milonga/leases";
+pub(crate) const LEASES_STREAM: &str = "milonga/leases";
 
 pub(crate) fn leases_stream() -> StreamId {
     StreamId::of_name(LEASES_STREAM)

@@ -56,7 +56,7 @@ async fn check_leftovers(world: &World) -> Checked {
         return Err("the lease has not ended".into());
     }
     let began = world.clock().now();
-    while reader.trimmed().await? <= hole {
+    while reader.stream_trimmed(milonga_wire::StreamId::NONE).await? <= hole {
         if world.clock().now().since(began) > CLEARED_WITHIN {
             return Err("the expired records were not trimmed".into());
         }

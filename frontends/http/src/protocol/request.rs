@@ -159,9 +159,13 @@ struct CursorMove {
     position: u64,
     /// Version that it replaces; 0 for none.
     version: Option<u64>,
+    /// The only stream that the cursor keeps from now on.
+    stream: Option<String>,
 }
 
-pub(crate) fn decode_cursor_move(body: &[u8]) -> Result<(Position, CursorCondition), RequestError> {
+pub(crate) fn decode_cursor_move(
+    body: &[u8],
+) -> Result<(Position, CursorCondition, Option<StreamId>), RequestError> {
     let to: CursorMove = serde_json::from_slice(body)?;
     if to.position.max(to.version.unwrap_or_default()) > NUMBER_MAX {
         return Err(RequestError::CursorNumber);
@@ -171,7 +175,8 @@ pub(crate) fn decode_cursor_move(body: &[u8]) -> Result<(Position, CursorConditi
         Some(0) => CursorCondition::Absent,
         Some(version) => CursorCondition::Version(Position(version)),
     };
-    Ok((Position(to.position), expect))
+    let stream = Parameters(to.stream.map(|it| ("stream", it)).into_iter().collect()).stream()?;
+    Ok((Position(to.position), expect, stream))
 }
 
 pub(crate) fn check_cursor_name(name: &str) -> Result<(), RequestError> {

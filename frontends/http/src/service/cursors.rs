@@ -28,9 +28,12 @@ pub(super) async fn move_cursor(
     check_no_parameters(query.as_deref())?;
     check_writer(&client, &[api.cursors.stream()])?;
     check_cursor_name(&name)?;
-    let (position, expect) = decode_cursor_move(&body)?;
+    let (position, expect, stream) = decode_cursor_move(&body)?;
     check_start(&api.log, position).await?;
-    let moved = api.cursors.move_to(&name, position, expect).await;
+    let moved = match stream {
+        Some(_) => api.cursors.move_in(&name, stream, position, expect).await,
+        None => api.cursors.move_to(&name, position, expect).await,
+    };
     match moved.map_err(Box::new)? {
         (version, CursorOutcome::Done) => {
             Ok(Json(json!({"position": position, "version": version})))

@@ -20,7 +20,7 @@ use super::context::CommandContext;
 use crate::failure::Outcome;
 use crate::output::{counted, printed};
 
-pub(super) use retention::{SNAPSHOTS_HINT, print_trim, report_lost};
+pub(super) use retention::{SNAPSHOTS_HINT, deleted_records, parse_age, print_trim, report_lost};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -77,6 +77,9 @@ pub(super) enum LogCommand {
     },
     /// Shows or sets retention and the snapshot policy, and shows the records that objects, cursors
     /// and readers need.
+    ///
+    /// The limits apply to records without a stream, and to native streams that have no `milonga
+    /// stream retention`.
     #[command(after_help = "Example:
   milonga log retention --age 7d --size 20GiB
   milonga log retention --snapshot-updates 100000

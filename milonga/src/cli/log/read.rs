@@ -239,8 +239,9 @@ fn is_empty_stream(end: &End) -> bool {
 impl FollowArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let log = context.cluster.connect()?;
+        let kept = self.stream.as_ref().map(|stream| stream.0);
         let mut cursor = match self.cursor {
-            Some(name) => Some(ExclusiveCursor::take(&log, name).await?),
+            Some(name) => Some(ExclusiveCursor::take(&log, name, kept).await?),
             None => None,
         };
         let stopped = cursor.as_ref().and_then(|cursor| cursor.at);
@@ -377,6 +378,8 @@ struct ExclusiveCursor {
     cursors: Cursors,
     changes: ChangeSignal,
     name: String,
+    /// The stream that is followed, and that the cursor keeps; `None` for all.
+    stream: Option<StreamId>,
     at: Option<Position>,
     /// Precondition of the next move.
     expect: CursorCondition,
@@ -385,13 +388,14 @@ struct ExclusiveCursor {
 }
 
 impl ExclusiveCursor {
-    async fn take(log: &Log, name: String) -> Outcome<Self> {
+    async fn take(log: &Log, name: String, stream: Option<StreamId>) -> Outcome<Self> {
         let cursors = Cursors::of(&Objects::new(log));
         let found = cursors.get(&name).await?;
         let mut cursor = Self {
             changes: cursors.changes(),
             cursors,
             name,
+            stream,
             at: found.map(|found| found.position),
             expect: found.map_or(CursorCondition::Absent, |found| {
                 CursorCondition::Version(found.version)
@@ -444,8 +448,12 @@ impl ExclusiveCursor {
 
     /// Saves that everything below `to` is printed, which also answers a newcomer.
     async fn move_to(&mut self, to: Position) -> Outcome {
-        while self.is_contested().await? || self.at != Some(to) {
-            let moved = self.cursors.move_to(&self.name, to, self.expect).await?;
+        let kept = self.cursors.read_stale(|all| all.stream_of(&self.name));
+        while self.is_contested().await? || self.at != Some(to) || kept != self.stream {
+            let moved = self
+                .cursors
+                .move_in(&self.name, self.stream, to, self.expect)
+                .await?;
             if let (version, Moved::Done) = moved {
                 (self.at, self.expect) = (Some(to), CursorCondition::Version(version));
                 break;

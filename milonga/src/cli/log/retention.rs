@@ -15,9 +15,8 @@ use milonga_objects::retention::{
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
 
-use crate::cli::arguments::TimeArgument;
+use crate::cli::arguments::{TimeArgument, is_feed_cursor};
 use crate::cli::context::CommandContext;
-use crate::cli::cursor::is_feed_cursor;
 use crate::failure::{Failure, Outcome};
 use crate::output::{notice, printed};
 use crate::serve::front_ends::topics::namespace_admin;
@@ -36,7 +35,7 @@ pub(crate) struct RetentionArguments {
     /// Deletes the oldest records above this size of the log, e.g. `20GiB`; replicas do not count.
     #[arg(long, value_parser = parse_size_with_unit, value_name = "SIZE")]
     size: Option<u64>,
-    /// Deletes nothing automatically.
+    /// Removes both limits.
     #[arg(long, conflicts_with_all = ["age", "size"])]
     keep_all: bool,
     /// Snapshots an object after this many updates.
@@ -48,7 +47,7 @@ pub(crate) struct RetentionArguments {
 }
 
 /// Parses a duration of at least a millisecond.
-fn parse_age(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_age(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|why| why.to_string())?;
     if millis(time) == 0 {
         return Err("expected a duration of at least 1ms, e.g. `7d`".to_owned());
@@ -119,7 +118,7 @@ impl RetentionArguments {
     }
 }
 
-fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
+pub(crate) fn deleted_records(age_ms: Option<u64>, bytes: Option<u64>) -> String {
     let age = age_ms
         .map(|age| humantime::format_duration(Duration::from_millis(age)))
         .map(|age| format!("records older than {age}"));
@@ -245,6 +244,9 @@ fn explain_short_trim(trimmed: Position, need: &RequiredRange, hint: &str) -> St
             "run `milonga kafka` until that change feed has caught up; with --force it may lose all changes that it lacks, also those above the position"
         }
         RangeOwner::Cursor(_) => "move it with `milonga cursor set`, or delete it",
+        RangeOwner::Stream(_) => {
+            "it has a retention of its own; change that, or use `milonga stream trim`"
+        }
         RangeOwner::Object(_) | RangeOwner::Pin(_) => hint,
     };
     let why = match need.until {

@@ -1,5 +1,5 @@
-//! Access to map values that are stored in the log: reads fetch them, and they are copied forward
-//! before their records are trimmed (Z2, Z3).
+//! Access to map values that are stored in the log: reads fetch them. Once most of the map's
+//! stream is garbage, they are copied to its end, so that the rest can be trimmed (Z2, Z3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -254,10 +254,9 @@ impl Map {
     }
 }
 
-/// Copies the values that the map stores below `to` to the end of the log, in batches. Afterwards
-/// only the map's past refers to the old records.
-pub(crate) async fn copy_forward(map: &Map, to: Position) -> Result<(), SnapshotError> {
-    let objects = map.objects();
+/// Copies the values that the map stores below `to` to the end of its stream, in batches.
+/// Afterwards only the map's past refers to the old records.
+pub(crate) async fn move_values(map: &Map, log: &Log, to: Position) -> Result<(), SnapshotError> {
     let stream = map.stream();
     map.sync().await?;
     let mut after: Option<Bytes> = None;
@@ -267,14 +266,16 @@ pub(crate) async fn copy_forward(map: &Map, to: Position) -> Result<(), Snapshot
             return Ok(());
         };
         after = Some(last.clone());
-        let to = match copy(objects.log(), stream, &batch).await {
+        let to = match copy(log, stream, &batch).await {
             Err(SnapshotError::Play(PlayError::ValueTrimmed(_))) => {
-                copy_each(objects.log(), stream, &batch).await?
+                copy_each(log, stream, &batch).await?
             }
             copied => copied?.into_iter().map(Some).collect(),
         };
         let values = moved(batch, to);
-        map.append(&MapUpdate::Moved(values)).await?;
+        let record = map.record(&MapUpdate::Moved(values))?;
+        let appended = log.append_to(record, &[stream]).await;
+        appended.map_err(UpdateError::from)?;
     }
 }
 
@@ -297,7 +298,7 @@ fn values_below(state: &MapState, to: Position, after: Option<&Bytes>) -> Vec<Va
     .collect()
 }
 
-/// Appends copies of values, as records without a stream. Returns their positions.
+/// Appends copies of values to their map's stream. Returns their positions.
 async fn copy(
     log: &Log,
     stream: StreamId,
@@ -309,7 +310,7 @@ async fn copy(
         .map(|value| codec::value(value))
         .collect::<Result<_, _>>()
         .map_err(UpdateError::from)?;
-    let appended = log.append_batch(&records, &[]).await;
+    let appended = log.append_batch(&records, &[stream]).await;
     Ok(appended.map_err(UpdateError::from)?.positions)
 }
 

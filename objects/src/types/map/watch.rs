@@ -172,6 +172,7 @@ impl Watch {
         Box::pin(async move {
             let log = self.map.log();
             let trimmed = log.trimmed().await?;
+            let updates_from = log.stream_trimmed(self.map.stream()).await?;
             let (snapshots, unreadable) = manifests_and_gap(log, self.map.named()).await?;
             if let Some(position) = unreadable {
                 return Err(PlayError::Lost(position));
@@ -179,7 +180,7 @@ impl Watch {
             let readable = snapshots
                 .values()
                 .filter(|it| !it.is_past)
-                .filter(|it| it.needs() >= trimmed);
+                .filter(|it| it.needs() >= trimmed && it.lowest_update() >= updates_from);
             Ok(readable.map(|it| it.as_of).min())
         })
     }
@@ -231,7 +232,8 @@ impl Watch {
                     let typed = state.typed::<RecordedMap>(stream);
                     let next = typed.and_then(|typed| typed.state.changes.front().cloned());
                     let stopped = typed.and_then(|typed| typed.stopped().cloned());
-                    (next, stopped, typed.and_then(|typed| typed.changed))
+                    let own = typed.map(|typed| (typed.changed, state.next_position(typed)));
+                    (next, stopped, own)
                 };
                 if let Some((position, key, value)) = next {
                     let value = match value {
@@ -282,9 +284,15 @@ impl Watch {
                         if let Err(removed @ PlayError::Removed) = loaded {
                             return Err(removed);
                         }
-                        loaded.ok().and_then(|loaded| loaded.changed)
+                        loaded.ok().map(|loaded| (loaded.changed, loaded.passed))
                     };
-                    if own.is_some() && own == newest {
+                    // Records that change nothing are read, too: once trimmed, they look like a
+                    // gap.
+                    if let Some(((own, next), (newest, passed))) = own.zip(newest)
+                        && own.is_some()
+                        && own == newest
+                        && passed < Some(next)
+                    {
                         return Ok(None);
                     }
                     player

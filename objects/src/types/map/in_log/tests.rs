@@ -6,16 +6,15 @@ use milonga_wire::Role;
 use proptest::prelude::*;
 
 use super::*;
-use crate::cursors::CursorCondition;
 use crate::directory::DirectoryState;
 use crate::map::state::tests::written;
 use crate::map::{CasResult, ExpectedValue, Lease, MapOutcome};
-use crate::retention::{Retention, RetentionTask, RetentionUpdate};
+use crate::retention::RetentionTask;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::transaction::commit::tests::process;
 use crate::{
-    AtError, Cursors, ImageReader, ImageWriter, Isolation, Keys, Object, ObjectPart,
-    RetentionPolicy, RollBackError, Transaction, Writes,
+    AtError, ImageReader, ImageWriter, Isolation, Keys, Object, ObjectPart, RetentionPolicy,
+    RollBackError, Transaction, Writes,
 };
 
 /// A value long enough to stay in the log.
@@ -319,7 +318,9 @@ async fn a_value_that_is_brought_forward_while_it_is_looked_for_is_found() {
             if is_put_again {
                 map.put("k", long("2")).await.unwrap();
             } else {
-                copy_forward(&objects.host(stream), to).await.unwrap();
+                move_values(&objects.host(stream), objects.log(), to)
+                    .await
+                    .unwrap();
             }
             objects.log().trim(to).await.unwrap();
             gate.open();
@@ -348,7 +349,9 @@ async fn values_that_were_brought_forward_are_found_for_a_map_of_the_past() {
     map.put("changed", long("3")).await.unwrap();
     let late = log.end().await.unwrap().counter.0 - 1;
     let stream = map.stream();
-    copy_forward(&objects.host(stream), to).await.unwrap();
+    move_values(&objects.host(stream), objects.log(), to)
+        .await
+        .unwrap();
     map.snapshot().await.unwrap();
     log.trim(Position(to.0 - 2)).await.unwrap();
 
@@ -436,27 +439,7 @@ async fn values_are_brought_forward_before_what_lies_around_them_is_trimmed() {
     assert_eq!(kept.held_by.as_ref().unwrap().from, first, "{kept:?}");
     assert_eq!(kept.trimmed, first);
 
-    let cursors = Cursors::of(&objects);
-    cursors
-        .move_to("c", end, CursorCondition::Always)
-        .await
-        .unwrap();
-    policy
-        .update(&RetentionUpdate::Retain(Retention {
-            age_ms: None,
-            bytes: Some(1),
-        }))
-        .await
-        .unwrap();
-    let mut task = RetentionTask::new(&objects);
-    for _ in 0..3 {
-        log.host().clock.sleep(Duration::from_secs(11)).await;
-        // More than twice the map, or no size limit would apply.
-        for _ in 0..9 {
-            log.append(long("x")).await.unwrap();
-        }
-        task.work().await.unwrap();
-    }
+    RetentionTask::new(&objects).trim(end).await.unwrap();
     assert!(log.read(first).await.unwrap().payload().is_none());
     let now = map.get_stale(b"k").unwrap();
     assert!(now.value.stored().unwrap().at > end);
@@ -494,7 +477,7 @@ async fn values_of_long_keys_are_brought_forward_too() {
     }
     map.sync().await.unwrap();
     let end = objects.log().end().await.unwrap().counter;
-    copy_forward(&objects.host(map.stream()), end)
+    move_values(&objects.host(map.stream()), objects.log(), end)
         .await
         .unwrap();
     let lowest = map.read(Object::refers_to).await.unwrap();

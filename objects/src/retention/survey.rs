@@ -1,0 +1,229 @@
+//! A survey of all streams: their owners, their bytes, and their limits. It reads no stream but
+//! those of the runtime.
+//!
+//! - R13 The watermark is read before the directory. So a stream that the directory does not know
+//!   has no record of a named object below that watermark.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_client::{Log, StreamUsage, agreed_time};
+use milonga_wire::{Position, Span, StreamId};
+
+use super::holds::StreamHolds;
+use super::needs::RUNTIME;
+use super::{Retention, RetentionPolicy, RetentionState};
+use crate::codec::ObjectId;
+use crate::directory::{DirectoryEntry, DirectoryState};
+use crate::types::lease_renewal::leases_stream;
+use crate::{Cursors, PlayError, snapshot};
+
+/// An object keeps its whole history while that is smaller.
+const HISTORY_BYTES: u64 = 1 << 20;
+/// The same for a part of another object, which may have thousands.
+const PART_HISTORY_BYTES: u64 = 4 << 10;
+/// A stream may exceed its limit of size by this fraction, so that few rounds search in it.
+const SIZE_SLACK: u64 = 32;
+
+/// A named object, a removed one, or one of the runtime.
+pub(super) struct SurveyedObject {
+    pub(super) name: String,
+    pub(super) id: ObjectId,
+    pub(super) since: Position,
+    pub(super) parent: Option<StreamId>,
+    /// Position of its removal.
+    pub(super) removed: Option<Position>,
+    /// The streams of its updates, of its manifests, and of the parts of its snapshots.
+    pub(super) streams: [StreamId; 3],
+}
+
+impl SurveyedObject {
+    fn new(name: &str, entry: &DirectoryEntry, removed: Option<Position>) -> Self {
+        let id = entry.id();
+        Self {
+            name: name.to_owned(),
+            streams: [
+                id.stream,
+                snapshot::stream_of(&id),
+                snapshot::parts_stream_of(&id),
+            ],
+            id,
+            since: entry.since,
+            parent: entry.parent,
+            removed,
+        }
+    }
+
+    /// The least number of bytes that is worth a snapshot or a trim.
+    pub(super) fn worth_bytes(&self) -> u64 {
+        self.parent.map_or(HISTORY_BYTES, |_| PART_HISTORY_BYTES)
+    }
+}
+
+pub(super) struct StreamSurvey {
+    pub(super) watermark: Position,
+    /// The time that most servers agree on, if a limit of age needs it.
+    pub(super) now_ms: Option<u64>,
+    pub(super) policy: RetentionState,
+    pub(super) holds: StreamHolds,
+    /// Objects by the stream of their updates.
+    pub(super) objects: BTreeMap<StreamId, SurveyedObject>,
+    pub(super) usage: BTreeMap<StreamId, StreamUsage>,
+}
+
+impl RetentionPolicy {
+    pub(super) async fn survey(&self) -> Result<StreamSurvey, PlayError> {
+        let log = self.log();
+        let watermark = log.watermark().await?;
+        let directory = self.objects().directory().read(Clone::clone).await?;
+        let policy = self.read(Clone::clone).await?;
+        let cursors = Cursors::of(self.objects());
+        let holds = cursors.read(|it| StreamHolds::new(it, &policy)).await?;
+        let usage = log.stream_usage().await?.into_iter();
+        // Trimmed records cannot be restored, so no single clock decides.
+        let now_ms = if policy.wants_marks() {
+            agreed_time(log).await
+        } else {
+            None
+        };
+        Ok(StreamSurvey {
+            watermark,
+            now_ms,
+            policy,
+            holds,
+            objects: objects_of(&directory),
+            usage: usage.map(|it| (it.stream, it)).collect(),
+        })
+    }
+}
+
+fn objects_of(directory: &DirectoryState) -> BTreeMap<StreamId, SurveyedObject> {
+    let runtime = RUNTIME.map(|kind| {
+        let entry = DirectoryEntry {
+            kind: kind.to_owned(),
+            stream: StreamId::of_name(kind),
+            since: Position::FIRST,
+            parent: None,
+        };
+        SurveyedObject::new(kind, &entry, None)
+    });
+    let named = directory
+        .all()
+        .map(|(name, entry)| SurveyedObject::new(name, entry, None));
+    let removed = directory
+        .removed()
+        .map(|it| SurveyedObject::new(&it.name, &it.entry, Some(it.at)));
+    let all = removed.chain(named).chain(runtime);
+    all.map(|it| (it.id.stream, it)).collect()
+}
+
+impl StreamSurvey {
+    /// The streams that belong to no object.
+    pub(super) fn native_streams(&self) -> impl Iterator<Item = StreamId> {
+        let owned: BTreeSet<_> = self.objects.values().flat_map(|it| it.streams).collect();
+        self.usage
+            .keys()
+            .copied()
+            .filter(move |it| !owned.contains(it))
+    }
+
+    /// A stream, then those of its object's parent, grandparent and so on.
+    pub(super) fn lineage(&self, stream: StreamId) -> Vec<StreamId> {
+        let parent = |stream: &StreamId| self.objects.get(stream)?.parent;
+        let all = std::iter::successors(Some(stream), parent);
+        all.take(self.objects.len()).collect()
+    }
+
+    /// A stream, with those of its snapshots if it feeds an object.
+    pub(super) fn streams_of(&self, stream: StreamId) -> Vec<StreamId> {
+        let object = self.objects.get(&stream);
+        object.map_or(vec![stream], |object| object.streams.to_vec())
+    }
+
+    /// The span from the first record that a stream keeps to its last one.
+    pub(super) fn kept(&self, stream: StreamId) -> Option<Span> {
+        let usage = self.usage.get(&stream)?;
+        let start = usage.first?.max(self.policy.trim_point(stream));
+        let end = usage.last?.next();
+        (start < end).then(|| Span::new(start, end))
+    }
+
+    pub(super) fn bytes(&self, streams: &[StreamId]) -> u64 {
+        let all = streams.iter().filter_map(|stream| self.usage.get(stream));
+        all.map(|usage| usage.bytes).sum()
+    }
+
+    /// The retention that was set for a stream, or else for its nearest ancestor.
+    pub(super) fn own_retention(&self, stream: StreamId) -> Option<Retention> {
+        let mut lineage = self.lineage(stream).into_iter();
+        lineage.find_map(|it| self.policy.retention_of(it))
+    }
+
+    /// The position below which the retention of a stream keeps nothing. Objects keep no history
+    /// by default, and other streams follow the retention of the log.
+    pub(super) async fn released(
+        &self,
+        log: &Log,
+        stream: StreamId,
+    ) -> Result<Position, PlayError> {
+        let object = self.objects.get(&stream);
+        let released = match self.own_retention(stream) {
+            _ if object.is_some_and(|it| it.removed.is_some()) => self.watermark,
+            None if object.is_some() || stream == leases_stream() => self.watermark,
+            None => self.policy.retained_from(self.now_ms),
+            Some(Retention { age_ms, bytes }) => {
+                let times = age_ms.zip(self.now_ms);
+                let by_age = times.map(|(age, now)| self.policy.older_than(age, now));
+                let by_size = self.start_of_last(log, stream, bytes.unwrap_or(u64::MAX));
+                by_size.await?.max(by_age.unwrap_or_default())
+            }
+        };
+        Ok(released.min(self.watermark))
+    }
+
+    /// A position from which a stream has at least `bytes`, and little more.
+    async fn start_of_last(
+        &self,
+        log: &Log,
+        stream: StreamId,
+        bytes: u64,
+    ) -> Result<Position, PlayError> {
+        let enough = bytes.saturating_add(bytes / SIZE_SLACK);
+        let Some(kept) = self.kept(stream).filter(|_| self.bytes(&[stream]) > enough) else {
+            return Ok(Position::FIRST);
+        };
+        let mut searched = kept;
+        while searched.len() > 1 {
+            let middle = searched.start.plus(searched.len() / 2);
+            match log
+                .stream_bytes(stream, Span::new(middle, kept.end))
+                .await?
+            {
+                found if found < bytes => searched.end = middle,
+                found if found > enough => searched.start = middle,
+                _ => return Ok(middle),
+            }
+        }
+        Ok(searched.start)
+    }
+
+    /// True if a stream with a limit of age has a record at or above `from`.
+    pub(super) fn has_ageing_record(&self, from: Position) -> bool {
+        let is_new = |stream| self.kept(stream).is_some_and(|kept| kept.end > from);
+        let has_age = |stream, default: Retention| {
+            self.own_retention(stream)
+                .unwrap_or(default)
+                .age_ms
+                .is_some()
+        };
+        // R7: a mark is itself a record of the runtime.
+        let mut objects = self
+            .objects
+            .values()
+            .filter(|it| !RUNTIME.contains(&&*it.id.kind));
+        let mut native = self.native_streams().filter(|it| *it != leases_stream());
+        native.any(|stream| is_new(stream) && has_age(stream, self.policy.retention()))
+            || objects.any(|it| {
+                it.streams.into_iter().any(is_new) && has_age(it.id.stream, Retention::default())
+            })
+    }
+}
