@@ -166,14 +166,16 @@ pub enum Guard {
     CopyInOneTerm,
     /// GC-7 A restarted or new unit gives no listing before it has the trim points of its chain.
     JoinerLearnsTrimPoints,
-    /// GC-8 A listing counts only if the unit lacks nothing in its range.
-    ListingIsComplete,
-    /// GC-8 The trim point comes in the same reply as the listing.
-    ListingCarriesTrimPoint,
-    /// GC-8 The highest trim point of all chains counts.
-    HighestTrimPointCounts,
-    /// GC-8 A tombstone at a listed position means that the stream was trimmed meanwhile.
-    ListedTombstoneIsTrim,
+    /// GC-8 The trim point of a unit that lacks the position says nothing about a tombstone.
+    LackingUnitExplainsNothing,
+    /// GC-8 The reader asks for the trim point after it has read the tombstone.
+    ReaderAsksAfterReading,
+    /// GC-8 It asks the unit that has the tombstone.
+    ReaderAsksSameUnit,
+    /// GC-8 Both requests are of one term.
+    ReaderAsksInOneTerm,
+    /// GC-8 A record of the stream where another unit has a tombstone proves a trim.
+    OwnRecordProvesTrim,
     /// GC-8 Any other tombstone says nothing about the stream.
     ForeignTombstoneIsSkipped,
     /// GC-9 An append whose position has a tombstone stays unknown.
@@ -196,6 +198,12 @@ pub enum Guard {
     EndFetchedLast,
     /// GC-13 A copy that needs trim points sooner is first marked as inconsistent.
     OvertakenCopyIsMarked,
+    /// SNAP-1 A manifest is void if an earlier one is as of a later position.
+    SnapshotPositionRises,
+    /// SNAP-1 A manifest is void if its lowest part lies below that of an earlier one.
+    SnapshotPartsRise,
+    /// SNAP-1 The stream of manifests is trimmed only to a valid one.
+    ManifestsTrimmedToValid,
 }
 
 impl Guard {
@@ -276,10 +284,11 @@ impl Guard {
         Guard::TrimPointsSentFirst,
         Guard::CopyInOneTerm,
         Guard::JoinerLearnsTrimPoints,
-        Guard::ListingIsComplete,
-        Guard::ListingCarriesTrimPoint,
-        Guard::HighestTrimPointCounts,
-        Guard::ListedTombstoneIsTrim,
+        Guard::LackingUnitExplainsNothing,
+        Guard::ReaderAsksAfterReading,
+        Guard::ReaderAsksSameUnit,
+        Guard::ReaderAsksInOneTerm,
+        Guard::OwnRecordProvesTrim,
         Guard::ForeignTombstoneIsSkipped,
         Guard::CollectedStaysUnknown,
         Guard::ForgetAfterLastRecord,
@@ -291,6 +300,9 @@ impl Guard {
         Guard::CopyTrimsAfterSnapshots,
         Guard::EndFetchedLast,
         Guard::OvertakenCopyIsMarked,
+        Guard::SnapshotPositionRises,
+        Guard::SnapshotPartsRise,
+        Guard::ManifestsTrimmedToValid,
     ];
 }
 

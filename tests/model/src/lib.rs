@@ -45,6 +45,7 @@ pub mod rollback;
 pub mod rules;
 pub mod scope;
 pub mod sequencer;
+pub mod snapshots;
 pub mod state;
 pub mod traffic;
 pub mod unit;

@@ -22,9 +22,9 @@
 //! - M17 A record that one of its streams keeps is on some unit, and no unit calls it trimmed.
 //! - M18 A resume says "appended" or "not appended" only if that is so.
 //! - M19 A read of a stream returns all its records in the range, or says "trimmed". A deleted
-//!   stream may read as empty.
+//!   stream may seem to end early.
 //! - M20 It says "trimmed" only if that stream was trimmed within the range.
-//! - M21 A read by listings that begins after a trim has returned gets no record below it.
+//! - M21 A read gets no record that was dead by the trims that had returned when it began.
 //! - M22 A new process can load every object, whichever of them were trimmed to a snapshot.
 //! - M23 The same holds on a mirror or backup that calls itself consistent. Its trim points explain
 //!   all its tombstones, and none lies above its end.

@@ -89,7 +89,7 @@ pub enum Event {
     TombstoneCopied,
     /// A reader of a stream passed a tombstone, and went on.
     TombstoneSkipped,
-    /// A record was collected between its listing and its read.
+    /// A reader found a tombstone at one unit, and the record at another.
     ReaderOvertaken,
     /// A unit dropped the trim point of a deleted stream.
     StreamForgotten,
@@ -97,6 +97,8 @@ pub enum Event {
     TrimmedWithoutPartner,
     /// A copy with tombstones of its source became consistent.
     OvertakenCopyCaughtUp,
+    /// A manifest came after one that allowed the trim of its parts or updates.
+    ManifestWasVoid,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }

@@ -18,6 +18,7 @@ use model::property::{
     OUTCOME_IS_TRUE, TRIM_IS_FINAL,
 };
 use model::replay::ReplayScope;
+use model::snapshots::SnapshotScope;
 use model::witness::Event;
 
 /// Two streams have a record each.
@@ -77,6 +78,7 @@ const MIRROR: ReplayScope = ReplayScope {
     records: 4,
     mirror: true,
 };
+const SNAPSHOTS: SnapshotScope = SnapshotScope { records: 6 };
 
 // With every rule in force.
 
@@ -144,7 +146,7 @@ fn an_older_directory_brings_records_of_a_forgotten_stream_back() {
         fault_kinds: &[ReturnOlder],
         ..FORGETTING
     };
-    fails(Guards::ALL, &scope, TRIM_IS_FINAL, 19);
+    fails(Guards::ALL, &scope, TRIM_IS_FINAL, 20);
 }
 
 /// GC-11: no object waits for the snapshot of another.
@@ -158,6 +160,11 @@ fn a_mirror_that_trims_overtake_becomes_consistent() {
     clean(Guards::ALL, MIRROR, &[Event::OvertakenCopyCaughtUp]);
 }
 
+#[test]
+fn snapshots_that_share_parts_survive_slow_writers_and_trims() {
+    clean(Guards::ALL, SNAPSHOTS, &[Event::ManifestWasVoid]);
+}
+
 // Without one guard of a rule.
 
 #[test]
@@ -167,12 +174,12 @@ fn without_gc_1_a_position_is_trimmed_at_one_unit_and_unwritten_at_another() {
 
 #[test]
 fn without_gc_2_a_crash_leaves_tombstones_unexplained() {
-    caught(Guard::TrimPointIsDurable, &ONE_CHAIN, NO_SILENT_GAP, 7);
+    caught(Guard::TrimPointIsDurable, &ONE_CHAIN, NO_SILENT_GAP, 10);
 }
 
 #[test]
 fn without_gc_2_a_copy_takes_a_trim_back() {
-    caught(Guard::TrimPointsOnlyRise, &ONE_CHAIN, NO_SILENT_GAP, 12);
+    caught(Guard::TrimPointsOnlyRise, &ONE_CHAIN, NO_SILENT_GAP, 13);
 }
 
 #[test]
@@ -201,7 +208,7 @@ fn without_gc_4_a_lost_trim_point_leaves_a_gap() {
         Guard::TombstonesNeedTrimPoints,
         &ONE_CHAIN,
         NO_SILENT_GAP,
-        7,
+        10,
     );
 }
 
@@ -217,17 +224,17 @@ fn without_gc_6_a_collected_record_becomes_junk() {
 
 #[test]
 fn without_gc_6_the_source_collects_after_it_gave_its_trim_points() {
-    caught(Guard::TrimPointsFetchedLast, &ONE_CHAIN, NO_SILENT_GAP, 12);
+    caught(Guard::TrimPointsFetchedLast, &ONE_CHAIN, NO_SILENT_GAP, 15);
 }
 
 #[test]
 fn without_gc_6_a_tombstone_arrives_unexplained() {
-    caught(Guard::TrimPointsSentFirst, &ONE_CHAIN, NO_SILENT_GAP, 10);
+    caught(Guard::TrimPointsSentFirst, &ONE_CHAIN, NO_SILENT_GAP, 13);
 }
 
 #[test]
 fn without_gc_6_the_source_loses_its_trim_points_during_a_copy() {
-    caught(Guard::CopyInOneTerm, &THREE_UNITS, NO_SILENT_GAP, 13);
+    caught(Guard::CopyInOneTerm, &THREE_UNITS, NO_SILENT_GAP, 15);
 }
 
 #[test]
@@ -236,23 +243,33 @@ fn without_gc_7_a_restart_undoes_a_trim() {
 }
 
 #[test]
-fn without_gc_8_a_new_unit_lists_an_empty_stream() {
-    caught(Guard::ListingIsComplete, &ONE_CHAIN, NO_SILENT_GAP, 4);
+fn without_gc_8_a_new_unit_explains_a_tombstone_that_it_lacks() {
+    caught(
+        Guard::LackingUnitExplainsNothing,
+        &ONE_CHAIN,
+        NO_SILENT_GAP,
+        9,
+    );
 }
 
 #[test]
 fn without_gc_8_a_unit_collects_after_the_reader_has_asked() {
-    caught(Guard::ListingCarriesTrimPoint, &ONE_CHAIN, NO_SILENT_GAP, 5);
+    caught(Guard::ReaderAsksAfterReading, &ONE_CHAIN, NO_SILENT_GAP, 8);
 }
 
 #[test]
-fn without_gc_8_one_chain_hides_the_trim_of_another() {
-    caught(Guard::HighestTrimPointCounts, &TWO_CHAINS, NO_SILENT_GAP, 7);
+fn without_gc_8_the_reader_asks_a_unit_that_the_trim_has_not_reached() {
+    caught(Guard::ReaderAsksSameUnit, &ONE_CHAIN, NO_SILENT_GAP, 7);
 }
 
 #[test]
-fn without_gc_8_a_listed_record_vanishes() {
-    caught(Guard::ListedTombstoneIsTrim, &ONE_CHAIN, NO_SILENT_GAP, 6);
+fn without_gc_8_a_unit_loses_its_trim_points_between_two_requests() {
+    caught(Guard::ReaderAsksInOneTerm, &ONE_CHAIN, NO_SILENT_GAP, 9);
+}
+
+#[test]
+fn without_gc_8_a_record_that_one_unit_has_collected_is_skipped() {
+    caught(Guard::OwnRecordProvesTrim, &ONE_CHAIN, NO_SILENT_GAP, 6);
 }
 
 #[test]
@@ -261,7 +278,7 @@ fn without_gc_8_one_trim_stops_the_readers_of_all_streams() {
         Guard::ForeignTombstoneIsSkipped,
         &ONE_CHAIN,
         NO_FALSE_TRIM,
-        5,
+        4,
     );
 }
 
@@ -272,22 +289,22 @@ fn without_gc_9_an_appended_record_is_sent_again() {
 
 #[test]
 fn without_gc_10_a_deleted_record_is_read_again() {
-    caught(Guard::ForgetAfterLastRecord, &FORGETTING, TRIM_IS_FINAL, 13);
+    caught(Guard::ForgetAfterLastRecord, &FORGETTING, TRIM_IS_FINAL, 11);
 }
 
 #[test]
-fn without_gc_10_a_stream_is_forgotten_between_two_listings() {
-    caught(Guard::ForgetAsksAllUnits, &FORGETTING, NO_SILENT_GAP, 11);
+fn without_gc_10_a_stream_is_forgotten_on_one_chain_only() {
+    caught(Guard::ForgetAsksAllUnits, &FORGETTING, NO_SILENT_GAP, 12);
 }
 
 #[test]
 fn without_gc_10_a_copy_brings_a_deleted_record_back() {
-    caught(Guard::ForgetOnlyIfComplete, &FORGETTING, TRIM_IS_FINAL, 23);
+    caught(Guard::ForgetOnlyIfComplete, &FORGETTING, TRIM_IS_FINAL, 24);
 }
 
 #[test]
 fn without_gc_10_a_unit_recovers_a_record_after_its_report() {
-    caught(Guard::ReportsOfOneTerm, &FORGETTING, TRIM_IS_FINAL, 24);
+    caught(Guard::ReportsOfOneTerm, &FORGETTING, TRIM_IS_FINAL, 25);
 }
 
 #[test]
@@ -323,4 +340,19 @@ fn without_gc_13_an_overtaken_mirror_is_promoted() {
 #[test]
 fn without_gc_13_a_mirror_has_a_tombstone_unexplained() {
     caught(Guard::TrimPointsSentFirst, &MIRROR, COPY_IS_USABLE, 6);
+}
+
+#[test]
+fn without_snap_1_a_slow_writer_needs_trimmed_updates() {
+    caught(Guard::SnapshotPositionRises, &SNAPSHOTS, OBJECTS_LOAD, 7);
+}
+
+#[test]
+fn without_snap_1_a_snapshot_has_a_trimmed_part() {
+    caught(Guard::SnapshotPartsRise, &SNAPSHOTS, OBJECTS_LOAD, 6);
+}
+
+#[test]
+fn without_snap_1_a_void_manifest_becomes_the_first() {
+    caught(Guard::ManifestsTrimmedToValid, &SNAPSHOTS, OBJECTS_LOAD, 7);
 }

@@ -4,7 +4,9 @@
 //! positions is known to another unit that is not behind.
 
 use super::CollectionModel;
-use super::state::{CollectingCluster, SlotContent, TrimPoints, UnitFault};
+use super::state::{
+    CollectingCluster, SlotContent, StreamRead, TombstoneDoubt, TrimPoints, UnitFault,
+};
 use crate::entry::{Bits, UnitId};
 use crate::guard::Guard;
 
@@ -52,13 +54,18 @@ impl CollectionModel {
         self.begin_term(state);
     }
 
-    /// Units refuse the requests of the term before, so the trimmer and the copier start over.
+    /// Units refuse the requests of the term before, so all clients start over.
     fn begin_term(&self, state: &mut CollectingCluster) {
         if state.emptied != self.scope.units() && self.guards.hold(Guard::ReportsOfOneTerm) {
             state.emptied = Bits::EMPTY;
         }
         if self.guards.hold(Guard::TrimInOneTerm) {
             state.told = Bits::EMPTY;
+        }
+        if let StreamRead::Running(read) = &mut state.read
+            && self.guards.hold(Guard::ReaderAsksInOneTerm)
+        {
+            read.doubt = read.doubt.map(|_| TombstoneDoubt::Open);
         }
         if self.guards.hold(Guard::CopyInOneTerm) {
             state.copy = None;

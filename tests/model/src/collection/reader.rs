@@ -1,10 +1,13 @@
 //! A reader of stream 0, from some position to the end of the log (GC-8).
 //!
-//! It gets a listing from one unit of each chain, then reads the listed positions from any units.
-//! This is the case in which backpointers do not help: they are unknown, or lead to tombstones.
+//! It reads each position from any unit. Indexes and backpointers only spare it some positions of
+//! other streams. After a tombstone it reads that position again, and asks the same unit for the
+//! stream's trim point.
 
 use super::CollectionModel;
-use super::state::{CollectingCluster, ReadProgress, ReadStep, SlotContent, StreamRead};
+use super::state::{
+    CollectingCluster, ReadProgress, ReadStep, SlotContent, StreamRead, TombstoneDoubt,
+};
 use crate::entry::{Bits, Position, UnitId};
 use crate::guard::Guard;
 use crate::witness::Event;
@@ -19,102 +22,127 @@ impl CollectionModel {
                 .iter()
                 .map(|from| ReadStep::Begin { from })
                 .collect(),
-            StreamRead::Running(read) if !read.unasked.is_empty() => {
-                read.unasked.iter().map(ReadStep::List).collect()
-            }
-            StreamRead::Running(read) => {
-                let at = read.listed.first().expect("it would be complete");
-                self.scope
-                    .holders_of(at)
-                    .iter()
-                    .map(|unit| ReadStep::Fetch(unit, at))
-                    .collect()
-            }
+            StreamRead::Running(read) => self
+                .scope
+                .holders_of(read.at)
+                .iter()
+                .filter(|unit| !state.unit(*unit).is_behind)
+                .filter_map(|unit| self.request_to(unit, read.doubt))
+                .collect(),
             StreamRead::NotBegun | StreamRead::Complete(_) | StreamRead::Trimmed { .. } => vec![],
+        }
+    }
+
+    fn request_to(&self, unit: UnitId, doubt: Option<TombstoneDoubt>) -> Option<ReadStep> {
+        match doubt {
+            Some(TombstoneDoubt::Open) if !self.guards.hold(Guard::ReaderAsksAfterReading) => {
+                Some(ReadStep::FetchTrimPoint(unit))
+            }
+            None | Some(TombstoneDoubt::Open) => Some(ReadStep::Fetch(unit)),
+            Some(TombstoneDoubt::DeniedBy(asked)) => {
+                (asked == unit).then_some(ReadStep::Fetch(unit))
+            }
+            Some(TombstoneDoubt::ConfirmedBy(asked)) => (asked == unit
+                || !self.guards.hold(Guard::ReaderAsksSameUnit))
+            .then_some(ReadStep::FetchTrimPoint(unit)),
         }
     }
 
     pub(super) fn read(&self, state: &mut CollectingCluster, step: ReadStep) {
         state.read = match (step, state.read) {
             (ReadStep::Begin { from }, _) => self.begin(state, from),
-            (ReadStep::List(unit), StreamRead::Running(read)) => self.list(state, unit, read),
-            (ReadStep::Fetch(unit, at), StreamRead::Running(read)) => {
-                self.fetch(state.slot(unit, at), at, read)
+            (ReadStep::Fetch(unit), StreamRead::Running(read)) => self.fetch(state, unit, read),
+            (ReadStep::FetchTrimPoint(unit), StreamRead::Running(read)) => {
+                self.fetch_trim_point(state, unit, read)
             }
-            (ReadStep::List(_) | ReadStep::Fetch(..), _) => unreachable!("no read is running"),
+            (ReadStep::Fetch(_) | ReadStep::FetchTrimPoint(_), _) => {
+                unreachable!("no read is running")
+            }
         };
-        if let StreamRead::Running(read) = state.read
-            && read.unasked.is_empty()
-            && read.listed.is_empty()
-        {
-            state.read = StreamRead::Complete(read);
-        }
     }
 
     fn begin(&self, state: &CollectingCluster, from: Position) -> StreamRead {
-        // The naive reader asks all units for the trim point once, before it reads.
-        if !self.guards.hold(Guard::ListingCarriesTrimPoint)
-            && state.highest_trim_points(self.scope.units())[0] > from
-        {
-            return StreamRead::Trimmed { from };
-        }
+        let own = self.scope.positions_in(0).iter();
         StreamRead::Running(ReadProgress {
             from,
-            acknowledged: state.acknowledged[0],
-            unasked: self.scope.units(),
-            listed: Bits::EMPTY,
+            dead: own
+                .filter(|at| *at >= from && self.scope.is_dead(*at, state.acknowledged))
+                .collect(),
+            at: from,
+            doubt: None,
             records: Bits::EMPTY,
         })
     }
 
-    fn list(&self, state: &CollectingCluster, unit: UnitId, mut read: ReadProgress) -> StreamRead {
-        let from = read.from;
-        let asked = self.scope.positions_on(unit).minus(Bits::range(0, from));
-        let holding = |content| -> Bits {
-            asked
-                .iter()
-                .filter(|at| state.slot(unit, *at) == content)
-                .collect()
+    fn fetch(&self, state: &CollectingCluster, unit: UnitId, mut read: ReadProgress) -> StreamRead {
+        let trimmed = StreamRead::Trimmed { from: read.from };
+        let is_own = self.scope.positions_in(0).contains(read.at);
+        let answer = match state.slot(unit, read.at) {
+            // GC-3: also while its file is still there.
+            SlotContent::Record if self.scope.is_dead(read.at, state.unit(unit).trim_points) => {
+                SlotContent::Tombstone
+            }
+            content => content,
         };
-        let is_incomplete = !holding(SlotContent::Unknown).is_empty();
-        if state.unit(unit).is_behind || is_incomplete && self.guards.hold(Guard::ListingIsComplete)
-        {
+        match (answer, read.doubt) {
+            (SlotContent::Record, None) if is_own => {
+                read.records = read.records.with(read.at);
+                return self.pass(read);
+            }
+            (SlotContent::Record, Some(_))
+                if is_own && self.guards.hold(Guard::OwnRecordProvesTrim) =>
+            {
+                self.witness.saw(Event::ReaderOvertaken);
+                return trimmed;
+            }
+            (SlotContent::Record | SlotContent::Junk, _)
+            | (SlotContent::Tombstone, Some(TombstoneDoubt::DeniedBy(_))) => {
+                return self.pass(read);
+            }
+            (SlotContent::Tombstone, _) if !self.guards.hold(Guard::ForeignTombstoneIsSkipped) => {
+                return trimmed;
+            }
+            (SlotContent::Tombstone, None) => read.doubt = Some(TombstoneDoubt::Open),
+            (SlotContent::Unwritten | SlotContent::Unknown, _)
+                if read.doubt.is_none() || self.guards.hold(Guard::LackingUnitExplainsNothing) => {}
+            (SlotContent::Tombstone | SlotContent::Unwritten | SlotContent::Unknown, _) => {
+                read.doubt = Some(TombstoneDoubt::ConfirmedBy(unit))
+            }
+        }
+        StreamRead::Running(read)
+    }
+
+    fn fetch_trim_point(
+        &self,
+        state: &CollectingCluster,
+        unit: UnitId,
+        mut read: ReadProgress,
+    ) -> StreamRead {
+        if state.unit(unit).trim_points[0] > read.at {
+            return StreamRead::Trimmed { from: read.from };
+        }
+        if read.doubt == Some(TombstoneDoubt::Open) {
+            read.doubt = Some(TombstoneDoubt::DeniedBy(unit));
             return StreamRead::Running(read);
         }
-        let is_first = read.unasked == self.scope.units();
-        let heeds_trim_point = self.guards.hold(Guard::ListingCarriesTrimPoint)
-            && (is_first || self.guards.hold(Guard::HighestTrimPointCounts));
-        if heeds_trim_point && state.unit(unit).trim_points[0] > from {
-            return StreamRead::Trimmed { from };
-        }
-        if !holding(SlotContent::Tombstone).is_empty() {
-            if !self.guards.hold(Guard::ForeignTombstoneIsSkipped) {
-                return StreamRead::Trimmed { from };
-            }
-            self.witness.saw(Event::TombstoneSkipped);
-        }
-        read.listed = read
-            .listed
-            .or(holding(SlotContent::Record).and(self.scope.positions_in(0)));
-        read.unasked = read.unasked.minus(self.scope.chain_of(unit));
-        StreamRead::Running(read)
+        self.witness.saw(Event::TombstoneSkipped);
+        self.pass(read)
     }
 
-    fn fetch(&self, content: SlotContent, at: Position, mut read: ReadProgress) -> StreamRead {
-        match content {
-            SlotContent::Record => read.records = read.records.with(at),
-            SlotContent::Tombstone if self.guards.hold(Guard::ListedTombstoneIsTrim) => {
-                self.witness.saw(Event::ReaderOvertaken);
-                return StreamRead::Trimmed { from: read.from };
-            }
-            SlotContent::Tombstone | SlotContent::Junk => {}
-            SlotContent::Unwritten | SlotContent::Unknown => return StreamRead::Running(read),
+    fn pass(&self, read: ReadProgress) -> StreamRead {
+        let next = ReadProgress {
+            at: read.at + 1,
+            doubt: None,
+            ..read
+        };
+        if read.at == self.scope.last() {
+            StreamRead::Complete(next)
+        } else {
+            StreamRead::Running(next)
         }
-        read.listed = read.listed.without(at);
-        StreamRead::Running(read)
     }
 
-    /// M19. A deleted stream may read as empty.
+    /// M19. A deleted stream may seem to end early.
     pub(super) fn read_has_no_gap(&self, state: &CollectingCluster) -> bool {
         let StreamRead::Complete(read) = state.read else {
             return true;
@@ -125,7 +153,9 @@ impl CollectionModel {
             .iter()
             .filter(|at| *at >= read.from && self.is_record(state, *at))
             .collect();
-        read.records == all || read.records.is_empty() && self.scope.is_deleted(state.decided)
+        all.minus(read.records).first().is_none_or(|missing| {
+            read.records.last() < Some(missing) && self.scope.is_deleted(state.decided)
+        })
     }
 }
 
@@ -140,6 +170,6 @@ impl CollectingCluster {
         let StreamRead::Complete(read) = self.read else {
             return true;
         };
-        read.records.iter().all(|at| at >= read.acknowledged)
+        read.records.and(read.dead).is_empty()
     }
 }

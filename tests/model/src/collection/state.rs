@@ -103,21 +103,31 @@ pub(super) enum StreamRead {
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) struct ReadProgress {
     pub(super) from: Position,
-    /// The acknowledged trim point when the read began. The reader does not see this.
-    pub(super) acknowledged: Position,
-    /// The units of the chains that have not given a listing yet.
-    pub(super) unasked: Bits,
-    /// Listed positions that have not been read yet.
-    pub(super) listed: Bits,
+    /// The records that acknowledged trims had made dead when the read began. The reader does not
+    /// see this.
+    pub(super) dead: Bits,
+    /// The next position.
+    pub(super) at: Position,
+    pub(super) doubt: Option<TombstoneDoubt>,
     pub(super) records: Bits,
+}
+
+/// The progress with a position that has read as a tombstone.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(super) enum TombstoneDoubt {
+    Open,
+    /// This unit has a tombstone there, too.
+    ConfirmedBy(UnitId),
+    /// This unit's trim point was asked for too early, and did not pass the position.
+    DeniedBy(UnitId),
 }
 
 /// One step of the reader.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReadStep {
     Begin { from: Position },
-    List(UnitId),
-    Fetch(UnitId, Position),
+    Fetch(UnitId),
+    FetchTrimPoint(UnitId),
 }
 
 impl StreamRead {
