@@ -47,8 +47,9 @@ pub fn agreed_by_machines(all: impl IntoIterator<Item = (String, Option<u64>)>) 
 
 impl Log {
     /// The position of the first record with this time or a later one, in milliseconds since 1970,
-    /// or the end of the log. Trimmed records do not count. A record that no unit can read counts
-    /// if it may have such a time.
+    /// or the end of the log. Records below the log's trim point do not count. A record that was
+    /// collected, or that no unit can read, counts if it may have such a time, so all records
+    /// between the trim point and the result are older.
     ///
     /// This is a binary search that reads a few records in each step.
     ///
@@ -92,7 +93,7 @@ async fn find_first_time(
             if let Some(time) = entry.time_ms() {
                 return Ok(Some((entry.position, time)));
             }
-            if entry.kind == EntryKind::Unknown {
+            if matches!(entry.kind, EntryKind::Unknown | EntryKind::Collected) {
                 unreadable.get_or_insert(entry.position);
             }
         }
