@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use milonga_wire::{Position, Role};
+use milonga_wire::{Payload, Position, Role, StreamTrim, UnitRequest};
 
 use super::*;
 use crate::cluster::options::Options;
@@ -10,6 +10,7 @@ use crate::read::entry::EntryKind;
 use crate::testing::{Cluster, Fault};
 
 const STREAM: StreamId = StreamId([7; 16]);
+const OTHER: StreamId = StreamId([8; 16]);
 
 fn positions(entries: &[Entry]) -> Vec<u64> {
     entries.iter().map(|entry| entry.position.0).collect()
@@ -238,6 +239,12 @@ enum Event {
     Trim(u64),
     /// A trim that has reached only one chain.
     TrimOneChain(u64),
+    /// A trim of these streams that has reached these of the four units.
+    TrimStreams {
+        streams: u8,
+        units: u8,
+        to: u64,
+    },
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -248,6 +255,8 @@ fn event() -> impl Strategy<Value = Event> {
         3 => (0_u64..60).prop_map(Event::LoseAtTail),
         1 => (0_u64..40).prop_map(Event::Trim),
         1 => (0_u64..40).prop_map(Event::TrimOneChain),
+        3 => (1_u8..8, 1_u8..16, 0_u64..40)
+            .prop_map(|(streams, units, to)| Event::TrimStreams { streams, units, to }),
     ]
 }
 
@@ -291,6 +300,19 @@ async fn make(cluster: &Cluster, log: &Log, events: &[Event]) -> (Vec<u64>, u64)
                     .unwrap()
                     .0
                     .max(trimmed);
+            }
+            Event::TrimStreams { streams, units, to } => {
+                let to = log.end().await.unwrap().counter.min(Position(*to));
+                log.check_trim(to).await.unwrap();
+                let streams = streams_of(*streams);
+                for (number, unit) in ["u-00", "u-01", "u-10", "u-11"].into_iter().enumerate() {
+                    if units & (1 << number) != 0 {
+                        trim_at(cluster, unit, &streams, to).await;
+                    }
+                }
+                if streams.contains(&STREAM) {
+                    trimmed = trimmed.max(to.0);
+                }
             }
             Event::TrimOneChain(to) => {
                 let to = log.end().await.unwrap().counter.0.min(*to);
@@ -371,4 +393,95 @@ async fn a_scan_skips_the_trimmed_part_of_the_log() {
     assert_eq!(positions(&read(&log, 0).await), [0, kept.0]);
 
     assert!(cluster.seen("u", "read") < 10);
+}
+
+/// Trims `streams` at one unit, like a trim that has not reached the others yet.
+async fn trim_at(cluster: &Cluster, unit: &str, streams: &[StreamId], to: Position) {
+    let trims = streams
+        .iter()
+        .map(|&stream| StreamTrim { stream, to })
+        .collect();
+    let request = UnitRequest::TrimStreams {
+        trims,
+        watermark: to,
+    };
+    cluster.command(unit, request, Payload::new()).await;
+}
+
+/// GC-8: reads take turns among the replicas, so the reader also asks those that know of no trim.
+#[tokio::test(start_paused = true)]
+async fn a_record_that_one_replica_has_collected_is_returned_or_marked() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    log.append_to("a", &[STREAM]).await.unwrap();
+    let kept = log.append_to("b", &[STREAM]).await.unwrap();
+    trim_at(&cluster, "u-02", &[STREAM], kept).await;
+
+    let mut marked = 0;
+    for _ in 0..12 {
+        let entries = read(&log, 0).await;
+        assert_eq!(positions(&entries), [0, 1]);
+        marked += u32::from(entries[0].kind == EntryKind::Trimmed);
+    }
+    assert!(marked > 0);
+}
+
+/// GC-8, C9: without backpointers the reader must pass all tombstones, and learn whose they were.
+#[tokio::test(start_paused = true)]
+async fn a_scan_skips_tombstones_and_reports_only_those_of_its_stream() {
+    let cluster = Cluster::new(2, 1, 256);
+    let log = cluster.client(Role::Control);
+    cluster.forget_stream(STREAM);
+    cluster.next_term().await;
+    let batch = vec![bytes::Bytes::new(); 10_000];
+    for _ in 0..6 {
+        log.append_batch(&batch, &[OTHER]).await.unwrap();
+    }
+    let first = log.append_to("a", &[STREAM]).await.unwrap();
+    let second = log.append_to("b", &[STREAM]).await.unwrap();
+    let trim = async |stream| {
+        log.trim_streams(&[StreamTrim { stream, to: second }])
+            .await
+            .unwrap()
+    };
+
+    trim(OTHER).await;
+    cluster.forget();
+    assert_eq!(positions(&read(&log, 0).await), [first.0, second.0]);
+    assert!(cluster.seen("u", "read") < 16);
+    assert_eq!(
+        log.skip_trimmed(Span::new(Position::FIRST, second))
+            .await
+            .unwrap(),
+        first
+    );
+    assert_eq!(log.stream_trimmed(STREAM).await.unwrap(), Position::FIRST);
+
+    trim(STREAM).await;
+    let entries = read(&log, 0).await;
+    assert_eq!(positions(&entries), [0, second.0]);
+    assert_eq!(entries[0].kind, EntryKind::Trimmed);
+    assert_eq!(log.stream_trimmed(STREAM).await.unwrap(), second);
+}
+
+/// GC-8: the sequencer names all records here, so no index tells the reader of the trim.
+#[tokio::test(start_paused = true)]
+async fn a_record_that_another_stream_keeps_does_not_hide_a_trim() {
+    let cluster = Cluster::new(1, 1, 1);
+    let log = cluster.client(Role::Control);
+    log.append_to("both", &[STREAM, OTHER]).await.unwrap();
+    log.append_to("dead", &[STREAM]).await.unwrap();
+    let kept = log.append_to("kept", &[STREAM]).await.unwrap();
+    trim_at(&cluster, "u-00", &[STREAM], kept).await;
+
+    let entries = read(&log, 0).await;
+    let others = log
+        .read_stream(OTHER, Span::new(Position::FIRST, kept), None)
+        .await
+        .unwrap();
+
+    assert_eq!(positions(&entries), [0, 2]);
+    assert_eq!(entries[0].kind, EntryKind::Trimmed);
+    assert_eq!(positions(&others), [0]);
+    assert_eq!(others[0].payload().unwrap(), "both");
 }
