@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use milonga_host::sync::Mutex;
-use milonga_wire::{Position, Span, StreamId, StreamLink, Term};
+use milonga_wire::{Position, Span, StreamId, StreamLink, StreamTrim, Term};
 
 /// The number of a record, unique in a run.
 #[derive(Copy, Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -51,6 +51,8 @@ pub enum Observation {
     Junk,
     /// Trimmed.
     Trimmed,
+    /// A tombstone.
+    Collected,
     /// Nothing yet, at or above the end.
     Unwritten,
     /// Unknown to every unit that answered.
@@ -99,6 +101,8 @@ pub enum Call {
         /// The first position to keep.
         to: Position,
     },
+    /// Trim one stream.
+    TrimStream(StreamTrim),
 }
 
 /// The result of a call.
@@ -119,6 +123,8 @@ pub enum Completion {
     },
     /// Of a trim: the trim point.
     Trimmed(Position),
+    /// Of a trim of a stream.
+    StreamTrimmed,
     /// An error. The outcome of an append is open then.
     Failed(String),
 }
@@ -167,6 +173,14 @@ impl Operation {
             Some((_, Completion::Entries(entries))) => entries,
             Some(_) | None => &[],
         }
+    }
+
+    /// The requested trim point, if this is a trim of `stream`.
+    pub fn trim_of(&self, stream: StreamId) -> Option<Position> {
+        let Call::TrimStream(trim) = self.call else {
+            return None;
+        };
+        (trim.stream == stream).then_some(trim.to)
     }
 
     /// Time of the result; `u64::MAX` if there is none.

@@ -108,6 +108,14 @@ fn trims_of_copied_records_take_no_later_ones_along() {
     hold("late_trims", "swarm", 1, 4);
 }
 
+/// GC-1 to GC-9; I1 to I14, I21.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn units_collect_dead_records_and_no_others_through_crashes_and_heals() {
+    hold("collection", "calm", 1, 9);
+    hold("collection", "swarm", 1, 13);
+}
+
 /// I1 to I14, over wide links, while any region is lost and comes back.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

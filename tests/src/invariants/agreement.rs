@@ -28,7 +28,10 @@ pub fn check(history: &[Operation]) -> Vec<String> {
                     "I1: position {position} was read as bytes that no client appended"
                 ));
             }
-            Observation::Trimmed | Observation::Unwritten | Observation::Unknown => {}
+            Observation::Trimmed
+            | Observation::Collected
+            | Observation::Unwritten
+            | Observation::Unknown => {}
         }
     }
     violations

@@ -33,7 +33,10 @@ pub fn check(history: &[Operation]) -> Vec<String> {
                 Observation::Unwritten => *told < read.asked,
                 // Trims are intended. Damaged bytes violate I1. "Unknown" denies nothing; the audit
                 // of a healthy cluster must not see it.
-                Observation::Trimmed | Observation::Damaged | Observation::Unknown => false,
+                Observation::Trimmed
+                | Observation::Collected
+                | Observation::Damaged
+                | Observation::Unknown => false,
             };
             if wrong {
                 violations.push(format!(

@@ -32,6 +32,7 @@
 //! - I19 Once faults have stopped, appends go on within five seconds, and the cluster returns to
 //!   full replication without an operator (`scenarios/liveness.rs`).
 //! - I20 All layout servers have the same layout for a term (`scenarios/audit.rs`).
+//! - I21 Only dead records are collected, and they stay so ([`collection`]).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!
@@ -39,6 +40,7 @@
 //! operation without a known result constrains nothing.
 
 pub mod agreement;
+pub mod collection;
 pub mod durability;
 pub mod end;
 pub mod exactly_once;
@@ -57,7 +59,7 @@ use crate::history::Operation;
 pub type Invariant = fn(&[Operation]) -> Vec<String>;
 
 /// All checkers of histories.
-pub const ALL: [Invariant; 8] = [
+pub const ALL: [Invariant; 9] = [
     agreement::check,
     durability::check,
     exactly_once::check,
@@ -66,6 +68,7 @@ pub const ALL: [Invariant; 8] = [
     watermark::check,
     streams::check,
     trim::check,
+    collection::check,
 ];
 
 /// Returns the violations of all invariants.
@@ -80,7 +83,7 @@ pub(crate) mod made_up {
     //! Made-up histories. Each operation begins when the one before has returned, unless stated
     //! otherwise.
 
-    use milonga_wire::{Position, Span, StreamId, Term};
+    use milonga_wire::{Position, Span, StreamId, StreamTrim, Term};
 
     use crate::history::{AppendOutcome, Call, Completion, Observation, Operation, Value};
 
@@ -157,6 +160,15 @@ pub(crate) mod made_up {
     pub(crate) fn trim(at: u64, to: u64, achieved: u64) -> Operation {
         let call = Call::Trim { to: Position(to) };
         operation(at, call, Completion::Trimmed(Position(achieved)))
+    }
+
+    /// Trims the stream `name`.
+    pub(crate) fn trim_stream(at: u64, name: &str, to: u64) -> Operation {
+        let trim = StreamTrim {
+            stream: StreamId::of_name(name),
+            to: Position(to),
+        };
+        operation(at, Call::TrimStream(trim), Completion::StreamTrimmed)
     }
 
     /// The outcome of a record acknowledged at `position`.

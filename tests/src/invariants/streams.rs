@@ -15,17 +15,7 @@ use crate::history::{Call, Completion, Links, Observation, Operation, Value};
 
 /// Finds reads of streams with missing or foreign records.
 pub fn check(history: &[Operation]) -> Vec<String> {
-    let mut streams: BTreeMap<Value, &[StreamId]> = BTreeMap::new();
-    for operation in history {
-        if let Call::Append {
-            streams: of,
-            values,
-            ..
-        } = &operation.call
-        {
-            streams.extend(values.iter().map(|value| (*value, of.as_slice())));
-        }
-    }
+    let streams = streams_by_value(history);
     let belongs = |value: Value, stream: StreamId| {
         let of = streams.get(&value).copied().unwrap_or_default();
         of.contains(&stream)
@@ -36,7 +26,7 @@ pub fn check(history: &[Operation]) -> Vec<String> {
         let Call::ReadStream { stream, span } = &read.call else {
             continue;
         };
-        let Some((told, Completion::Entries(entries))) = &read.told else {
+        let Some((_, Completion::Entries(entries))) = &read.told else {
             continue;
         };
         for (position, seen) in entries {
@@ -52,7 +42,7 @@ pub fn check(history: &[Operation]) -> Vec<String> {
             violations.push(format!("I9: stream {stream} was read out of order"));
         }
         let brought: BTreeMap<Position, Observation> = entries.iter().copied().collect();
-        let trimmed = trimmed(history, *told);
+        let trimmed = super::trim::asked_for(history, read);
         for (position, (value, since)) in known.range(span.start..span.end) {
             let wanted = *since < read.asked && belongs(*value, *stream);
             // One entry covers everything trimmed between it and the next.
@@ -75,8 +65,24 @@ pub fn check(history: &[Operation]) -> Vec<String> {
     violations
 }
 
+/// The streams of each record that a client tried to append.
+pub(super) fn streams_by_value(history: &[Operation]) -> BTreeMap<Value, &[StreamId]> {
+    let mut streams: BTreeMap<Value, &[StreamId]> = BTreeMap::new();
+    for operation in history {
+        if let Call::Append {
+            streams: of,
+            values,
+            ..
+        } = &operation.call
+        {
+            streams.extend(values.iter().map(|value| (*value, of.as_slice())));
+        }
+    }
+    streams
+}
+
 /// Known records by position, with the time since when some client has known them.
-fn known(history: &[Operation]) -> BTreeMap<Position, (Value, u64)> {
+pub(super) fn known(history: &[Operation]) -> BTreeMap<Position, (Value, u64)> {
     let mut known: BTreeMap<Position, (Value, u64)> = BTreeMap::new();
     let mut learn = |position: Position, value: Value, told: u64| {
         let (_, since) = known.entry(position).or_insert((value, told));
@@ -93,16 +99,6 @@ fn known(history: &[Operation]) -> BTreeMap<Position, (Value, u64)> {
         }
     }
     known
-}
-
-/// The highest trim called for before `moment`.
-fn trimmed(history: &[Operation], moment: u64) -> Position {
-    let asked = history.iter().filter(|operation| operation.asked < moment);
-    let points = asked.filter_map(|operation| match operation.call {
-        Call::Trim { to } => Some(to),
-        Call::Append { .. } | Call::Read { .. } | Call::ReadStream { .. } | Call::End => None,
-    });
-    points.max().unwrap_or_default()
 }
 
 /// Finds records whose backpointers skip an earlier record of their stream.

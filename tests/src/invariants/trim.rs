@@ -12,9 +12,24 @@ pub fn asked_before(history: &[Operation], moment: u64) -> Position {
     let trims = history.iter().filter(|operation| operation.asked < moment);
     let points = trims.filter_map(|operation| match operation.call {
         Call::Trim { to } => Some(to),
-        Call::Append { .. } | Call::Read { .. } | Call::ReadStream { .. } | Call::End => None,
+        Call::Append { .. }
+        | Call::Read { .. }
+        | Call::ReadStream { .. }
+        | Call::End
+        | Call::TrimStream(_) => None,
     });
     points.max().unwrap_or_default()
+}
+
+/// The highest trim that was requested before `read` returned, of the log or of the stream read.
+pub fn asked_for(history: &[Operation], read: &Operation) -> Position {
+    let of_log = asked_before(history, read.told_at());
+    let Call::ReadStream { stream, .. } = read.call else {
+        return of_log;
+    };
+    let earlier = history.iter().filter(|it| it.asked < read.told_at());
+    let points = earlier.filter_map(|it| it.trim_of(stream));
+    points.fold(of_log, Position::max)
 }
 
 /// Finds positions removed without a trim, trims without an effect, and trims that went too far.
@@ -40,14 +55,15 @@ pub fn check(history: &[Operation]) -> Vec<String> {
             .map(|(_, point)| *point)
             .max()
             .unwrap_or_default();
-        let most = asked_before(history, read.told_at());
+        let most = asked_for(history, read);
         for (position, seen) in read.seen() {
             if *seen == Observation::Trimmed && *position >= most {
                 violations.push(format!(
                     "I7: position {position} is trimmed, above every trim"
                 ));
             }
-            if *seen != Observation::Trimmed && *position < achieved {
+            let is_deleted = matches!(seen, Observation::Trimmed | Observation::Collected);
+            if !is_deleted && *position < achieved {
                 let client = read.client;
                 let asked = read.asked;
                 violations.push(format!(

@@ -37,9 +37,11 @@ pub fn check(history: &[Operation]) -> Vec<String> {
 
 fn is_decided(seen: Observation) -> bool {
     match seen {
-        Observation::Data(_) | Observation::Damaged | Observation::Junk | Observation::Trimmed => {
-            true
-        }
+        Observation::Data(_)
+        | Observation::Damaged
+        | Observation::Junk
+        | Observation::Trimmed
+        | Observation::Collected => true,
         Observation::Unwritten | Observation::Unknown => false,
     }
 }

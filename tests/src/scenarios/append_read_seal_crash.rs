@@ -69,6 +69,7 @@ pub fn play_on(
             layout: cluster.layout.clone(),
             stop: Arc::new(AtomicBool::new(false)),
             processes: Arc::new(AtomicU64::new(1)),
+            trims_streams: random.below(3) == 0,
             trims: random.below(3) == 0,
         };
         world.start_faults(profile.network.clone());

@@ -259,6 +259,7 @@ async fn kill(
         Completion::Entries(_)
         | Completion::End { .. }
         | Completion::Trimmed(_)
+        | Completion::StreamTrimmed
         | Completion::Failed(_) => false,
     });
     if !goes_on {

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 use super::audit::audit;
 use super::caretaker::{add_caretaker, note};
+use super::churn::add_churn;
 use super::cluster::{Cluster, Shape, log};
 use super::drive::Drive;
 use super::inspection::inspect_whole;
@@ -53,12 +54,15 @@ pub(super) enum Variant {
     SpoiltDisks,
     /// Trims follow the first failures.
     LateTrims,
+    /// Single streams are trimmed all the time.
+    Collection,
 }
 
 pub(super) fn play_on(world: World, profile: Profile, variant: Variant) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let disks = variant == Variant::SpoiltDisks;
         let random = world.random("scenario");
+        let disks =
+            variant == Variant::SpoiltDisks || variant == Variant::Collection && flip(&random);
         // A disk that forgets, beside a unit that failed permanently, would lose data.
         let mut profile = Profile {
             lying: false,
@@ -86,9 +90,14 @@ pub(super) fn play_on(world: World, profile: Profile, variant: Variant) -> BoxFu
             Err(why) => return world.violation(format!("the cluster does not start: {why}")),
         };
         let trims = variant != Variant::LateTrims && random.below(4) == 0;
-        let workload = Workload::new(&world, &cluster.layout, trims);
+        let mut workload = Workload::new(&world, &cluster.layout, trims);
         let old = match variant {
             Variant::LateTrims => Some(OldRecords::append(&workload, &cluster).await),
+            Variant::Collection => {
+                workload.trims_streams = true;
+                add_churn(&workload, &cluster);
+                None
+            }
             Variant::LostUnits | Variant::SpoiltDisks => None,
         };
         world.start_faults(profile.network.clone());

@@ -12,6 +12,7 @@ use milonga_host::{BoxFuture, Random};
 use milonga_wire::Role;
 
 use super::audit::audit;
+use super::churn::add_churn;
 use super::cluster::{Cluster, Shape, log};
 use super::lost_unit::clients;
 use super::workload::Workload;
@@ -51,6 +52,9 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             Err(why) => return world.violation(format!("a cluster does not start: {why}")),
         };
         let workload = Workload::new(&world, &source.layout, random.below(4) == 0);
+        if flip(&random) {
+            add_churn(&workload, &source);
+        }
         world.start_faults(profile.network.clone());
         let clients = clients(&world, &workload, &source, &profile, &random).await;
         let servers = source.servers.iter().zip(&mirror.servers);

@@ -5,7 +5,9 @@ pub mod append_read_seal_crash;
 pub mod audit;
 pub mod busy;
 pub mod caretaker;
+mod churn;
 pub mod cluster;
+pub mod collection;
 pub mod cut_client;
 mod damage;
 pub mod drive;
@@ -38,7 +40,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 21] = [
+pub const ALL: [(&str, Scenario); 22] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -48,6 +50,7 @@ pub const ALL: [(&str, Scenario); 21] = [
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),
+    ("collection", collection::play),
     ("stopped_cluster", stopped_cluster::play),
     ("outages", outages::play),
     ("last_copies", last_copies::play),

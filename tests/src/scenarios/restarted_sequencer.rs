@@ -57,6 +57,7 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             layout: cluster.layout.clone(),
             stop: Arc::new(AtomicBool::new(false)),
             processes: Arc::new(AtomicU64::new(1)),
+            trims_streams: random.below(3) == 0,
             trims: false,
         };
         world.start_faults(profile.network.clone());

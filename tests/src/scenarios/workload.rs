@@ -13,13 +13,15 @@ use milonga_client::{
     AppendError, Entry, EntryKind, Log, Options, Producer, RecordOutcome, SavedAppend,
 };
 use milonga_host::{BoxFuture, Host, Random, Responder, Service, net::NetworkRequest};
-use milonga_wire::{Address, Caller, Position, Refusal, Role, ServerName, Span, StreamId, Term};
+use milonga_wire::{
+    Address, Caller, Position, Refusal, Role, ServerName, Span, StreamId, StreamTrim, Term,
+};
 
 use crate::history::{AppendOutcome, Call, Completion, History, Observation, PendingCall, Value};
-use crate::sim::faults::{chance, pick};
+use crate::sim::faults::{chance, flip, pick};
 use crate::sim::{ENTRY_BYTES_MAX, Machine, World};
 
-/// Streams of records: a client uses none, the first, or both.
+/// Streams of records: a client uses none, one, or both.
 pub const STREAMS: [&str; 2] = ["a", "b"];
 
 /// Number of records after which clients slow down: more of the same takes long and shows little.
@@ -44,6 +46,8 @@ pub struct Workload {
     pub processes: Arc<AtomicU64>,
     /// Clients trim the log, too.
     pub trims: bool,
+    /// Clients trim single streams.
+    pub trims_streams: bool,
 }
 
 impl Workload {
@@ -56,6 +60,7 @@ impl Workload {
             stop: Arc::new(AtomicBool::new(false)),
             processes: Arc::new(AtomicU64::new(1)),
             trims,
+            trims_streams: trims && flip(&world.random("trims of streams")),
         }
     }
 }
@@ -158,7 +163,7 @@ impl Client {
 
     async fn run(self) {
         let streams = STREAMS.map(StreamId::of_name);
-        let streams = &streams[..self.random.below(3) as usize];
+        let streams = &streams[pick(&self.random, &[0..0, 0..1, 0..1, 1..2, 0..2]).clone()];
         let mut producer = self.log.producer(streams);
         let mut producers = self.producer << 8;
         while !self.workload.stop.load(Ordering::Relaxed) {
@@ -188,6 +193,7 @@ impl Client {
                     let stream = StreamId::of_name(pick::<&str>(&self.random, &STREAMS));
                     self.read_stream(stream, self.random.below(20) == 0).await;
                 }
+                17 if self.workload.trims_streams => self.trim_some_stream().await,
                 17..19 => drop(self.end().await),
                 _ if self.workload.trims => self.trim_somewhere().await,
                 _ => self.read_somewhere().await,
@@ -533,7 +539,11 @@ impl Client {
                 Value::of_record(payload).map_or(Observation::Damaged, Observation::Data)
             }
             EntryKind::Junk { .. } => Observation::Junk,
-            EntryKind::Trimmed | EntryKind::Collected => Observation::Trimmed,
+            EntryKind::Trimmed => Observation::Trimmed,
+            EntryKind::Collected => {
+                self.workload.world.count("tombstone read");
+                Observation::Collected
+            }
             EntryKind::Unwritten => Observation::Unwritten,
             EntryKind::Unknown => Observation::Unknown,
         };
@@ -543,6 +553,34 @@ impl Client {
     async fn trim_somewhere(&self) {
         let Some(end) = self.end().await else { return };
         self.trim(Position(self.random.below(end.0 / 2 + 1))).await;
+    }
+
+    /// Trims the first stream up to about its end, where appends are in flight and readers are at
+    /// work. Other records are trimmed later, so that they survive between the tombstones.
+    pub async fn trim_some_stream(&self) {
+        let Some(end) = self.end().await else { return };
+        let [short_lived, long_lived] = STREAMS.map(StreamId::of_name);
+        let (stream, to) = match self.random.below(8) {
+            0 => (StreamId::NONE, self.random.below(end.0 + 1)),
+            1..3 => (long_lived, self.random.below(end.0 + 1)),
+            _ => (short_lived, end.0.saturating_sub(self.random.below(20))),
+        };
+        let trim = StreamTrim {
+            stream,
+            to: Position(to),
+        };
+        let asked = self
+            .workload
+            .history
+            .ask(self.process, Call::TrimStream(trim));
+        let told = match self.log.trim_streams(&[trim]).await {
+            Ok(()) => {
+                self.workload.world.count("trim of a stream");
+                Completion::StreamTrimmed
+            }
+            Err(error) => Completion::Failed(error.to_string()),
+        };
+        self.workload.history.tell(&asked, told);
     }
 
     /// Trims the log.
