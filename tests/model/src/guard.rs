@@ -204,6 +204,14 @@ pub enum Guard {
     SnapshotPartsRise,
     /// SNAP-1 The stream of manifests is trimmed only to a valid one.
     ManifestsTrimmedToValid,
+    /// 10.2 The writer votes to commit only after all holds.
+    HoldsPrecedeCommit,
+    /// 10.3 All shares are written before the home is trimmed.
+    SharesPrecedeTrim,
+    /// 10.3 Votes decide nothing once the beginning is trimmed.
+    VotesNeedBegin,
+    /// 10.3 A replica that finds the home trimmed looks for its share again.
+    ShareIsSoughtAgain,
 }
 
 impl Guard {
@@ -303,6 +311,10 @@ impl Guard {
         Guard::SnapshotPositionRises,
         Guard::SnapshotPartsRise,
         Guard::ManifestsTrimmedToValid,
+        Guard::HoldsPrecedeCommit,
+        Guard::SharesPrecedeTrim,
+        Guard::VotesNeedBegin,
+        Guard::ShareIsSoughtAgain,
     ];
 }
 

@@ -49,6 +49,7 @@ pub mod snapshots;
 pub mod state;
 pub mod traffic;
 pub mod unit;
+pub mod wide;
 pub mod witness;
 
 use std::fmt::Debug;

@@ -28,6 +28,7 @@
 //! - M22 A new process can load every object, whichever of them were trimmed to a snapshot.
 //! - M23 The same holds on a mirror or backup that calls itself consistent. Its trim points explain
 //!   all its tombstones, and none lies above its end.
+//! - M24 A wide transaction has one outcome, for its writer and in all its groups.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -90,6 +91,8 @@ pub const TRIM_IS_FINAL: &str = "M21 a trim is final";
 pub const OBJECTS_LOAD: &str = "M22 objects can be loaded";
 /// M23.
 pub const COPY_IS_USABLE: &str = "M23 a consistent copy is usable";
+/// M24.
+pub const ONE_OUTCOME: &str = "M24 one outcome";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

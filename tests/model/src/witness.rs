@@ -99,6 +99,8 @@ pub enum Event {
     OvertakenCopyCaughtUp,
     /// A manifest came after one that allowed the trim of its parts or updates.
     ManifestWasVoid,
+    /// A hold came after its transaction was aborted and trimmed.
+    LateHoldAborted,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }

@@ -14,11 +14,12 @@ use model::collection::CollectionScope;
 use model::collection::UnitFault::{Crash, LoseFile, LoseTrimPoints, Replace, ReturnOlder};
 use model::guard::{Guard, Guards};
 use model::property::{
-    COPY_IS_USABLE, LIVE_STAYS, NO_FALSE_TRIM, NO_SILENT_GAP, OBJECTS_LOAD, ONE_VALUE,
+    COPY_IS_USABLE, LIVE_STAYS, NO_FALSE_TRIM, NO_SILENT_GAP, OBJECTS_LOAD, ONE_OUTCOME, ONE_VALUE,
     OUTCOME_IS_TRUE, TRIM_IS_FINAL,
 };
 use model::replay::ReplayScope;
 use model::snapshots::SnapshotScope;
+use model::wide::WideScope;
 use model::witness::Event;
 
 /// Two streams have a record each.
@@ -163,6 +164,11 @@ fn a_mirror_that_trims_overtake_becomes_consistent() {
 #[test]
 fn snapshots_that_share_parts_survive_slow_writers_and_trims() {
     clean(Guards::ALL, SNAPSHOTS, &[Event::ManifestWasVoid]);
+}
+
+#[test]
+fn a_wide_transaction_has_one_outcome_while_its_home_is_trimmed() {
+    clean(Guards::ALL, WideScope, &[Event::LateHoldAborted]);
 }
 
 // Without one guard of a rule.
@@ -355,4 +361,24 @@ fn without_snap_1_a_snapshot_has_a_trimmed_part() {
 #[test]
 fn without_snap_1_a_void_manifest_becomes_the_first() {
     caught(Guard::ManifestsTrimmedToValid, &SNAPSHOTS, OBJECTS_LOAD, 7);
+}
+
+#[test]
+fn without_10_2_a_group_never_learns_of_a_commit() {
+    caught(Guard::HoldsPrecedeCommit, &WideScope, ONE_OUTCOME, 2);
+}
+
+#[test]
+fn without_10_3_a_trim_tears_a_transaction() {
+    caught(Guard::SharesPrecedeTrim, &WideScope, ONE_OUTCOME, 9);
+}
+
+#[test]
+fn without_10_3_a_late_vote_passes_for_the_first() {
+    caught(Guard::VotesNeedBegin, &WideScope, ONE_OUTCOME, 9);
+}
+
+#[test]
+fn without_10_3_a_slow_replica_aborts_a_finished_transaction() {
+    caught(Guard::ShareIsSoughtAgain, &WideScope, ONE_OUTCOME, 9);
 }
