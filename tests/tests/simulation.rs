@@ -108,6 +108,14 @@ fn trims_of_copied_records_take_no_later_ones_along() {
     hold("late_trims", "swarm", 1, 4);
 }
 
+/// GC-11, SNAP-1, WIDE-3 to WIDE-5; I22.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn objects_and_their_transactions_stay_whole_while_their_streams_are_trimmed() {
+    hold("trimmed_objects", "calm", 1, 5);
+    hold("trimmed_objects", "swarm", 1, 11);
+}
+
 /// GC-1 to GC-9; I1 to I14, I21.
 #[test]
 #[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]

@@ -33,6 +33,7 @@
 //!   full replication without an operator (`scenarios/liveness.rs`).
 //! - I20 All layout servers have the same layout for a term (`scenarios/audit.rs`).
 //! - I21 Only dead records are collected, and they stay so ([`collection`]).
+//! - I22 Objects and their transactions stay whole while their streams are trimmed ([`ledgers`]).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!
@@ -45,6 +46,7 @@ pub mod durability;
 pub mod end;
 pub mod exactly_once;
 pub mod layouts;
+pub mod ledgers;
 pub mod objects;
 pub mod order;
 pub mod prefix;

@@ -34,13 +34,14 @@ pub mod spoilt_disk;
 pub mod stopped_cluster;
 pub mod tape;
 pub mod transactions;
+pub mod trimmed_objects;
 pub mod workload;
 pub mod wrong_clocks;
 
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 22] = [
+pub const ALL: [(&str, Scenario); 23] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -61,6 +62,7 @@ pub const ALL: [(&str, Scenario); 22] = [
     ("cut_client", cut_client::play),
     ("admin_changes", admin_changes::play),
     ("transactions", transactions::play),
+    ("trimmed_objects", trimmed_objects::play),
     ("from_backup", from_backup::play),
     ("mirrored", mirrored::play),
 ];

@@ -71,9 +71,14 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
                 spared: cluster.needed(),
             },
         );
-        let killer = profile
-            .crash_every
-            .map(|every| tokio::spawn(kill(shared.clone(), clients, every)));
+        let killer = profile.crash_every.map(|every| {
+            tokio::spawn(kill(
+                world.clone(),
+                Arc::clone(&shared.stop),
+                clients,
+                every,
+            ))
+        });
         world.clock().sleep(profile.busy).await;
         shared.stop.store(true, Ordering::Relaxed);
         if let Some(killer) = killer {
@@ -112,10 +117,14 @@ async fn clients(shared: &Shared, count: u64) -> Vec<NodeId> {
 }
 
 /// Crashes clients after some request, mostly in the middle of a transaction, and restarts them.
-async fn kill(shared: Shared, clients: Vec<NodeId>, every: Duration) {
-    let world = &shared.world;
-    let random = shared.world.random("killer");
-    while !shared.stop.load(Ordering::Relaxed) {
+pub(super) async fn kill(
+    world: World,
+    stop: Arc<AtomicBool>,
+    clients: Vec<NodeId>,
+    every: Duration,
+) {
+    let random = world.random("killer");
+    while !stop.load(Ordering::Relaxed) {
         let victim = *pick(&random, &clients);
         if world.is_up(victim) {
             world.crash_after(victim, 1 + random.below(30));
