@@ -6,49 +6,72 @@
 use milonga_wire::{Position, StreamId};
 
 use super::streams::{known, streams_by_value};
-use crate::history::{Call, Completion, Observation, Operation};
+use crate::history::{Call, Completion, Links, Observation, Operation};
 
-/// Finds tombstones in the place of live records, and dead records that were read.
+/// Finds tombstones in the place of live records, and in reads of streams.
 pub fn check(history: &[Operation]) -> Vec<String> {
     let streams = streams_by_value(history);
     let known = known(history);
-    let trims: Vec<&Operation> = history
-        .iter()
-        .filter(|it| matches!(it.call, Call::TrimStream(_)))
-        .collect();
+    let trims = trims_in(history);
     let mut violations = vec![];
     for read in history {
         let has_begun = |trim: &Operation| trim.asked < read.told_at();
+        for (position, _) in read
+            .seen()
+            .iter()
+            .filter(|(_, seen)| *seen == Observation::Collected)
+        {
+            let of_record = known
+                .get(position)
+                .and_then(|(value, _)| streams.get(value));
+            if matches!(read.call, Call::ReadStream { .. }) {
+                violations.push(violation(read, "a tombstone in a stream", *position));
+            } else if of_record
+                .is_some_and(|streams| !is_dead(&trims, has_begun, streams, *position))
+            {
+                violations.push(violation(read, "the tombstone of a live record", *position));
+            }
+        }
+    }
+    violations
+}
+
+/// Finds dead records that were read. Their streams come from `links`, since a resume adds one to
+/// those that the writer has named.
+pub fn check_dead(history: &[Operation], links: &Links) -> Vec<String> {
+    let trims = trims_in(history);
+    let mut violations = vec![];
+    for read in history {
         let has_returned = |trim: &Operation| {
             trim.precedes(read) && matches!(trim.told, Some((_, Completion::StreamTrimmed)))
         };
         for (position, seen) in read.seen() {
-            let of_record = known
+            let streams: Vec<StreamId> = links
                 .get(position)
-                .and_then(|(value, _)| streams.get(value));
-            let fault = match (seen, of_record) {
-                (Observation::Collected, _) if matches!(read.call, Call::ReadStream { .. }) => {
-                    "a tombstone in a stream"
-                }
-                (Observation::Collected, Some(streams))
-                    if !is_dead(&trims, has_begun, streams, *position) =>
-                {
-                    "a tombstone in the place of a live record"
-                }
-                (Observation::Data(_), Some(streams))
-                    if is_dead(&trims, has_returned, streams, *position) =>
-                {
-                    "a dead record"
-                }
-                _ => continue,
-            };
-            let Operation { client, asked, .. } = read;
-            violations.push(format!(
-                "I21: client {client} asked at {asked}, and read {fault} at position {position}"
-            ));
+                .into_iter()
+                .flatten()
+                .map(|link| link.stream)
+                .collect();
+            if matches!(seen, Observation::Data(_))
+                && is_dead(&trims, has_returned, &streams, *position)
+            {
+                violations.push(violation(read, "a dead record", *position));
+            }
         }
     }
     violations
+}
+
+fn trims_in(history: &[Operation]) -> Vec<&Operation> {
+    history
+        .iter()
+        .filter(|it| matches!(it.call, Call::TrimStream(_)))
+        .collect()
+}
+
+fn violation(read: &Operation, what: &str, position: Position) -> String {
+    let Operation { client, asked, .. } = read;
+    format!("I21: client {client} asked at {asked}, and read {what} at position {position}")
 }
 
 /// True if those of `trims` that count have passed `position` in all of `streams`.
@@ -71,6 +94,8 @@ fn is_dead(
 
 #[cfg(test)]
 mod tests {
+    use milonga_wire::{Backpointers, StreamLink};
+
     use super::*;
     use crate::history::Value;
     use crate::invariants::made_up::{at, in_stream, read, read_stream, trim_stream};
@@ -89,9 +114,19 @@ mod tests {
 
     #[test]
     fn a_dead_record_must_not_be_read() {
-        let record = || read(2, 4, Observation::Data(Value(1)));
-        assert_eq!(violations("a", 5, record()), 1);
-        assert_eq!(violations("b", 5, record()), 0);
+        let link = StreamLink {
+            stream: StreamId::of_name("a"),
+            backpointers: Backpointers::Unknown,
+        };
+        let links = Links::from([(Position(4), vec![link])]);
+        let history = |stream| {
+            [
+                trim_stream(1, stream, 5),
+                read(2, 4, Observation::Data(Value(1))),
+            ]
+        };
+        assert_eq!(check_dead(&history("a"), &links).len(), 1);
+        assert_eq!(check_dead(&history("b"), &links).len(), 0);
     }
 
     #[test]

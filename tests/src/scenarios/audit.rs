@@ -31,7 +31,9 @@ pub async fn audit(world: &World, workload: &Workload, cluster: &Cluster) {
     let history = workload.history.operations();
     let mut violations = invariants::check(&history);
     violations.extend(open_ends(&history, auditors));
-    violations.extend(invariants::streams::check_links(&workload.history.links()));
+    let links = workload.history.links();
+    violations.extend(invariants::streams::check_links(&links));
+    violations.extend(invariants::collection::check_dead(&history, &links));
     for violation in violations {
         world.violation(violation);
     }
