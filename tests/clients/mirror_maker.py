@@ -129,7 +129,7 @@ def mirror_maker(jars):
 def move():
     for topic, (settings, records) in MOVED.items():
         source.create(topic, settings, records)
-    source.create("move-refused", {"retention.ms": "-1", "max.message.bytes": "5000000"}, RECORDS)
+    source.create("move-refused", {"retention.ms": "-1", "max.message.bytes": "50000000"}, RECORDS)
     with mirror_maker(sys.argv[2]):
         for topic, (_, records) in MOVED.items():
             wait_for(f"the copy of {topic}", lambda: target.read(topic) == records)
