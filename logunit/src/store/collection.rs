@@ -144,27 +144,27 @@ impl UnitStore {
         file.rank < newest && (!is_in_doubt || file.end <= self.state.trimmed)
     }
 
-    fn usage_of(&self, number: u64, bytes: u64, pressure: SpacePressure) -> Option<FileUsage> {
+    fn usage_of(&self, number: u64, bytes: u64) -> Option<FileUsage> {
         let file = self.index.file(number)?;
         let junk = self.index.junk_of(file, self.index.trims.highest).count() as u64;
-        let mut usage = FileUsage {
+        Some(FileUsage {
             number,
             bytes: bytes.saturating_sub(PAGE),
             live: moved_bytes_max(file, junk),
-            expiring: 0,
             dead: file.dead_bytes(),
             is_moved: file.rank != number,
+        })
+    }
+
+    fn expiring_bytes(&self, number: u64) -> u64 {
+        let file = self.index.file(number);
+        let (records, payload) = file.map_or((0, 0), |file| self.index.expiring(file));
+        let tally = RecordTally {
+            records,
+            links: records,
+            payload,
         };
-        if usage.live > 0 && usage.is_sparse(pressure) {
-            let (records, payload) = self.index.expiring(file);
-            let tally = RecordTally {
-                records,
-                links: records,
-                payload,
-            };
-            usage.expiring = tally.bytes_max().min(usage.live);
-        }
-        Some(usage)
+        tally.bytes_max()
     }
 
     fn begin_job(&mut self) -> io::Result<bool> {
@@ -192,13 +192,14 @@ impl UnitStore {
             .files
             .iter()
             .filter(|(number, _)| self.may_collect(**number, newest))
-            .filter_map(|(number, file)| self.usage_of(*number, file.file.size(), pressure))
+            .filter_map(|(number, file)| self.usage_of(*number, file.file.size()))
             .filter(|usage| may_move || usage.live == 0);
         let chosen = choose(
             files.collect(),
             pressure,
             self.space.size,
             room.saturating_sub(2 * PAGE),
+            |number| self.expiring_bytes(number),
         );
         if !may_move {
             self.collection.chosen_with = None;
@@ -242,12 +243,12 @@ impl UnitStore {
             file.summary.data_end
         };
         let is_worth = |usage: FileUsage| {
-            usage.is_sparse(pressure)
-                && usage.bytes >= usage.live + size / 2
+            usage.bytes >= usage.live + size / 2
                 && room >= usage.live + size
+                && usage.is_sparse(pressure, |number| self.expiring_bytes(number))
         };
         self.may_collect(number, u64::MAX)
-            && self.usage_of(number, bytes, pressure).is_some_and(is_worth)
+            && self.usage_of(number, bytes).is_some_and(is_worth)
             && self.roll(0).is_ok()
             && self.commit(&[StorageChange::Probe]).is_ok()
     }

@@ -28,8 +28,6 @@ pub(super) struct FileUsage {
     pub(super) bytes: u64,
     /// Space that its survivors need in another file; 0 without survivors.
     pub(super) live: u64,
-    /// The part of `live` in streams whose trim point is passing through the file.
-    pub(super) expiring: u64,
     /// Bytes of its dead records. The rest of the file is metadata, or was never written.
     pub(super) dead: u64,
     /// True if collection wrote it.
@@ -37,9 +35,17 @@ pub(super) struct FileUsage {
 }
 
 impl FileUsage {
-    /// True if its dead space is worth moving its survivors.
-    pub(super) fn is_sparse(&self, pressure: SpacePressure) -> bool {
-        let weighted = self.live + (EXPIRING_WEIGHT - 1) * self.expiring;
+    /// True if its dead space is worth moving its survivors. `expiring` gives the part of a file's
+    /// `live` bytes that a trim point is about to reach. It visits all streams of the file, so it
+    /// is asked last.
+    pub(super) fn is_sparse(&self, pressure: SpacePressure, expiring: impl Fn(u64) -> u64) -> bool {
+        let weighted = || self.live + (EXPIRING_WEIGHT - 1) * expiring(self.number).min(self.live);
+        let may_wait = self.live > 0 && pressure != SpacePressure::Full;
+        self.is_sparse_with(self.live, pressure)
+            && (!may_wait || self.is_sparse_with(weighted(), pressure))
+    }
+
+    fn is_sparse_with(&self, weighted: u64, pressure: SpacePressure) -> bool {
         match pressure {
             SpacePressure::Low => 5 * weighted <= 2 * self.bytes,
             SpacePressure::High => 3 * weighted <= 2 * self.bytes,
@@ -57,6 +63,7 @@ pub(super) fn choose(
     pressure: SpacePressure,
     file_bytes: u64,
     room: u64,
+    expiring: impl Fn(u64) -> u64,
 ) -> Vec<FileUsage> {
     files.retain(|file| file.live <= room);
     files.sort_by_key(|file| (64 * file.live).div_ceil(file.bytes.max(1)));
@@ -64,7 +71,7 @@ pub(super) fn choose(
     let mut live = 0;
     for file in files
         .iter()
-        .filter(|file| file.is_sparse(pressure))
+        .filter(|file| file.is_sparse(pressure, &expiring))
         .take(SOURCES_MAX)
     {
         // Dead files do not wait for survivors to be moved.
@@ -86,4 +93,35 @@ pub(super) fn choose(
         .find_map(|similar| similar.get(..MERGED))
         .unwrap_or_default()
         .to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Commits wait for each choice, and a deletion can make all files sparse at once.
+    #[test]
+    fn a_choice_visits_the_streams_of_few_files() {
+        let sparse = |number| FileUsage {
+            number,
+            bytes: 100,
+            live: 25,
+            dead: 75,
+            is_moved: false,
+        };
+        let expiring = |number| {
+            assert!(number <= 5);
+            if number == 1 { 25 } else { 0 }
+        };
+
+        let chosen = choose(
+            (0..1_000).map(sparse).collect(),
+            SpacePressure::Low,
+            100,
+            999,
+            expiring,
+        );
+
+        assert!(chosen.iter().map(|file| file.number).eq([0, 2, 3, 4]));
+    }
 }
