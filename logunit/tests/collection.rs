@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::common::*;
 use milonga_host::memory_disk::{DiskOperation, OperationOutcome};
 use milonga_host::{MemoryDisk, Random};
-use milonga_logunit::storage::{FreeSpace, SlotContent, Storage, StorageChange};
+use milonga_logunit::storage::{FreeSpace, SlotContent, Storage, StorageChange, StreamChange};
 use milonga_logunit::store::inspect::inspect;
 use milonga_logunit::store::{StoreOptions, UnitStore};
-use milonga_wire::{Backpointers, Position, StreamLink, Stripes, Term};
+use milonga_wire::{Backpointers, Position, StreamId, StreamLink, StreamTrim, Stripes, Term};
 
 const BUSY: u8 = 1;
 const KEPT: u8 = 2;
@@ -288,12 +288,77 @@ fn a_scrub_repairs_the_checkpoint() {
     let mut store = trimmed(&disk);
     tidy(&mut store);
     disk.flip("streams", 90, 1);
+    disk.flip("streams.new", 90, 1);
 
     assert!(store.scrub(u64::MAX).done);
     tidy(&mut store);
 
     disk.kill();
     check_survivors(&mut open(&disk), 10, 100);
+}
+
+/// FILE-11: a unit without replicas would otherwise lack all that it has ever collected.
+#[test]
+fn a_damaged_checkpoint_is_replaced_by_its_copy() {
+    let disk = disk(12);
+    tidy(&mut trimmed(&disk));
+
+    for offset in [3, 90, 91] {
+        disk.flip("streams", offset, 1);
+        let report = inspect(&*disk.attach(), false).unwrap();
+
+        let mut store = open(&disk);
+        check_survivors(&mut store, 10, 100);
+        assert_eq!(report.violations.len(), 1);
+        tidy(&mut store);
+        disk.crash(0, &mut |_, _| false);
+    }
+}
+
+/// FILE-11: a crash may come before the copy is written.
+#[test]
+fn an_outdated_copy_of_the_checkpoint_hides_no_loss() {
+    let disk = disk(12);
+    let mut store = trimmed(&disk);
+    tidy(&mut store);
+    let older = disk.bytes("streams").unwrap();
+    while append(&mut store, 10, 900) < 200 {}
+    store.commit(&[trim_stream(BUSY, 200)]).unwrap();
+    tidy(&mut store);
+    drop(store);
+
+    put_file(&disk, "streams.new", &older);
+    disk.flip("streams", 90, 1);
+
+    assert!(open(&disk).durable().lacks);
+}
+
+/// Regression: only the first checkpoint had its space in advance, so collection stopped forever.
+#[test]
+fn a_full_disk_is_collected_with_a_checkpoint_larger_than_the_reserve() {
+    let disk = MemoryDisk::new(3 << 20);
+    let mut store = open_sized(&disk, FILE_BYTES);
+    let mut batch = vec![record(0, &[KEPT], 500_000)];
+    for number in 1..3_000_u128 {
+        let trim = StreamTrim {
+            stream: StreamId(number.to_be_bytes()),
+            to: Position(1),
+        };
+        let change = StreamChange::Trim(trim, Backpointers::Known(vec![Position(0)]));
+        batch.push(StorageChange::Streams(change));
+    }
+    store.commit(&batch).unwrap();
+    while store.room() >= FreeSpace::Reserve {
+        append(&mut store, 2, 2_000);
+        tidy(&mut store);
+    }
+
+    store
+        .commit(&[trim_stream(BUSY, store.durable().end.0)])
+        .unwrap();
+    tidy(&mut store);
+
+    assert!(store.room() >= FreeSpace::Essential);
 }
 
 /// GC-10: neither its records nor its tail come back from files that are not collected.

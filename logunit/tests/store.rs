@@ -1064,6 +1064,7 @@ fn a_damaged_file_of_trimmed_streams_is_noticed_and_not_believed() {
     drop(store);
     assert_eq!(inspect(&*disk.attach(), false).unwrap().violations, []);
     disk.flip("streams", 90, 4);
+    disk.flip("streams.new", 90, 4);
 
     let report = inspect(&*disk.attach(), false).unwrap();
     assert_eq!(report.violations.len(), 1);

@@ -17,9 +17,9 @@
 //! - FILE-10 Tombstones never outlive the trim points that explain them (GC-4). One checksum covers
 //!   both here, and tombstones in notes count only if no earlier note is missing. A store that
 //!   misses any reports a loss (FILE-7).
-//!
-//! The next version is written to a second file, created in advance, and the two swap names. So a
-//! full disk can be collected.
+//! - FILE-11 The next version is written to a second file, and the two swap names. Both get their
+//!   space in advance, so a full disk can be collected. The second file then takes a copy, which a
+//!   start uses if the first is damaged. An outdated copy is a loss, like any old file.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -81,6 +81,8 @@ pub(super) struct PendingCheckpoint {
     /// Start of the next tombstones; `None` once all is encoded.
     pub(super) from: Option<Position>,
     written: usize,
+    /// True once it is in force, and only its copy is left to write (FILE-11).
+    pub(super) is_copy: bool,
 }
 
 impl PendingCheckpoint {
@@ -90,7 +92,13 @@ impl PendingCheckpoint {
             bytes: vec![0; HEAD],
             from: Some(Position::FIRST),
             written: 0,
+            is_copy: false,
         }
+    }
+
+    pub(super) fn begin_copy(&mut self) {
+        self.written = 0;
+        self.is_copy = true;
     }
 
     /// Encodes some tombstones. Returns true if there are more.
@@ -107,9 +115,16 @@ impl PendingCheckpoint {
     /// Encodes all that follows the tombstones, and the head.
     pub(super) fn encode_rest(&mut self, owner: Owner, summary: &CheckpointSummary, index: &Index) {
         let bytes = &mut self.bytes;
-        let trims: Vec<_> = index.trims.changed_from(0).map(|(_, trim)| trim).collect();
-        put_encoded(bytes, &(summary, trims));
-        let upto = |stream| index.trims.of(stream).to.max(summary.state.trimmed);
+        let trims: Vec<_> = index.trims.all().collect();
+        put_encoded(bytes, &(summary, &trims));
+        // Commits wait for this step. Tails come in the same order, so none needs a search.
+        let mut trims = trims.iter().peekable();
+        let upto = |stream| {
+            while trims.next_if(|trim| trim.stream < stream).is_some() {}
+            let own = trims.next_if(|trim| trim.stream == stream);
+            let own = own.map_or(Position::FIRST, |trim| trim.to);
+            own.max(summary.state.trimmed)
+        };
         let count = index.tails.encode_below(upto, bytes);
         let head = FileHead {
             word: crc32fast::hash(&bytes[HEAD..]),
@@ -120,6 +135,8 @@ impl PendingCheckpoint {
         bytes[72..76].copy_from_slice(&u32::from(index.tails.is_incomplete()).to_le_bytes());
         let sum = crc32fast::hash(&bytes[..SUM_AT]);
         bytes[SUM_AT..HEAD].copy_from_slice(&sum.to_le_bytes());
+        // To write a part of a page, the operating system reads it, which fails on a bad sector.
+        bytes.resize(bytes.len().next_multiple_of(PAGE as usize), 0);
         self.from = None;
     }
 
@@ -143,14 +160,19 @@ pub(super) struct CheckpointFiles {
 }
 
 impl CheckpointFiles {
-    /// Finishes an interrupted swap, and opens or creates the second file.
-    pub(super) fn open(disk: &dyn Disk, names: &[String]) -> io::Result<Self> {
+    /// Finishes an interrupted swap, and opens or creates the second file. If the start
+    /// `uses_copy`, that replaces the damaged file: the next version would overwrite it.
+    pub(super) fn open(disk: &dyn Disk, names: &[String], uses_copy: bool) -> io::Result<Self> {
         let has = |name| names.iter().any(|it| it == name);
         if has(STREAMS_OLD) {
             disk.rename(
                 STREAMS_OLD,
                 if has(STREAMS) { STREAMS_NEW } else { STREAMS },
             )?;
+        }
+        if uses_copy {
+            disk.open(STREAMS_NEW)?.sync()?;
+            disk.rename(STREAMS_NEW, STREAMS)?;
         }
         let opened = match disk.open(STREAMS_NEW) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(STREAMS_NEW, PAGE),
@@ -186,11 +208,12 @@ impl CheckpointFiles {
     }
 }
 
-/// The approximate size of a checkpoint of `index` and so many files.
+/// The approximate size of a checkpoint of `index` and so many files. Any stream may get its trim
+/// point when the disk is full already.
 pub(super) fn estimate_bytes(index: &Index, files: usize) -> u64 {
     (256 + 12 * files
         + 8 * index.tombstones.len()
-        + 24 * index.trims.len()
+        + 24 * index.trims.len().max(index.tails.len())
         + 32 * index.tails.len()) as u64
 }
 
@@ -204,6 +227,19 @@ pub(super) fn load(
     let Some(name) = [STREAMS, STREAMS_OLD].into_iter().find(exists) else {
         return Ok(Ok(Default::default()));
     };
+    load_file(disk, owner, name)
+}
+
+/// Loads the second file, if it is valid (FILE-11).
+pub(super) fn load_copy(disk: &dyn Disk, owner: Owner) -> Option<(CheckpointSummary, Index)> {
+    load_file(disk, owner, STREAMS_NEW).ok()?.ok()
+}
+
+fn load_file(
+    disk: &dyn Disk,
+    owner: Owner,
+    name: &str,
+) -> Result<Result<(CheckpointSummary, Index), BadFile>, OpenError> {
     let file = disk
         .open(name)
         .map_err(OpenError::io("open the file of trimmed streams"))?;

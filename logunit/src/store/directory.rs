@@ -13,7 +13,7 @@ pub(super) const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
 /// The checkpoint: trim points of streams, their tails, and tombstones.
 pub(super) const STREAMS: &str = "streams";
-/// The same, incomplete.
+/// A copy of it, or its next version.
 pub(super) const STREAMS_NEW: &str = "streams.new";
 /// The checkpoint before, while the two swap names.
 pub(super) const STREAMS_OLD: &str = "streams.old";

@@ -281,16 +281,31 @@ impl UnitStore {
         Ok(())
     }
 
-    /// Keeps the second file large enough while there is space: the disk may be full when it is
-    /// needed.
+    /// Has both files of the checkpoint written again, unless that could hide a loss.
+    pub(super) fn renew_checkpoint(&mut self) {
+        if !self.lacks && self.checkpoint.is_none() {
+            self.checkpoint = Some(PendingCheckpoint::new(self.state.noted));
+        }
+    }
+
+    /// Keeps both files large enough while there is space: the disk may be full when they are
+    /// needed (FILE-11).
     fn prepare_checkpoint(&mut self) -> io::Result<bool> {
+        let is_resized = self.checkpoint.is_none() && self.fit_second_file(0)?;
+        if is_resized {
+            // The copy is gone, and the first file can be resized only after a swap.
+            self.renew_checkpoint();
+        }
+        Ok(is_resized)
+    }
+
+    /// Replaces the second file, from free space only, unless it suits the next checkpoint and has
+    /// `bytes_min`. Returns true if it did.
+    fn fit_second_file(&mut self, bytes_min: u64) -> io::Result<bool> {
         let bytes = checkpoint::estimate_bytes(&self.index, self.files.len());
-        let size = (2 * bytes).next_multiple_of(PAGE);
-        let fits = (bytes..=8 * size).contains(&self.checkpoint_files.spare_bytes());
-        Ok(!fits
-            && self.checkpoint.is_none()
-            && self.space.free_bytes >= size
-            && self.resize_checkpoint(size)?)
+        let size = (2 * bytes).max(bytes_min).next_multiple_of(PAGE);
+        let fits = (bytes.max(bytes_min)..=8 * size).contains(&self.checkpoint_files.spare_bytes());
+        Ok(!fits && self.space.free_bytes >= size && self.resize_checkpoint(size)?)
     }
 
     fn resize_checkpoint(&mut self, size: u64) -> io::Result<bool> {
@@ -318,6 +333,10 @@ impl UnitStore {
             if !pending.encode_tombstones(&self.index) && !self.complete_encoding(&mut pending)? {
                 return Ok(false);
             }
+        } else if pending.is_copy {
+            if !self.continue_copy(&mut pending)? {
+                return Ok(true);
+            }
         } else if let Some(file) = &self.checkpoint_files.spare
             && !pending.write(&**file)?
         {
@@ -325,10 +344,27 @@ impl UnitStore {
             self.state.checkpoint += 1;
             let retired = std::mem::take(&mut self.collection.retired);
             self.collection.unlisted.extend(retired.into_keys().rev());
-            return Ok(true);
+            pending.begin_copy();
         }
         self.checkpoint = Some(pending);
         Ok(true)
+    }
+
+    /// Writes a part of the copy, if there is space for it. Returns true if there is more.
+    fn continue_copy(&mut self, pending: &mut PendingCheckpoint) -> io::Result<bool> {
+        let bytes = pending.bytes.len() as u64;
+        if self.fit_second_file(bytes)? {
+            pending.begin_copy();
+        }
+        let spare = self.checkpoint_files.spare.as_ref();
+        let Some(file) = spare.filter(|file| file.size() >= bytes) else {
+            return Ok(false);
+        };
+        let has_more = pending.write(&**file)?;
+        if !has_more {
+            file.sync()?;
+        }
+        Ok(has_more)
     }
 
     /// Encodes the rest of a checkpoint, and provides a file for it; false if the disk is full.
@@ -352,7 +388,6 @@ impl UnitStore {
             .drop_oldest(self.state.trimmed, self.options.streams_kept);
         pending.encode_rest(self.owner, &summary, &self.index);
         let bytes = pending.bytes.len() as u64;
-        Ok(bytes <= self.checkpoint_files.spare_bytes()
-            || self.resize_checkpoint(bytes.next_multiple_of(PAGE))?)
+        Ok(bytes <= self.checkpoint_files.spare_bytes() || self.resize_checkpoint(bytes)?)
     }
 }

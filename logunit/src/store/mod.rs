@@ -162,7 +162,7 @@ impl UnitStore {
         let names = list()?;
         let owner = Owner { cluster, identity };
         let mut found = recovery::recover(&*disk, owner, &names, AccessMode::Write)?;
-        let checkpoint_files = CheckpointFiles::open(&*disk, &names)
+        let checkpoint_files = CheckpointFiles::open(&*disk, &names, found.uses_copy)
             .map_err(OpenError::io("prepare a file for trimmed streams"))?;
         let space = Space::collect(&*disk, &options, &names, &mut found)
             .map_err(OpenError::io("prepare files"))?;
@@ -213,6 +213,9 @@ impl UnitStore {
         };
         if found.hides_records {
             store.close_damaged_file();
+        }
+        if found.uses_copy {
+            store.renew_checkpoint();
         }
         store.resume_collection();
         Ok(store)
@@ -716,8 +719,8 @@ impl Storage for UnitStore {
                 self.scrub = ScrubProgress::default();
                 scrubbed.done = true;
                 // Only a start reads trim points. Writing them again repairs any damage.
-                if self.state.noted > 0 && !self.lacks && self.checkpoint.is_none() {
-                    self.checkpoint = Some(PendingCheckpoint::new(self.state.noted));
+                if self.state.noted > 0 {
+                    self.renew_checkpoint();
                 }
                 break;
             };

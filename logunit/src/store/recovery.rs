@@ -41,6 +41,7 @@ use super::slots::RecordSlot;
 use crate::storage::StreamChange;
 
 /// Content of a directory.
+#[allow(clippy::struct_excessive_bools)] // They are independent facts.
 pub(super) struct RecoveredDirectory {
     pub(super) index: Index,
     pub(super) files: BTreeMap<u64, DataFile>,
@@ -61,6 +62,8 @@ pub(super) struct RecoveredDirectory {
     /// Highest number of a data file.
     pub(super) number: u64,
     pub(super) checkpoint: CheckpointSummary,
+    /// True if the checkpoint is damaged, and its copy was loaded (FILE-11).
+    pub(super) uses_copy: bool,
     /// True if the checkpoint or a later note is missing (FILE-10).
     pub(super) lacks_trims: bool,
 }
@@ -105,6 +108,8 @@ pub(super) fn recover(
     let loaded = checkpoint::load(disk, owner, names)?
         .inspect_err(|why| tracing::warn!(%why, "the file of trimmed streams is ignored"));
     let is_sound = loaded.is_ok();
+    let loaded = loaded.ok().or_else(|| checkpoint::load_copy(disk, owner));
+    let is_loaded = loaded.is_some();
     let (checkpoint, index) = loaded.unwrap_or_default();
     let listed = checkpoint.files.iter().map(|file| file.number);
     let mut recovered = RecoveredDirectory {
@@ -120,6 +125,7 @@ pub(super) fn recover(
         hides_records: false,
         number: listed.chain(numbers.last().copied()).max().unwrap_or(0),
         checkpoint,
+        uses_copy: is_loaded && !is_sound,
         lacks_trims: false,
     };
     let mut candidates = Vec::new();
@@ -152,10 +158,12 @@ pub(super) fn recover(
         recovered.take(key, file, scanned, newest, access)?;
     }
     recovered.note_missing_files(owner);
-    if !is_sound || recovered.state.checkpoint > recovered.checkpoint.state.checkpoint {
+    let is_lost = !is_loaded || recovered.state.checkpoint > recovered.checkpoint.state.checkpoint;
+    // No batch may show that a copy is outdated. Lists and notes reveal all but its missing tails.
+    if is_lost || recovered.uses_copy {
         recovered.index.tails.mark_incomplete();
         recovered.synced = false;
-        recovered.lacks_trims = recovered.state.noted > 0;
+        recovered.lacks_trims = is_lost && recovered.state.noted > 0;
     }
     let state = recovered.state;
     recovered.index.loaded(state.trimmed);

@@ -569,10 +569,11 @@ impl Tails {
         }
     }
 
-    /// Appends the tails with positions below `upto` of their stream. Returns their number.
+    /// Appends the tails with positions below `upto` of their stream, in the order of ids.
+    /// Returns their number.
     pub(super) fn encode_below(
         &self,
-        upto: impl Fn(StreamId) -> Position,
+        mut upto: impl FnMut(StreamId) -> Position,
         out: &mut Vec<u8>,
     ) -> u64 {
         let mut count = 0;

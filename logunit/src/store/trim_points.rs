@@ -57,6 +57,13 @@ impl TrimPoints {
         self.points.range(from..).next().map(|(stream, _)| *stream)
     }
 
+    /// All trim points, in the order of ids.
+    pub(super) fn all(&self) -> impl Iterator<Item = StreamTrim> {
+        self.points
+            .iter()
+            .map(|(&stream, &TrimPoint { to, .. })| StreamTrim { stream, to })
+    }
+
     /// Trim points whose last change has at least the number `from`, with that number, in order.
     pub(super) fn changed_from(&self, from: u64) -> impl Iterator<Item = (u64, StreamTrim)> {
         self.by_change.range(from..).map(|(&change, &stream)| {
