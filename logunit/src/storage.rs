@@ -246,7 +246,7 @@ pub trait Storage: Send + 'static {
     ) -> Result<(), CommitError>;
 
     /// Positions of `stream` held within `span`, ascending, at most `count_max`; and the position
-    /// to continue from, if there are more.
+    /// to continue from, if there may be more. Among many dead records, a page can be empty.
     fn stream_positions(
         &self,
         stream: StreamId,

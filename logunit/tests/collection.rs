@@ -361,6 +361,48 @@ fn a_full_disk_is_collected_with_a_checkpoint_larger_than_the_reserve() {
     assert!(store.room() >= FreeSpace::Essential);
 }
 
+/// A store with 40,000 records of [`BUSY`], of which the first and the last are also [`KEPT`].
+fn with_long_stream() -> UnitStore {
+    let mut store = open_sized(&MemoryDisk::new(1 << 30), 4 << 20);
+    let mut batch = vec![record(0, &[BUSY, KEPT], 0)];
+    batch.extend((1..39_999).map(|it| record(it, &[BUSY], 0)));
+    batch.push(record(39_999, &[BUSY, KEPT], 0));
+    store.commit(&batch).unwrap();
+    store
+}
+
+/// Regression: a repeated request made one commit finish the sweeps of all streams.
+#[test]
+fn forgetting_an_unknown_stream_waits_for_no_sweep() {
+    let mut store = with_long_stream();
+
+    store
+        .commit(&[trim_stream(BUSY, 40_000), forget(3, 9)])
+        .unwrap();
+
+    assert_eq!(store.slot(Position(39_998)), SlotContent::Data);
+}
+
+/// Commits wait for a listing, and files may hold any number of dead records.
+#[test]
+fn a_listing_passes_dead_records_in_steps() {
+    let mut store = with_long_stream();
+    for _ in 0..3 {
+        store.commit(&[trim_stream(BUSY, 40_000)]).unwrap();
+    }
+
+    let mut pages = vec![];
+    let mut from = Some(Position::FIRST);
+    while let Some(start) = from {
+        let (page, next) = store.stream_positions(stream_id(BUSY), span(start.0, 50_000), 9);
+        pages.push(page);
+        from = next;
+    }
+
+    assert_eq!(pages.concat(), [Position(0), Position(39_999)]);
+    assert!(pages.len() > 1);
+}
+
 /// GC-10: neither its records nor its tail come back from files that are not collected.
 #[test]
 fn a_forgotten_stream_stays_forgotten_at_any_step_of_collection() {

@@ -104,7 +104,7 @@ impl StoreView {
     }
 
     /// Positions of `stream` held within `span`, ascending, at most `count_max`; and the position
-    /// to continue from, if there are more.
+    /// to continue from, if there may be more. Among many dead records, a page can be empty.
     pub fn stream_positions(
         &self,
         stream: StreamId,

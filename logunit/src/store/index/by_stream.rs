@@ -9,6 +9,9 @@ use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink, StreamTri
 use super::{FileIndex, Index};
 use crate::storage::{SlotContent, StreamChange, TrimPage};
 
+/// Dead records that one page of a listing passes.
+const SKIPPED_MAX: usize = 16 << 10;
+
 impl Index {
     /// Applies a change that is durable (GC-2). Sweeps follow by [`Index::sweep`].
     pub(crate) fn apply(&mut self, change: &StreamChange) {
@@ -21,7 +24,9 @@ impl Index {
             }
             StreamChange::Tombstones(span) => self.put_tombstones(*span),
             StreamChange::Forget(trim) => {
-                if self.trims.of(trim.stream).held_from() < trim.to {
+                // Only a start finds its sweep unfinished: the unit checks that before it commits.
+                let point = self.trims.of(trim.stream);
+                if point.to == trim.to && point.held_from() < point.to {
                     self.sweep(usize::MAX);
                 }
                 if self.trims.forget(*trim) {
@@ -128,11 +133,17 @@ impl Index {
         count_max: usize,
     ) -> (Vec<Position>, Option<Position>) {
         let from = span.start.max(self.trims.of(stream).held_from());
-        let mut held = self
-            .links(stream, Span::new(from, span.end.max(from)))
-            .filter(|(position, links)| links.is_some() && self.damaged.at(*position).is_none())
-            .map(|(position, _)| position);
-        (held.by_ref().take(count_max).collect(), held.next())
+        let mut held = vec![];
+        let mut skipped = 0;
+        for (position, links) in self.links(stream, Span::new(from, span.end.max(from))) {
+            let is_held = links.is_some() && self.damaged.at(position).is_none();
+            if is_held && held.len() == count_max || skipped == SKIPPED_MAX {
+                return (held, Some(position));
+            }
+            held.extend(is_held.then_some(position));
+            skipped += usize::from(!is_held);
+        }
+        (held, None)
     }
 
     /// True unless every record of `stream` is known to be collected.
