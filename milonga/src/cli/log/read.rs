@@ -239,9 +239,9 @@ fn is_empty_stream(end: &End) -> bool {
 impl FollowArguments {
     pub(super) async fn run(self, context: &CommandContext) -> Outcome {
         let log = context.cluster.connect()?;
-        let kept = self.stream.as_ref().map(|stream| stream.0);
+        let stream = self.stream.as_ref().map(|stream| stream.0);
         let mut cursor = match self.cursor {
-            Some(name) => Some(ExclusiveCursor::take(&log, name, kept).await?),
+            Some(name) => Some(ExclusiveCursor::take(&log, name, stream).await?),
             None => None,
         };
         let stopped = cursor.as_ref().and_then(|cursor| cursor.at);
@@ -254,7 +254,6 @@ impl FollowArguments {
         if let Some(cursor) = &mut cursor {
             cursor.move_to(from).await?;
         }
-        let stream = self.stream.as_ref().map(|stream| stream.0);
         if let Some(stream) = stream
             && is_empty_stream(&log.end_of(&[stream]).await?)
         {
@@ -278,7 +277,8 @@ impl FollowArguments {
                     printer.report_trimmed();
                     if let Some(cursor) = &mut cursor {
                         // Moves of this cursor are no reason to save it again.
-                        let to = cursor.at.filter(|_| passed == 0 && stream.is_none());
+                        let reads_moves = stream.is_none_or(|it| it == cursor.cursors.stream());
+                        let to = cursor.at.filter(|_| passed == 0 && reads_moves);
                         cursor.move_to(to.unwrap_or(follower.position())).await?;
                     }
                     passed = 0;
