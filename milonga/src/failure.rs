@@ -287,7 +287,7 @@ convert! {
     }
     MirrorError wraps Change | Source as "the source" | Mirror as "the mirror" {
         Conflict: SerialWrites | TakesAppends | Incomparable | SameCluster | Promoted | SourceIsMirror
-            | Superseded,
+            | Superseded | Inconsistent,
         Damage: Diverged | Unreadable,
     }
     PromotionError wraps Unavailable | Handover {
@@ -308,8 +308,8 @@ convert! {
         Damage: Missing,
     }
     OpenBackupError wraps File {
-        NotFound: Unfinished | OutOfRange,
-        Damage: OtherSummary | Incomplete,
+        NotFound: Unfinished | OutOfRange | Inconsistent,
+        Damage: OtherSummary | Incomplete | NoTrims,
     }
     RestoreBackupError wraps Copy | Update | Append {
         Conflict: SameCluster,
