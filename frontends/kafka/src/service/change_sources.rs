@@ -39,7 +39,7 @@ fn record(change: KeyChange) -> (u64, TopicRecord) {
     (at, record)
 }
 
-/// Changes of a map for a topic, and the cursor that keeps the log for them.
+/// Changes of a map for a topic, and the cursor that keeps them in its stream.
 ///
 /// ```text
 ///  … snapshot … changes that the topic has … those that it will get …
@@ -118,7 +118,8 @@ impl MapChanges {
     async fn move_cursor(&mut self, to: Position) -> Result<(), String> {
         if to > self.cursor.position {
             let expect = CursorCondition::Version(self.cursor.version);
-            self.cursor = set_cursor(&self.cursors, &self.cursor_name, to, expect).await?;
+            self.cursor =
+                set_cursor(&self.cursors, &self.map, &self.cursor_name, to, expect).await?;
         }
         Ok(())
     }
@@ -131,11 +132,15 @@ fn text(error: impl ToString) -> String {
 /// Moves the cursor, unless another front end did.
 async fn set_cursor(
     cursors: &Cursors,
+    map: &Map,
     name: &str,
     position: Position,
     expect: CursorCondition,
 ) -> Result<Cursor, String> {
-    match cursors.move_to(name, position, expect).await {
+    match cursors
+        .move_in(name, Some(map.stream()), position, expect)
+        .await
+    {
         Ok((version, CursorOutcome::Done)) => Ok(Cursor { position, version }),
         // The front end that created the topic was first.
         Ok((_, CursorOutcome::Conflict(Some(cursor)))) if expect == CursorCondition::Absent => {
@@ -147,7 +152,7 @@ async fn set_cursor(
 }
 
 /// Opens the changes of a map: all of them, or its oldest snapshot and the later ones. From
-/// then on, a cursor with the name of the object that gets them keeps the log for them.
+/// then on, a cursor with the name of the object that gets them keeps the history of the map.
 pub(crate) fn open_map(
     objects: Objects,
     name: String,
@@ -157,20 +162,27 @@ pub(crate) fn open_map(
     Box::pin(async move {
         let log = objects.log();
         let cursors = Cursors::of(&objects);
-        let found = cursors.get(&object).await.map_err(text)?;
+        let map = Map::open(&objects, &name).await.map_err(text)?;
+        let listed = objects.look_up(&name).await.map_err(text)?;
+        let created = listed.ok_or("the map was removed")?.since;
+        let before = cursors.get(&object).await.map_err(text)?;
+        // An older cursor belongs to an earlier map of that name.
+        let found = before.filter(|cursor| cursor.version > created);
         let cursor = if let Some(found) = found {
             found
         } else {
-            let all = log.trimmed().await.map_err(text)?;
-            set_cursor(&cursors, &object, all, CursorCondition::Absent).await?
+            let all = log.stream_trimmed(map.stream()).await.map_err(text)?;
+            let expect = before.map_or(CursorCondition::Absent, |it| {
+                CursorCondition::Version(it.version)
+            });
+            set_cursor(&cursors, &map, &object, all, expect).await?
         };
-        let map = Map::open(&objects, &name).await.map_err(text)?;
         map.sync().await.map_err(text)?;
         let from = Position(known.unwrap_or_default());
         let mut watch = map.watch(Keys::all(), from);
-        let trimmed = log.trimmed().await.map_err(text)?;
-        let listed = objects.look_up(&name).await.map_err(text)?;
-        let is_whole = listed.is_some_and(|listed| listed.since >= trimmed);
+        let retention = RetentionPolicy::of(&objects);
+        let trimmed = retention.trim_point(map.stream()).await.map_err(text)?;
+        let is_whole = created >= trimmed;
         let earliest = watch.earliest().await.map_err(text)?;
         if let Some(earliest) = earliest.filter(|earliest| !is_whole && *earliest > from) {
             // The cursor has passed changes only if the topic has them.

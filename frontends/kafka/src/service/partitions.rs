@@ -23,12 +23,14 @@ use crate::state::catalog::{Catalog, PartitionName};
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
-/// Partitions that are opened, cleaned up or saved at the same time.
+/// Partitions that are opened, or cleaned up, at the same time.
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 100;
 /// Number of neighbouring partitions that a write opens together.
 const BLOCK_PARTITIONS: i32 = 100;
 /// Number of open partitions from which it does so.
 const MANY_PARTITIONS: usize = 64;
+/// A batch counts as at least so many produced bytes, since small ones fill the index as fast.
+const COUNTED_BYTES_MIN: usize = 2 << 10;
 
 /// The partitions in use at this front end.
 pub(crate) struct Partitions {
@@ -242,7 +244,7 @@ impl Partitions {
     ) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
         let host = self.namespace.log().host();
         self.produced_bytes
-            .fetch_add(batch.len() as u64, Ordering::Relaxed);
+            .fetch_add(batch.len().max(COUNTED_BYTES_MIN) as u64, Ordering::Relaxed);
         let (answered, begins) = partition.enqueue(batch, order, host.clock.now(), timeout)?;
         if begins {
             let namespace = self.namespace.clone();

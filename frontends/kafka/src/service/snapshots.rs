@@ -11,7 +11,7 @@ use milonga_host::sync::Mutex;
 use crate::protocol::error::KafkaError;
 use crate::service::namespace::Namespace;
 use crate::service::partition_handle::PartitionHandle;
-use crate::service::partitions::{CONCURRENT_PARTITIONS_MAX, Partitions};
+use crate::service::partitions::Partitions;
 use crate::state::partition::Partition;
 use crate::state::snapshot_plan::{SnapshotBalance, choose, stored_bytes};
 
@@ -21,6 +21,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const UNSAVED_BYTES_MAX: u64 = 96 << 20;
 /// Produced bytes after which that is checked.
 const CHECKED_BYTES: u64 = 16 << 20;
+/// Partitions that are saved at the same time. Each takes several round trips, and must keep up
+/// with producers that write to many at once.
+const CONCURRENT_WRITES_MAX: usize = 256;
 /// Batches that are worth a page.
 const PAGE_BATCHES_MIN: usize = 128;
 
@@ -62,7 +65,7 @@ impl Snapshots {
         });
         let pending: Vec<_> = changed.into_iter().map(|(_, it)| prepare(it)).collect();
         let prepared: Vec<_> = stream::iter(pending)
-            .buffer_unordered(CONCURRENT_PARTITIONS_MAX)
+            .buffer_unordered(CONCURRENT_WRITES_MAX)
             .collect()
             .await;
         let writes: Vec<_> = choose(prepared.into_iter().flatten().collect(), unsaved_max)
@@ -70,7 +73,7 @@ impl Snapshots {
             .map(|(partition, balance)| save(partition, balance))
             .collect();
         stream::iter(writes)
-            .buffer_unordered(CONCURRENT_PARTITIONS_MAX)
+            .buffer_unordered(CONCURRENT_WRITES_MAX)
             .collect::<()>()
             .await;
     }

@@ -101,6 +101,57 @@ async fn consumed(front: &Frontend, topic: &str) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_kept_topic_is_written_once_and_taken_over_without_reading_it() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let (front, meter) = metered(&cluster, 1).await;
+    create_with(&front, "t", 70, FOREVER).await;
+    let filled = (0..70).map(|number| fill(&front, "t", number, vec![sized("k", 8_000); 5]));
+    let produced: usize = join_all(filled).await.iter().sum();
+    pause(&front, 6).await;
+    assert!(take(&meter.written) < produced + produced / 20);
+    drop(front);
+
+    let (next, meter) = metered(&cluster, 1).await;
+    pause(&next, 40).await;
+
+    let open = next.partitions().list();
+    assert_eq!(open.len(), 70);
+    assert!(
+        open.iter()
+            .all(|(_, it)| it.view.read_stale(Partition::bounds) == (0, 5))
+    );
+    assert!(take(&meter.read) < produced / 20);
+    assert!(take(&meter.written) < 1_000, "only heartbeats");
+}
+
+#[tokio::test(start_paused = true)]
+async fn front_ends_read_no_partitions_that_they_have_lost() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let mut all = vec![metered(&cluster, 1).await];
+    create_with(&all[0].0, "t", 30, FOREVER).await;
+    all[0]
+        .0
+        .partitions()
+        .open_all((0..30).map(|number| ("t", number)))
+        .await;
+    all.extend([metered(&cluster, 2).await, metered(&cluster, 3).await]);
+    pause(&all[0].0, 11).await;
+
+    let filled = (0..30).map(|number| {
+        let (leader, _) = all
+            .iter()
+            .find(|(it, _)| it.membership().leads("t", number))
+            .unwrap();
+        fill(leader, "t", number, vec![sized("k", 8_000); 5])
+    });
+    let produced: usize = join_all(filled).await.iter().sum();
+    pause(&all[0].0, 20).await;
+
+    let read: usize = all.iter().map(|(_, meter)| take(&meter.read)).sum();
+    assert!(read < produced / 20, "{read} of {produced}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_state_of_a_partition_does_not_list_its_batches() {
     let cluster = Cluster::new(1, 1, 64, 1);
     let front = front_end(&cluster, 1).await;
@@ -352,4 +403,56 @@ async fn deleted_records_are_released_within_half_a_minute_on_a_full_disk() {
     }
     assert_eq!(saved, [(None, 0), (Some(2), 0)]);
     assert_eq!(consumed(&front, "sized").await, [128, 129]);
+}
+
+/// With the default retention of the log, beside a change feed whose cursor stands still.
+#[tokio::test(start_paused = true)]
+async fn the_log_frees_all_that_topics_and_groups_do_not_keep() {
+    let cluster = Cluster::new(1, 1, 64, 1);
+    let front = front_end(&cluster, 1).await;
+    let caretaker = Objects::new(&connect_as(&cluster, Role::Control));
+    create_with(&front, "feed", 1, ("milonga.changes", "map:idle")).await;
+    for (topic, setting, bytes) in [
+        ("kept", FOREVER, 100),
+        ("expired", ("retention.ms", "1"), 20_000),
+        ("deleted", FOREVER, 20_000),
+        ("compacted", COMPACT, 20_000),
+    ] {
+        create_with(&front, topic, 1, setting).await;
+        write(&front, topic, sized("cold", 1)).await.unwrap();
+        fill(&front, topic, 0, vec![sized("hot", bytes); 20]).await;
+    }
+    front
+        .topics()
+        .delete(ANYONE, "deleted".to_owned())
+        .await
+        .unwrap();
+    for offset in 0..400 {
+        let metadata = "m".repeat(4_000);
+        let read = vec![(("kept".to_owned(), 0), CommittedOffset { offset, metadata })];
+        front
+            .groups()
+            .commit_offsets(member("", -1), read)
+            .await
+            .unwrap();
+    }
+
+    let retention =
+        async { tokio::join!(front.run_retention(), RetentionTask::new(&caretaker).run()) };
+    front
+        .namespace()
+        .clock()
+        .within(SECOND * 60, retention)
+        .await
+        .unwrap_err();
+
+    let usage = caretaker.log().stream_usage().await.unwrap();
+    assert!(
+        usage.iter().map(|it| it.bytes).sum::<u64>() < 60_000,
+        "{usage:?}"
+    );
+    let next = front_end(&cluster, 2).await;
+    assert_eq!(consumed(&next, "kept").await.len(), 21);
+    assert_eq!(consumed(&next, "compacted").await, [0, 20]);
+    assert_eq!(bounds(&next, "expired").await, (21, 21));
 }
