@@ -166,7 +166,7 @@ impl Objects {
                 return Err(PlayError::Lost(position).into());
             }
             if !listed.keeps_past(written.manifest) {
-                // Later records were written for this roll-back, and the next one writes them anew.
+                // Later records were written for this roll-back, and the next one does so again.
                 let old = refers_to.filter(|lowest| *lowest <= to);
                 return Err(
                     old.map_or(RollBackError::Late, |it| PlayError::ValueTrimmed(it).into())

@@ -60,9 +60,7 @@ impl EtcdServer {
     }
 
     /// Serves etcd's API and `others` until `stop`, and then finishes the requests in flight.
-    ///
-    /// The caller runs [`Frontend::retention`] on another thread, since a large snapshot would
-    /// delay all requests.
+    /// Writes the snapshots of the keyspace meanwhile.
     ///
     /// # Errors
     /// [`KeyspaceRemoved`].
@@ -86,6 +84,7 @@ impl EtcdServer {
             biased;
             () = self.frontend.removed() => Err(KeyspaceRemoved(self.keyspace)),
             () = listed => Ok(()),
+            () = self.frontend.retention().run() => Ok(()),
             () = served => Ok(()),
         }
     }

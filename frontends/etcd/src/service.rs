@@ -25,6 +25,8 @@ mod replica;
 mod request_stream;
 pub(crate) mod routes;
 mod snapshots;
+#[cfg(test)]
+mod space_tests;
 mod streams;
 #[cfg(test)]
 mod testing;

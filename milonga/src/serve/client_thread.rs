@@ -1,7 +1,7 @@
 //! Clients of this process on threads of their own.
 //!
 //! Reading and writing the snapshot of a million keys takes seconds, in which a thread does nothing
-//! else. A server or a front end would answer no request meanwhile.
+//! else. A server would answer no request meanwhile.
 
 use std::future::Future;
 use std::pin::pin;
@@ -54,11 +54,6 @@ impl ClientThread {
         thread.spawn(run).map_err(failed)?;
         opened.recv().map_err(Failure::failed)??;
         Ok(Self { stop, ended })
-    }
-
-    /// Waits until the thread has ended, such as by a panic.
-    pub(crate) async fn ended(&mut self) {
-        let _ = (&mut self.ended).await;
     }
 
     /// Ends the thread, and closes its connections.

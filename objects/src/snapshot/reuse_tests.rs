@@ -51,7 +51,7 @@ async fn trim(cluster: &Cluster, map: &Map) {
     let listed = list(&log, map.named()).await.unwrap();
     let trims = listed.trims(Position(u64::MAX)).unwrap();
     assert!(is_intact(&log, &listed.all[&trims.manifest]).await.unwrap());
-    log.trim(trims.updates.to.min(trims.parts.to))
+    log.trim_streams(&[trims.updates, trims.parts, trims.manifests])
         .await
         .unwrap();
 }

@@ -4,7 +4,7 @@
 //! reserve of a full disk.
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Layout, ServerDescription, ServerKind, ServerName, ServerState};
+use milonga_wire::{Layout, ServerDescription, ServerKind, ServerName, ServerState, SpaceClass};
 
 use crate::cluster::retry::Unavailable;
 use crate::log::Log;
@@ -31,7 +31,8 @@ pub enum AppendObstacle {
 }
 
 /// Checks that all open chains can take records: appended ones, or in a mirror copied ones. A
-/// failed unit that its chain can do without is no obstacle.
+/// failed unit that its chain can do without is no obstacle, nor is a disk that still has room for
+/// the class of space of `log`.
 ///
 /// # Errors
 /// [`AppendObstacle`].
@@ -50,12 +51,16 @@ pub fn check_appendable(log: &Log) -> BoxFuture<'_, Result<(), AppendObstacle>> 
             .iter()
             .map(|unit| log.calls.describe_listed(unit, ServerKind::LogUnit));
         let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        check_chains(layout, &answers)
+        check_chains(layout, &answers, log.space())
     })
 }
 
 /// Decides from the descriptions of the open segment's units that answered. Pure.
-fn check_chains(layout: &Layout, answers: &[ServerDescription]) -> Result<(), AppendObstacle> {
+fn check_chains(
+    layout: &Layout,
+    answers: &[ServerDescription],
+    space: SpaceClass,
+) -> Result<(), AppendObstacle> {
     let needed = layout.settings.needed().into();
     for chain in &layout.open_segment().chains {
         let working = layout
@@ -71,7 +76,10 @@ fn check_chains(layout: &Layout, answers: &[ServerDescription]) -> Result<(), Ap
             return Err(AppendObstacle::TooFewUnits { working, needed });
         }
     }
-    match answers.iter().find(|unit| unit.state == ServerState::Full) {
+    match answers
+        .iter()
+        .find(|unit| unit.refused_space >= Some(space))
+    {
         Some(full) => Err(AppendObstacle::DiskFull(full.name.clone())),
         None => Ok(()),
     }

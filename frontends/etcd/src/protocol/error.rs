@@ -58,11 +58,11 @@ pub(crate) enum EtcdError {
     /// This front end shuts down.
     #[error("etcdserver: server stopped")]
     Stopping,
-    /// Other large requests hold the memory, or came between the two records of this one, or too
-    /// many snapshots are being sent; nothing was changed.
+    /// Other large requests hold the memory, or too many snapshots are being sent; nothing was
+    /// changed.
     #[error("etcdserver: too many requests")]
     TooManyLargeRequests,
-    /// The keyspace exceeds the quota of this front end; nothing was changed.
+    /// The keyspace exceeds the quota of this front end, or a disk is full; nothing was changed.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
     #[error("\"leader\" field must be provided")]

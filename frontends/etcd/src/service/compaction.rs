@@ -1,11 +1,14 @@
 //! Compaction of the history, on request or by age.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use milonga_host::Host;
+
 use super::change_feed::release_history;
-use super::replica::{Access, Answer, Replica};
+use super::quota::Quota;
+use super::replica::{Access, Answer, PAUSE, Replica};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{CompactionRequest, HeaderResponse};
 use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
@@ -15,6 +18,32 @@ const COMPACTIONS_PER_AGE: u32 = 10;
 /// Changes that one record of a compaction removes. Every front end stops for about a microsecond
 /// for each.
 const COMPACTION_STEP_CHANGES: usize = 16 << 10;
+
+/// Time for watchers to get compacted changes, at least.
+const WATCHER_GRACE: Duration = Duration::from_secs(5);
+/// Less compacted history than this stays until the next compaction.
+const DROPPED_BYTES_MIN: u64 = 1 << 20;
+
+/// Removes compacted history without waiting for the next compaction, which may never come. Runs
+/// until the services are dropped. Each front end does this, and the first one has the effect.
+pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>, quota: Weak<Quota>) {
+    let mut due = None;
+    while let Some((replica, quota)) = replica.upgrade().zip(quota.upgrade()) {
+        let dropped = replica.view().read_stale(|keyspace| keyspace.dropped);
+        if let Some(revision) = due.filter(|due| *due > dropped) {
+            let update = KeyspaceUpdate::DropHistory { revision };
+            if let Err(error) = replica.update(Access::Full, &update).await {
+                tracing::debug!(%error, "compacted history is kept for longer");
+            }
+        }
+        due = replica.view().read_stale(|keyspace| {
+            let bytes = keyspace.bytes as u64 - quota.bytes_in_use(keyspace);
+            (bytes >= DROPPED_BYTES_MIN).then(|| keyspace.unneeded())
+        });
+        drop((replica, quota));
+        host.clock.sleep(due.map_or(PAUSE, |_| WATCHER_GRACE)).await;
+    }
+}
 
 /// Serves `Compact`.
 pub(super) struct Compactor {

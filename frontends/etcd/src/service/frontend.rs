@@ -11,7 +11,7 @@ use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError};
 use tokio_util::sync::CancellationToken;
 
-use super::compaction::Compactor;
+use super::compaction::{Compactor, drop_compacted_history};
 use super::config::FrontendInfo;
 use super::health::Health;
 use super::kv::Keys;
@@ -44,6 +44,7 @@ pub struct Frontend {
     pub(super) health: Arc<Health>,
     pub(super) maintenance: Arc<Maintenance>,
     pub(super) snapshots: Arc<Snapshots>,
+    keyspace: Arc<str>,
     request_memory: RequestMemory,
     limits: DecodeLimits,
     /// Cancelled by [`Frontend::end_waiting_calls`].
@@ -69,6 +70,7 @@ impl Frontend {
             locks: Locks::new(&replica, &keys, &leases, &stopping),
             maintenance: Maintenance::new(&replica, &quota, &health),
             snapshots: Snapshots::new(&replica),
+            keyspace: name.into(),
             request_memory: RequestMemory::new(&log.host().clock),
             limits: DecodeLimits::new(info.limits.operations_max),
             replica,
@@ -82,6 +84,11 @@ impl Frontend {
         log.host().tasks.spawn(run_periodic_checks(
             log.host().clone(),
             Arc::downgrade(&front.leases),
+            Arc::downgrade(&front.quota),
+        ));
+        log.host().tasks.spawn(drop_compacted_history(
+            log.host().clone(),
+            Arc::downgrade(&front.replica),
             Arc::downgrade(&front.quota),
         ));
         if let Some(age) = info.history_max {
@@ -144,11 +151,10 @@ impl Frontend {
         &self.request_memory
     }
 
-    /// The background work that writes snapshots of the keyspace `name`, so that the log can be
-    /// trimmed and the next front end starts soon. It has its own copy of the keys, and is busy for
-    /// seconds if they are many: run it on another thread, with a client of its own.
-    pub fn retention(log: &Log, name: &str) -> RetentionTask {
-        let task = RetentionTask::new(&Objects::new(log)).named(name);
+    /// The background work that writes snapshots of this front end's copy, so that old updates give
+    /// their space back and the next front end starts soon. The tasks of several take turns.
+    pub fn retention(&self) -> RetentionTask {
+        let task = RetentionTask::new(self.replica.view().objects()).named(&self.keyspace);
         // With a limit, one large snapshot would be the last, and block all trims.
         task.only::<Keyspace>().memory(u64::MAX)
     }

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, options};
+use milonga_client::SpaceClass;
 use milonga_client::control::{AppendObstacle, check_appendable};
 use serde_json::json;
 
@@ -114,7 +115,7 @@ impl Health {
         if scope == HealthScope::LinearizableReads {
             return Ok(());
         }
-        match check_appendable(view.log()).await {
+        match self.check_writable().await {
             Err(AppendObstacle::DiskFull(_)) if scope == HealthScope::WritesGivenSpace => Ok(()),
             Err(obstacle) => Err(unhealthy(obstacle)),
             Ok(()) if scope == HealthScope::Puts && self.quota.has_alarm() => {
@@ -124,10 +125,15 @@ impl Health {
         }
     }
 
+    /// A disk that refuses only bulk writers is no obstacle.
+    async fn check_writable(&self) -> Result<(), AppendObstacle> {
+        check_appendable(&self.replica.view().log().with_space(SpaceClass::Essential)).await
+    }
+
     /// True if the quota is exceeded or a disk is full: etcd's alarm `NOSPACE`. Fails if writes
     /// fail for another reason, which is how `etcdctl endpoint health` learns of that.
     pub(super) async fn lacks_space(&self) -> Answer<bool> {
-        match check_appendable(self.replica.view().log()).await {
+        match self.check_writable().await {
             Ok(()) => Ok(self.quota.has_alarm()),
             Err(AppendObstacle::DiskFull(_)) => Ok(true),
             Err(obstacle) => Err(unhealthy(obstacle)),

@@ -10,7 +10,7 @@ use crate::protocol::{
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use crate::state::check;
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateEffect};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateEffect, has_put};
 
 /// Serves ranges, puts, deletions and transactions.
 pub(super) struct Keys {
@@ -139,7 +139,7 @@ impl Keys {
     /// Appends a checked transaction.
     pub(super) async fn commit(&self, access: Access, request: TxnRequest) -> Answer<TxnResponse> {
         check::size(&request)?;
-        if check::has_put(&request) {
+        if has_put(&request) {
             self.quota.check().await?;
         }
         match self
@@ -174,7 +174,6 @@ pub(super) fn revision_of(header: Option<ResponseHeader>) -> i64 {
 mod tests {
     use std::time::Duration;
 
-    use bytes::Bytes;
     use futures_util::stream::{StreamExt, pending};
     use miniature::{Cluster, Fault};
 
@@ -285,22 +284,14 @@ mod tests {
     async fn a_front_end_whose_copy_has_stopped_sends_its_clients_away() {
         let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
         let mut guarded = while_synced::<()>(front.replica.clone(), pending().boxed());
-        let bytes = || Bytes::from_static(&[99]);
-        let first = KeyspaceUpdate::FirstHalf {
-            id: 1,
-            bytes: bytes(),
-        };
-        front.replica.update(Full, &first).await.unwrap();
-
-        let of_a_newer_version = KeyspaceUpdate::SecondHalf {
-            id: 1,
-            bytes: bytes(),
-        };
-        front
-            .replica
-            .update(Full, &of_a_newer_version)
+        let view = front.replica.view();
+        let of_a_newer_version = vec![milonga_objects::FORMAT_VERSION, 0, 99];
+        let streams = [view.stream()];
+        view.log()
+            .append_to(of_a_newer_version, &streams)
             .await
-            .unwrap_err();
+            .unwrap();
+        view.sync().await.unwrap_err();
 
         front
             .replica

@@ -11,14 +11,14 @@ use milonga_frontend_server::roles::may_append;
 use milonga_host::Host;
 use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, UpdateError, View};
-use milonga_wire::{Caller, Position, Refusal};
+use milonga_wire::{Caller, Refusal};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::config::FrontendInfo;
 use super::waiters::{KeyWaiter, KeyWaiters, wake_waiters};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{HeaderResponse, ResponseHeader};
-use crate::state::keyspace::{Keyspace, KeyspaceOutcome, KeyspaceUpdate, SortedKeys, UpdateEffect};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect};
 
 /// Shortest pause between two syncs that keep the copy within [`FrontendInfo::stale_max`].
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -222,24 +222,8 @@ impl Replica {
         if access == Access::ReadOnly {
             return Err(EtcdError::PermissionDenied);
         }
-        let mut applied = self.view.update(update).await;
-        if let Err(DecideError::Update(UpdateError::TooLarge { .. })) = applied {
-            applied = Box::pin(self.update_in_halves(update)).await;
-        }
-        let (_, done) = applied.map_err(outcome)?;
+        let (_, done) = self.view.update(update).await.map_err(outcome)?;
         Ok((done.revision, done.result?))
-    }
-
-    /// Appends an update as two records: etcd takes larger requests than a record holds.
-    async fn update_in_halves(
-        &self,
-        update: &KeyspaceUpdate,
-    ) -> Result<(Position, KeyspaceOutcome), DecideError> {
-        let view = &self.view;
-        let [first, second] = update.halves(self.host().random.next());
-        let records = [view.record(&first)?, view.record(&second)?];
-        let mut applied = view.update_batch(&records).await;
-        applied.pop().expect("each record has an outcome")
     }
 }
 
@@ -285,6 +269,10 @@ fn outcome(error: DecideError) -> EtcdError {
         DecideError::Update(UpdateError::Removed) => {
             EtcdError::Unavailable("etcdserver: the keyspace was removed".to_owned())
         }
+        DecideError::Update(UpdateError::NotAppended(Unavailable::Refused(
+            _,
+            Refusal::DiskFull,
+        ))) => EtcdError::NoSpace,
         DecideError::Update(UpdateError::NotAppended(why)) => {
             EtcdError::Unavailable(format!("etcdserver: not written: {why}"))
         }

@@ -87,16 +87,6 @@ pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
             .all(|it| matches!(&it.request, Some(Operation::Range(range)) if range.serializable))
 }
 
-/// True if a branch of the transaction puts a key.
-pub(crate) fn has_put(request: &TxnRequest) -> bool {
-    let mut operations = request.success.iter().chain(&request.failure);
-    operations.any(|operation| match &operation.request {
-        Some(Operation::Put(_)) => true,
-        Some(Operation::Txn(nested)) => has_put(nested),
-        Some(Operation::Range(_) | Operation::DeleteRange(_)) | None => false,
-    })
-}
-
 fn has_key(key: &Bytes) -> Result<(), EtcdError> {
     (!key.is_empty()).then_some(()).ok_or(EtcdError::EmptyKey)
 }

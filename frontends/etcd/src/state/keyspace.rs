@@ -26,9 +26,11 @@ mod version;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroI64;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use milonga_objects::{ImageError, ImageReader, ImageWriter, Object};
+use milonga_client::SpaceClass;
+use milonga_objects::{ImageError, ImageReader, ImageWriter, Object, SnapshotSteps};
 use milonga_wire::Position;
 
 use self::version::{existing, newest_content};
@@ -40,13 +42,13 @@ pub(crate) use self::history::{HistoryCursor, SortedKeys};
 pub(crate) use self::lease_table::Lease;
 pub(crate) use self::range::{KeyRange, shared_prefix_len};
 pub(crate) use self::update::{
-    ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, MemberInfo, UpdateEffect,
+    ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, MemberInfo, UpdateEffect, has_put,
 };
 pub(crate) use self::usage::CompactedBytes;
 pub(crate) use self::version::{KeyContent, KeyVersion};
 
-/// First halves that are kept. One stays only if its front end failed before the second.
-const HALVES_MAX: usize = 8;
+/// Keys or changes that a snapshot encodes between two requests, in about a millisecond.
+const SNAPSHOT_STEP_ITEMS: usize = 2 << 10;
 
 /// The state at one revision, and the changes before it that clients may need.
 #[derive(Debug)]
@@ -54,8 +56,8 @@ pub(crate) struct Keyspace {
     revision: i64,
     /// The revision of the last compaction, if there was one.
     pub(crate) compacted: Option<i64>,
-    /// History below this revision was removed: that of the last `Compact` record but one, or less
-    /// if `retained` needs more. The history up to `compacted` is for watchers that lack it.
+    /// History below this revision was removed. That up to `compacted` stays for watchers that lack
+    /// it, until the next `Compact` or `DropHistory`, and for as long as `retained` needs it.
     pub(crate) dropped: i64,
     /// Objects that get all changes, and the first revision that each may not have.
     pub(crate) retained: BTreeMap<String, i64>,
@@ -67,8 +69,8 @@ pub(crate) struct Keyspace {
     pub(crate) bytes: usize,
     /// The import that has begun and not ended.
     import: Option<u64>,
-    /// First halves of large updates that wait for their second ones, oldest first.
-    halves: VecDeque<(u64, Bytes)>,
+    /// Replaced whenever versions are removed, so that a snapshot in steps notices that.
+    generation: Arc<()>,
 }
 
 impl Default for Keyspace {
@@ -83,7 +85,7 @@ impl Default for Keyspace {
             leases: BTreeMap::new(),
             bytes: 0,
             import: None,
-            halves: VecDeque::new(),
+            generation: Arc::default(),
         }
     }
 }
@@ -195,7 +197,7 @@ impl Keyspace {
     }
 
     /// The revision below which the next compaction removes the history.
-    fn unneeded(&self) -> i64 {
+    pub(crate) fn unneeded(&self) -> i64 {
         self.retained
             .values()
             .copied()
@@ -215,26 +217,35 @@ impl Keyspace {
         is_long.then(|| self.changes[start + step_changes].0)
     }
 
-    /// Removes the changes below `revision`, and the versions that they replaced.
+    /// Removes the changes below `revision`, and the versions that were replaced up to it.
     fn drop_history(&mut self, revision: i64) {
-        self.dropped = revision;
-        let gone = self.changes.partition_point(|(at, _)| *at < revision);
-        for (_, key) in self.changes.drain(..gone) {
-            let Some(versions) = self.keys.get_mut(&key) else {
+        if std::mem::replace(&mut self.dropped, revision) == revision {
+            return;
+        }
+        self.generation = Arc::default();
+        let changes = self.changes.iter().take_while(|(at, _)| *at <= revision);
+        for (_, key) in changes {
+            let Some(versions) = self.keys.get_mut(key) else {
                 continue;
             };
             // The last version up to `revision` stays, unless it deleted the key before.
-            let above = versions.partition_point(|version| version.revision <= revision);
-            let keeps = above.checked_sub(1).is_some_and(|last| {
-                versions[last].content.is_some() || versions[last].revision == revision
-            });
-            let gone = versions.drain(..above - usize::from(keeps));
-            self.bytes -= gone.map(|version| version.bytes(&key)).sum::<usize>();
+            let below = versions.partition_point(|version| version.revision < revision);
+            let is_replaced = versions
+                .get(below)
+                .is_some_and(|it| it.revision == revision);
+            let keeps = !is_replaced && existing(&versions[..below]).is_some();
+            let gone = versions.drain(..below - usize::from(keeps));
+            self.bytes -= gone.map(|version| version.bytes(key)).sum::<usize>();
             if versions.is_empty() {
-                self.keys.remove(&key);
+                self.keys.remove(key);
             } else {
                 versions.shrink_to(2 * versions.len());
             }
+        }
+        let gone = self.changes.partition_point(|(at, _)| *at < revision);
+        self.changes.drain(..gone);
+        if self.changes.capacity() > 4 * self.changes.len() {
+            self.changes.shrink_to(2 * self.changes.len());
         }
     }
 
@@ -250,21 +261,6 @@ impl Keyspace {
                 self.retained.remove(&object);
                 Ok(UpdateEffect::Done)
             }
-            KeyspaceUpdate::FirstHalf { id, bytes } => {
-                if self.halves.len() == HALVES_MAX {
-                    self.halves.pop_front();
-                }
-                self.halves.push_back((id, bytes));
-                Ok(UpdateEffect::Done)
-            }
-            KeyspaceUpdate::SecondHalf { id, bytes } => {
-                let index = self.halves.iter().position(|(first, _)| *first == id);
-                let first = index.and_then(|index| self.halves.remove(index));
-                let (_, first) = first.ok_or(EtcdError::TooManyLargeRequests)?;
-                // Like any update of a newer version, it stops this object.
-                let whole = postcard::from_bytes(&[first, bytes].concat());
-                self.update(at, whole.expect("unknown update; use a newer program"))
-            }
             _ if self.import.is_some() => Err(EtcdError::Importing),
             KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),
             KeyspaceUpdate::Grant { lease, ttl } => self.grant(at, lease, ttl),
@@ -279,6 +275,10 @@ impl Keyspace {
             },
             KeyspaceUpdate::Compact { revision } => {
                 self.compact(revision).map(|()| UpdateEffect::Done)
+            }
+            KeyspaceUpdate::DropHistory { revision } => {
+                self.drop_history(revision.clamp(self.dropped, self.unneeded()));
+                Ok(UpdateEffect::Done)
             }
             KeyspaceUpdate::RaiseRevision { revision } => {
                 if revision > self.revision {
@@ -308,7 +308,34 @@ impl Object for Keyspace {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        self.write_image(to);
+        self.begin_image(to, usize::MAX)(self, to);
+    }
+
+    fn begin_snapshot(&self, to: &mut ImageWriter) -> Option<SnapshotSteps<Self>> {
+        Some(self.begin_image(to, SNAPSHOT_STEP_ITEMS))
+    }
+
+    fn snapshot_bytes(&self) -> Option<u64> {
+        Some(self.image_bytes())
+    }
+
+    fn space(update: &KeyspaceUpdate) -> SpaceClass {
+        match update {
+            KeyspaceUpdate::Import { .. } => SpaceClass::Bulk,
+            KeyspaceUpdate::Txn(request) if has_put(request) => SpaceClass::Essential,
+            // No lease may expire while its renewals are refused. A `Join` shows if they are.
+            KeyspaceUpdate::Grant { .. }
+            | KeyspaceUpdate::Renew { .. }
+            | KeyspaceUpdate::Expire { .. }
+            | KeyspaceUpdate::Join { .. }
+            | KeyspaceUpdate::RaiseRevision { .. } => SpaceClass::Essential,
+            KeyspaceUpdate::Txn(_)
+            | KeyspaceUpdate::Revoke { .. }
+            | KeyspaceUpdate::Compact { .. }
+            | KeyspaceUpdate::DropHistory { .. }
+            | KeyspaceUpdate::Retain { .. }
+            | KeyspaceUpdate::Release { .. } => SpaceClass::Reserve,
+        }
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {

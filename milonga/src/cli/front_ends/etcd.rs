@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
+use milonga_client::SpaceClass;
 use milonga_etcd::{EtcdSnapshot, Frontend};
 use milonga_objects::Objects;
 use serde::Serialize;
@@ -50,7 +51,7 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         };
         let metrics = metrics.clone();
         let clock = host.clock.clone();
-        let ready = readiness::of_front_end(log.clone(), ready);
+        let ready = readiness::of_front_end(log.with_space(SpaceClass::Essential), ready);
         admin = Some(admin::serve(address, metrics, ready, clock, &host.tasks).await?);
     }
     let keyspace = options.keyspace.clone();

@@ -8,13 +8,12 @@ use axum::routing::get;
 use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
 use milonga_client::{ClusterConfig, Log};
-use milonga_etcd::{EtcdServer, Frontend, FrontendInfo, FrontendLimits};
+use milonga_etcd::{EtcdServer, FrontendInfo, FrontendLimits};
 use milonga_http::log_routes;
 
 use super::port::{EncryptionOptions, listen, parse_url};
 use crate::failure::{Failure, Outcome};
 use crate::serve::admin::MetricsRegistry;
-use crate::serve::client_thread::ClientThread;
 use crate::serve::local_path::local_path;
 use crate::serve::size::parse_size;
 
@@ -86,9 +85,7 @@ impl EtcdOptions {
 pub(crate) struct EtcdAssembly {
     pub(crate) server: EtcdServer,
     log: Log,
-    config: ClusterConfig,
     metrics: MetricsRegistry,
-    keyspace: String,
 }
 
 impl EtcdAssembly {
@@ -115,9 +112,7 @@ impl EtcdAssembly {
         Ok(Self {
             server: EtcdServer::open(log, listener, &options.keyspace, info).await?,
             log: log.clone(),
-            config: config.clone(),
             metrics,
-            keyspace: options.keyspace,
         })
     }
 
@@ -126,20 +121,13 @@ impl EtcdAssembly {
         let Self {
             server,
             log,
-            config,
             metrics,
-            keyspace,
         } = self;
-        let mut retention = ClientThread::start("retention", move || {
-            let (log, transport) = config.connect_with_transport()?;
-            Ok((transport, Frontend::retention(&log, &keyspace).run()))
-        })?;
         let upkeep = metrics.clone().upkeep(log.host().clock.clone());
         let others = log_routes(&log, server.frontend().request_memory())
             .route("/metrics", get(|| async move { metrics.response() }));
         tokio::select! {
             biased;
-            () = retention.ended() => Err(Failure::failed("the retention thread has ended")),
             () = upkeep => Ok(()),
             served = server.run(others, stop) => served.map_err(Failure::failed),
         }

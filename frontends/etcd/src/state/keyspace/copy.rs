@@ -102,7 +102,7 @@ impl KeyspaceCopy {
 }
 
 impl Keyspace {
-    fn oldest_change(&self) -> i64 {
+    pub(super) fn oldest_change(&self) -> i64 {
         let oldest = self.changes.front();
         oldest.map_or(self.revision + 1, |(revision, _)| *revision)
     }

@@ -1,23 +1,33 @@
-//! The keyspace in a snapshot of the log: a head, then the items that it announces. Pure.
+//! The keyspace in a snapshot of the log: a head, the leases, and two lists of versions. Pure.
+//!
+//! The first list has the versions from before the history, by key. The second has those of the
+//! history, in the order of their changes. So between two compactions a snapshot only grows at its
+//! end, and reuses the parts of the previous one. Each item of a list is `Some`, and `None` ends
+//! it.
 //!
 //! Other items need a new variant of the head: see `docs/formats.md`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use milonga_objects::{ImageError, ImageReader, ImageWriter};
+use milonga_objects::{ImageError, ImageReader, ImageWriter, SnapshotProgress, SnapshotSteps};
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::version::newest_content;
 use super::{KeyVersion, Keyspace, Lease, MemberInfo};
+
+/// Usual bytes of a lease or a version in a snapshot, without key and value.
+const ITEM_BYTES: usize = 24;
+const END_OF_LIST: Option<(Bytes, KeyVersion)> = None;
 
 #[derive(Serialize, Deserialize)]
 enum SnapshotHead {
     V1(HeadV1),
 }
 
-/// The plain fields of a [`Keyspace`], and the number of items of each kind, in their order.
+/// The plain fields of a [`Keyspace`].
 #[derive(Serialize, Deserialize)]
 struct HeadV1 {
     revision: i64,
@@ -27,12 +37,6 @@ struct HeadV1 {
     import: Option<u64>,
     /// Each is a [`LeaseItem`].
     lease_count: usize,
-    /// Each is a key with its versions.
-    key_count: usize,
-    /// Each is a revision and a key. Within a revision, their order is that of the transaction.
-    change_count: usize,
-    /// Each is the id and the first half of a large update.
-    half_count: usize,
 }
 
 /// A lease without its keys, which name it themselves.
@@ -44,8 +48,68 @@ struct LeaseItem {
     member: Option<MemberInfo>,
 }
 
+/// The versions that a snapshot has yet to write. Updates only add later ones.
+struct PendingVersions {
+    generation: Arc<()>,
+    /// The revision at which the history begins.
+    history_from: i64,
+    /// The next key of the first list; `None` after its end.
+    next_key: Option<Bytes>,
+    /// Indexes of the changes for the second list.
+    changes: Range<usize>,
+    step_items: usize,
+}
+
+impl PendingVersions {
+    fn write_step(&mut self, keyspace: &Keyspace, to: &mut ImageWriter) -> SnapshotProgress {
+        if !Arc::ptr_eq(&self.generation, &keyspace.generation) {
+            return SnapshotProgress::Outdated;
+        }
+        if let Some(from) = self.next_key.take() {
+            let mut keys = keyspace.keys.range(from..);
+            for (key, versions) in keys.by_ref().take(self.step_items) {
+                let old = versions
+                    .iter()
+                    .take_while(|it| it.revision < self.history_from);
+                old.for_each(|version| write_version(to, key, version));
+            }
+            self.next_key = keys.next().map(|(key, _)| key.clone());
+            if self.next_key.is_some() {
+                return SnapshotProgress::Partial;
+            }
+            to.write(&END_OF_LIST);
+        }
+        let changes = self.changes.by_ref().take(self.step_items);
+        for (key, version) in changes.filter_map(|index| keyspace.version_of_change(index)) {
+            write_version(to, key, version);
+        }
+        if !self.changes.is_empty() {
+            return SnapshotProgress::Partial;
+        }
+        to.write(&END_OF_LIST);
+        SnapshotProgress::Complete
+    }
+}
+
+fn write_version(to: &mut ImageWriter, key: &Bytes, version: &KeyVersion) {
+    let largest = version.content.as_ref().map_or(key, |it| &it.value);
+    to.write_sharing(&Some((key, version)), largest);
+}
+
 impl Keyspace {
-    pub(super) fn write_image(&self, to: &mut ImageWriter) {
+    /// Estimated size of a snapshot.
+    pub(super) fn image_bytes(&self) -> u64 {
+        let versions_min = self.keys.len().max(self.changes.len());
+        let contents = (self.bytes).saturating_sub(versions_min * size_of::<KeyVersion>());
+        (contents + (versions_min + self.leases.len()) * ITEM_BYTES) as u64
+    }
+
+    /// Writes the head and the leases. Returns the steps for the versions.
+    pub(super) fn begin_image(
+        &self,
+        to: &mut ImageWriter,
+        step_items: usize,
+    ) -> SnapshotSteps<Self> {
         to.write(&SnapshotHead::V1(HeadV1 {
             revision: self.revision,
             compacted: self.compacted,
@@ -53,9 +117,6 @@ impl Keyspace {
             retained: self.retained.clone(),
             import: self.import,
             lease_count: self.leases.len(),
-            key_count: self.keys.len(),
-            change_count: self.changes.len(),
-            half_count: self.halves.len(),
         }));
         for (id, lease) in self.leases() {
             to.write(&LeaseItem {
@@ -65,9 +126,32 @@ impl Keyspace {
                 member: lease.member.clone(),
             });
         }
-        self.keys.iter().for_each(|key| to.write(&key));
-        self.changes.iter().for_each(|change| to.write(change));
-        self.halves.iter().for_each(|half| to.write(half));
+        let mut pending = PendingVersions {
+            generation: Arc::clone(&self.generation),
+            // An import may add any revision, and all its versions are changes.
+            history_from: self.import.map_or(self.oldest_change(), |_| i64::MIN),
+            next_key: Some(Bytes::new()),
+            changes: 0..self.changes.len(),
+            step_items,
+        };
+        Box::new(move |keyspace, to| pending.write_step(keyspace, to))
+    }
+
+    /// The key of the change with that index, and the version that it made.
+    fn version_of_change(&self, index: usize) -> Option<(&Bytes, &KeyVersion)> {
+        let (revision, key) = &self.changes[index];
+        let versions = self.keys.get(key)?;
+        let mut at = versions.partition_point(|it| it.revision < *revision);
+        // An imported revision may change a key more than once.
+        if versions
+            .get(at + 1)
+            .is_some_and(|it| it.revision == *revision)
+        {
+            let earlier = self.changes.range(..index).rev();
+            let together = earlier.take_while(|(other, _)| other == revision);
+            at += together.filter(|(_, other)| other == key).count();
+        }
+        Some((key, versions.get(at)?))
     }
 
     pub(super) fn read_image(from: &mut ImageReader) -> Result<Self, ImageError> {
@@ -93,18 +177,12 @@ impl Keyspace {
             };
             keyspace.leases.insert(item.id, lease);
         }
-        for _ in 0..head.key_count {
-            let (key, versions): (Bytes, Vec<KeyVersion>) = from.read_required()?;
-            let lease = newest_content(&versions).and_then(|it| it.lease);
-            keyspace.bind(&key, None, lease);
-            keyspace.bytes += versions.iter().map(|it| it.bytes(&key)).sum::<usize>();
-            keyspace.keys.insert(key, versions);
+        while let Some((key, version)) = from.read_required()? {
+            keyspace.add(&key, |_| version);
+            keyspace.changes.clear();
         }
-        for _ in 0..head.change_count {
-            keyspace.changes.push_back(from.read_required()?);
-        }
-        for _ in 0..head.half_count {
-            keyspace.halves.push_back(from.read_required()?);
+        while let Some((key, version)) = from.read_required()? {
+            keyspace.add(&key, |_| version);
         }
         Ok(keyspace)
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use milonga_objects::SnapshotProgress;
 use proptest::prelude::*;
 
 use super::*;
@@ -51,29 +52,104 @@ fn all(keyspace: &Keyspace, revision: i64) -> Result<BTreeMap<Bytes, Bytes>, Etc
     Ok(found.map(|kv| (kv.key, kv.value)).collect())
 }
 
-/// ETCD-2: a front end may die between the halves, and a snapshot may be written there.
-#[test]
-fn a_large_update_takes_place_at_its_second_half_or_not_at_all() {
-    let mut keyspace = Keyspace::default();
-    apply(&mut keyspace, 0, txn(vec![put("before", "", 0)]));
-    let halves = |id: u64| txn(vec![put(&id.to_string(), "", 0)]).halves(id);
-    for id in 1..=HALVES_MAX as u64 + 1 {
-        let [first, _] = halves(id);
-        assert_eq!(apply(&mut keyspace, id, first).revision, 2);
-    }
+fn image_of(keyspace: &Keyspace) -> Bytes {
     let mut image = ImageWriter::default();
     keyspace.snapshot(&mut image);
-    let mut keyspace = Keyspace::restore(&mut ImageReader::new(image.finish().0)).unwrap();
+    image.finish().0.concat().into()
+}
 
-    let results = [1, 2, 2, 5].map(|id| {
-        let [_, second] = halves(id);
-        apply(&mut keyspace, 99, second).result.is_ok()
-    });
+/// Five keys from before the history, and five changes.
+fn with_history() -> Keyspace {
+    let mut keyspace = Keyspace::default();
+    for key in ["a", "b", "c", "d", "e", "f", "e", "d", "c", "b"] {
+        apply(&mut keyspace, 0, txn(vec![put(key, "old", 0)]));
+    }
+    compact_and_drop(&mut keyspace, 7);
+    keyspace
+}
 
-    assert_eq!(results, [false, true, false, true]);
-    let keys = all(&keyspace, 0).unwrap().into_keys();
-    assert_eq!(keys.collect::<Vec<_>>(), ["2", "5", "before"]);
-    assert_eq!(keyspace.events(0, usize::MAX).len(), 3);
+fn compact_and_drop(keyspace: &mut Keyspace, revision: i64) {
+    apply(keyspace, 0, KeyspaceUpdate::Compact { revision });
+    apply(keyspace, 0, KeyspaceUpdate::DropHistory { revision });
+}
+
+#[test]
+fn a_snapshot_in_steps_has_the_state_of_its_beginning() {
+    let mut keyspace = with_history();
+    let expected = image_of(&keyspace);
+    let mut image = ImageWriter::default();
+
+    let mut step = keyspace.begin_image(&mut image, 1);
+    while step(&keyspace, &mut image) == SnapshotProgress::Partial {
+        let changes = vec![put("e", "new", 0), put("z", "new", 0), delete("d")];
+        apply(&mut keyspace, 1, txn(changes));
+    }
+
+    assert_eq!(image.finish().0.concat(), expected);
+}
+
+#[test]
+fn a_snapshot_in_steps_notices_removed_versions_and_another_copy() {
+    let mut keyspace = with_history();
+    let mut image = ImageWriter::default();
+    let mut step = keyspace.begin_image(&mut image, 1);
+
+    compact_and_drop(&mut keyspace, 10);
+
+    for changed in [keyspace, with_history()] {
+        assert_eq!(step(&changed, &mut image), SnapshotProgress::Outdated);
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_all_imported_versions_of_one_revision() {
+    let mut keyspace = Keyspace::default();
+    let version = |content| {
+        (
+            "a".into(),
+            KeyVersion {
+                revision: 2,
+                content,
+            },
+        )
+    };
+    let versions = [None, Some(KeyContent::default())].map(version);
+    for step in [ImportStep::Begin, ImportStep::Versions(versions.into())] {
+        apply(&mut keyspace, 0, KeyspaceUpdate::Import { id: 1, step });
+    }
+
+    let restored = Keyspace::restore(&mut ImageReader::new(vec![image_of(&keyspace)]));
+
+    assert_eq!(restored.unwrap().keys, keyspace.keys);
+}
+
+/// etcd's recipe for a full keyspace: delete, and compact to the present revision.
+#[test]
+fn a_value_that_was_deleted_at_the_compacted_revision_is_dropped() {
+    let mut keyspace = with_history();
+    let deleted = apply(&mut keyspace, 0, txn(vec![delete("a")])).revision;
+
+    compact_and_drop(&mut keyspace, deleted);
+
+    assert_eq!(keyspace.keys[&b"a"[..]].len(), 1);
+    assert_eq!(keyspace.events(deleted, 1).len(), 1);
+}
+
+/// ETCD-3, ETCD-10.
+#[test]
+fn only_history_that_is_compacted_and_not_retained_is_dropped() {
+    let mut keyspace = with_history();
+    apply(
+        &mut keyspace,
+        0,
+        KeyspaceUpdate::DropHistory { revision: 10 },
+    );
+    assert_eq!(keyspace.dropped, 7);
+
+    let object = "topic".to_owned();
+    apply(&mut keyspace, 0, KeyspaceUpdate::Retain { object, from: 8 });
+    compact_and_drop(&mut keyspace, 10);
+    assert_eq!(keyspace.dropped, 8);
 }
 
 #[test]
@@ -128,7 +204,6 @@ fn sample_updates() -> Vec<KeyspaceUpdate> {
         name: "n".to_owned(),
         client_urls: vec!["u".to_owned()],
     };
-    let [first, second] = KeyspaceUpdate::Grant { lease: 6, ttl: 2 }.halves(3);
     vec![
         import(ImportStep::Begin),
         import(ImportStep::Leases(vec![LeaseGrant { id: 7, ttl: 5 }])),
@@ -158,9 +233,7 @@ fn sample_updates() -> Vec<KeyspaceUpdate> {
         KeyspaceUpdate::Release {
             object: "s".to_owned(),
         },
-        first.clone(),
-        second,
-        first,
+        KeyspaceUpdate::DropHistory { revision: 3 },
         KeyspaceUpdate::RaiseRevision { revision: 9 },
     ]
 }
@@ -175,9 +248,7 @@ fn updates_and_snapshots_keep_their_bytes() {
         lines.push(hex(&postcard::to_stdvec(&update).unwrap()));
         apply(&mut keyspace, 1, update).result.unwrap();
     }
-    let mut image = ImageWriter::default();
-    keyspace.snapshot(&mut image);
-    let image = image.finish().0.remove(0);
+    let image = image_of(&keyspace);
     lines.push(hex(&image));
 
     let expected = include_str!("../../../tests/stored.hex");
@@ -186,21 +257,6 @@ fn updates_and_snapshots_keep_their_bytes() {
         let restored = Keyspace::restore(&mut ImageReader::new(vec![image.slice(..end)]));
         assert_eq!(restored.is_ok(), end == image.len(), "{end} bytes");
     }
-}
-
-/// The operator sees this message as the reason why the keyspace has stopped.
-#[test]
-#[should_panic(expected = "use a newer program")]
-fn halves_of_an_unknown_update_ask_for_a_newer_program() {
-    let mut keyspace = Keyspace::default();
-    let bytes = Bytes::from_static(&[127]);
-    apply(&mut keyspace, 1, KeyspaceUpdate::FirstHalf { id: 1, bytes });
-    let bytes = Bytes::new();
-    apply(
-        &mut keyspace,
-        2,
-        KeyspaceUpdate::SecondHalf { id: 1, bytes },
-    );
 }
 
 /// ETCD-4.
@@ -261,6 +317,7 @@ fn last(states: &[BTreeMap<Bytes, Bytes>]) -> i64 {
 enum Step {
     Change(Vec<(u8, Option<u8>)>),
     Compact(u8),
+    DropHistory(u8),
     Restore,
 }
 
@@ -269,6 +326,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => change.prop_map(|changes| Step::Change(changes.into_iter().collect())),
         1 => (0..12_u8).prop_map(Step::Compact),
+        1 => (0..12_u8).prop_map(Step::DropHistory),
         1 => Just(Step::Restore),
     ]
 }
@@ -311,10 +369,13 @@ proptest! {
                     prop_assert_eq!(done.result.is_ok(), may);
                     compacted = if may { revision } else { compacted };
                 }
+                Step::DropHistory(revision) => {
+                    apply(&mut keyspace, at as u64, KeyspaceUpdate::DropHistory { revision: revision.into() });
+                }
                 Step::Restore => {
-                    let mut image = ImageWriter::default();
-                    keyspace.snapshot(&mut image);
-                    keyspace = Keyspace::restore(&mut ImageReader::new(image.finish().0)).unwrap();
+                    let restored = Keyspace::restore(&mut ImageReader::new(vec![image_of(&keyspace)])).unwrap();
+                    prop_assert_eq!(format!("{restored:?}"), format!("{keyspace:?}"));
+                    keyspace = restored;
                 }
             }
             let first = compacted.max(1);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::version::KeyVersion;
 use crate::protocol::error::EtcdError;
-use crate::protocol::{TxnRequest, TxnResponse};
+use crate::protocol::{Operation, TxnRequest, TxnResponse};
 
 /// A change of the keyspace, as stored in the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,24 +38,20 @@ pub(crate) enum KeyspaceUpdate {
     Retain { object: String, from: i64 },
     /// Keeps no more history for that object.
     Release { object: String },
-    /// The beginning of an update that is too large for one record. It has no effect yet.
-    FirstHalf { id: u64, bytes: Bytes },
-    /// The rest of that update, which takes place here.
-    SecondHalf { id: u64, bytes: Bytes },
+    /// Removes the compacted history below a revision, which watchers have had time to get.
+    DropHistory { revision: i64 },
     /// Jumps to a revision and compacts all below it, unless it has been reached.
     RaiseRevision { revision: i64 },
 }
 
-impl KeyspaceUpdate {
-    /// Cuts this update in two. `id` must be unique.
-    pub(crate) fn halves(&self, id: u64) -> [Self; 2] {
-        let mut bytes = Bytes::from(postcard::to_stdvec(self).expect("plain data"));
-        let first = bytes.split_to(bytes.len() / 2);
-        [
-            Self::FirstHalf { id, bytes: first },
-            Self::SecondHalf { id, bytes },
-        ]
-    }
+/// True if a branch of the transaction puts a key.
+pub(crate) fn has_put(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure);
+    operations.any(|operation| match &operation.request {
+        Some(Operation::Put(_)) => true,
+        Some(Operation::Txn(nested)) => has_put(nested),
+        Some(Operation::Range(_) | Operation::DeleteRange(_)) | None => false,
+    })
 }
 
 /// A front end in the list of members.
