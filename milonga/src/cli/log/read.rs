@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{FutureExt, maybe_done};
 use milonga_admin::history::format_millis;
-use milonga_client::{End, Entry, EntryKind, Log, control};
+use milonga_client::{End, Entry, EntryKind, Follower, Log, control};
 use milonga_frontend_server::entries::{
     PrintedEntry, belongs_to, check_start, kind_name, lacks_name,
 };
@@ -313,17 +313,7 @@ impl FollowArguments {
                 Ok(entry) => {
                     let is_printed = !self.raw || entry.payload().is_some();
                     left -= u64::from(is_printed && belongs_to(&entry, stream));
-                    if lacks_name(&entry, &printer.names) {
-                        printer.read_names(&log).await;
-                    }
-                    printer.all(std::slice::from_ref(&entry))?;
-                    if entry.kind == EntryKind::Collected && printer.trimmed.len() > TRIMMED_MAX {
-                        printer.trimmed.end = follower.skip_collected().await?;
-                    } else if let (EntryKind::Trimmed, Some(stream)) = (&entry.kind, stream) {
-                        // A stream's follower reports only the start of each gap.
-                        let kept = log.stream_trimmed(stream).await?;
-                        printer.kept_from = printer.kept_from.map(|from| from.max(kept));
-                    }
+                    printer.print_followed(&log, &mut follower, entry).await?;
                     passed += 1;
                     if let Some(cursor) = cursor.as_mut().filter(|_| passed >= CURSOR_LAG_MAX) {
                         printer.flush()?;
@@ -535,6 +525,27 @@ impl EntryPrinter {
         if matches!(self.form, EntryFormat::Json) {
             self.names = control::stream_names(log).await;
         }
+    }
+
+    /// Prints the entry that `follower` has just returned, and finds the end of a gap.
+    async fn print_followed(
+        &mut self,
+        log: &Log,
+        follower: &mut Follower,
+        entry: Entry,
+    ) -> Outcome {
+        if lacks_name(&entry, &self.names) {
+            self.read_names(log).await;
+        }
+        self.all(std::slice::from_ref(&entry))?;
+        if entry.kind == EntryKind::Collected && self.trimmed.len() > TRIMMED_MAX {
+            self.trimmed.end = follower.skip_collected().await?;
+        } else if let (EntryKind::Trimmed, Some(stream)) = (&entry.kind, self.stream) {
+            // A stream's follower reports only the start of each gap.
+            let kept = log.stream_trimmed(stream).await?;
+            self.kept_from = self.kept_from.map(|from| from.max(kept));
+        }
+        Ok(())
     }
 
     /// Prints the only requested entry; raw output requires a record.
