@@ -224,7 +224,7 @@ impl Partitions {
         }
     }
 
-    /// Returns true, and counts anew, once so many bytes were produced.
+    /// Returns true, and resets the count, once so many bytes were produced.
     pub(crate) fn take_produced(&self, bytes: u64) -> bool {
         let is_reached = self.produced_bytes.load(Ordering::Relaxed) >= bytes;
         if is_reached {
