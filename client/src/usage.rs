@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
 use milonga_wire::{
-    Layout, Position, ServerEntry, Span, StreamId, StreamUsage, UnitReply, UnitRequest,
+    Layout, Position, Segment, ServerEntry, Span, StreamId, StreamUsage, Stripes, UnitReply,
+    UnitRequest,
 };
 
 use crate::chain::ChainClient;
@@ -22,18 +23,30 @@ impl Log {
     ///
     /// The numbers are exact on a healthy log at rest. They may be off by appends and trims in
     /// progress, and by records that a unit has lost or repaired. So an empty stream in this list
-    /// is no proof that the stream is empty.
+    /// is no proof that the stream is empty. Records that were moved to another chain may count
+    /// twice, so decide on deletions by [`Log::stream_bytes`].
     ///
     /// # Errors
     /// [`Unavailable`] if no unit of some chain answers.
     pub fn stream_usage(&self) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
-        let all = Span::new(Position::FIRST, Position(u64::MAX));
-        Box::pin(self.retry(move |newest| async move {
-            count_in_log(self, &newest.layout, None, all).await
-        }))
+        self.stream_usage_in(Span::new(Position::FIRST, Position(u64::MAX)))
     }
 
-    /// The payload bytes that `stream` keeps within `span`, counted as by [`Log::stream_usage`].
+    /// Like [`Log::stream_usage`], for the records within `span`.
+    ///
+    /// # Errors
+    /// As [`Log::stream_usage`].
+    pub fn stream_usage_in(
+        &self,
+        span: Span,
+    ) -> BoxFuture<'_, Result<Vec<StreamUsage>, Unavailable>> {
+        Box::pin(
+            self.retry(move |newest| async move { count_in_log(self, &newest.layout, span).await }),
+        )
+    }
+
+    /// The payload bytes that `stream` keeps within `span`. No record counts twice, but some may
+    /// not count at all in a range that was moved to other chains.
     ///
     /// # Errors
     /// [`Unavailable`] if no unit of some chain answers.
@@ -43,16 +56,57 @@ impl Log {
         span: Span,
     ) -> BoxFuture<'_, Result<u64, Unavailable>> {
         Box::pin(self.retry(move |newest| async move {
-            let found = count_in_log(self, &newest.layout, Some(stream), span).await?;
-            Ok(found.first().map_or(0, |usage| usage.bytes))
+            let layout = &newest.layout;
+            let mut bytes = 0_u64;
+            for segment in &layout.segments {
+                let chains = segment.chains.iter().enumerate().map(|(number, chain)| {
+                    let stripes = counted_stripes(segment, number, span);
+                    bytes_in_chain(self.chain(layout, chain), stream, stripes)
+                });
+                for counted in join_all(chains).await {
+                    bytes = bytes.saturating_add(counted?);
+                }
+            }
+            Ok(bytes)
         }))
     }
+}
+
+/// The positions of `span` that chain `number` counts. Nothing is moved within the open segment, so
+/// its units need not filter.
+fn counted_stripes(segment: &Segment, number: usize, span: Span) -> Stripes {
+    let mut stripes = segment.stripes(number);
+    stripes.span = stripes.span.intersect(span);
+    if segment.end.is_none() {
+        (stripes.chains, stripes.index) = (1, 0);
+    }
+    stripes
+}
+
+/// Asks the units of `chain`, from its tail on, until one answers.
+async fn bytes_in_chain(
+    chain: ChainClient<'_>,
+    stream: StreamId,
+    stripes: Stripes,
+) -> Result<u64, Interruption> {
+    if stripes.span.is_empty() {
+        return Ok(0);
+    }
+    let mut counted = Ok(0);
+    for unit in chain.units().rev() {
+        let request = UnitRequest::StreamBytes { stream, stripes };
+        counted = match chain.calls.unit(unit, chain.layout.term, request).await {
+            Ok(UnitReply::StreamBytes(bytes)) => return Ok(bytes),
+            Ok(_) => Err(unexpected(&unit.name)),
+            Err(failure) => Err(failure),
+        };
+    }
+    Ok(counted?)
 }
 
 async fn count_in_log(
     log: &Log,
     layout: &Layout,
-    only: Option<StreamId>,
     span: Span,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let mut totals = BTreeMap::new();
@@ -64,7 +118,7 @@ async fn count_in_log(
         let chains = segment
             .chains
             .iter()
-            .map(|chain| count_in_chain(log.chain(layout, chain), only, span));
+            .map(|chain| count_in_chain(log.chain(layout, chain), span));
         for counted in join_all(chains).await {
             for usage in counted? {
                 let total = totals.entry(usage.stream);
@@ -80,12 +134,11 @@ async fn count_in_log(
 /// Asks the units of `chain`, from its tail on, until one answers.
 async fn count_in_chain(
     chain: ChainClient<'_>,
-    only: Option<StreamId>,
     span: Span,
 ) -> Result<Vec<StreamUsage>, Interruption> {
     let mut counted = Ok(vec![]);
     for unit in chain.units().rev() {
-        counted = count_in_unit(chain, unit, only, span).await;
+        counted = count_in_unit(chain, unit, span).await;
         if counted.is_ok() {
             break;
         }
@@ -96,11 +149,10 @@ async fn count_in_chain(
 async fn count_in_unit(
     chain: ChainClient<'_>,
     unit: &ServerEntry,
-    only: Option<StreamId>,
     span: Span,
 ) -> Result<Vec<StreamUsage>, Interruption> {
-    let count_max = only.map_or(STREAM_TAILS_PAGE_MAX, |_| 1);
-    let mut from = only.unwrap_or(StreamId([0; 16]));
+    let count_max = STREAM_TAILS_PAGE_MAX;
+    let mut from = StreamId([0; 16]);
     let mut found = vec![];
     loop {
         let request = UnitRequest::StreamUsage {
@@ -109,13 +161,12 @@ async fn count_in_unit(
             span,
         };
         let reply = chain.calls.unit(unit, chain.layout.term, request).await?;
-        let UnitReply::StreamUsage { mut streams, next } = reply else {
+        let UnitReply::StreamUsage { streams, next } = reply else {
             return Err(unexpected(&unit.name).into());
         };
-        streams.retain(|usage| only.is_none_or(|only| only == usage.stream));
         found.extend(streams);
         match next {
-            Some(next) if only.is_none() && next > from => from = next,
+            Some(next) if next > from => from = next,
             Some(_) | None => return Ok(found),
         }
     }

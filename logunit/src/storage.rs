@@ -266,6 +266,10 @@ pub trait Storage: Send + 'static {
     /// The usage within `span` of the first stream at or after `from`, in the order of ids.
     fn stream_usage(&self, from: StreamId, span: Span) -> Option<StreamUsage>;
 
+    /// The payload bytes that `stream` keeps in `stripes`. May be too low if the store also holds
+    /// records between them.
+    fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64;
+
     /// State of collection.
     fn collection(&self) -> CollectionStatus;
 

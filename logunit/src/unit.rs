@@ -537,6 +537,7 @@ impl Unit {
             | UnitRequest::Reset { .. }
             | UnitRequest::StreamTrims { .. }
             | UnitRequest::StreamUsage { .. }
+            | UnitRequest::StreamBytes { .. }
             | UnitRequest::LearnStreams { .. }
             | UnitRequest::Post { .. }
             | UnitRequest::Place { .. } => Err(Refusal::malformed("not a command")),

@@ -97,6 +97,7 @@ impl RequiredRole {
                 | UnitRequest::StreamTails { .. }
                 | UnitRequest::StreamTrims { .. }
                 | UnitRequest::StreamUsage { .. }
+                | UnitRequest::StreamBytes { .. }
                 | UnitRequest::StreamPositions { .. } => Self::AtLeastOrServer(Role::Reader),
                 UnitRequest::Write { kind, .. } | UnitRequest::Fill(FillRequest { kind, .. }) => {
                     match kind {

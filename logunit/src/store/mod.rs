@@ -672,6 +672,10 @@ impl Storage for UnitStore {
         self.index.stream_usage(from, span)
     }
 
+    fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
+        self.index.stream_bytes(stream, stripes)
+    }
+
     fn collection(&self) -> CollectionStatus {
         CollectionStatus {
             dead_bytes: self.index.dead_bytes(),

@@ -280,6 +280,10 @@ impl Storage for TestStore {
         self.0.lock().store.stream_usage(from, span)
     }
 
+    fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
+        self.0.lock().store.stream_bytes(stream, stripes)
+    }
+
     fn collection(&self) -> CollectionStatus {
         self.0.lock().store.collection()
     }

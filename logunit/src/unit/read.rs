@@ -76,6 +76,11 @@ impl Unit {
                 self.state.check_term(term)?;
                 usage_page(storage, from, count_max, span, is_late)
             }
+            UnitRequest::StreamBytes { stream, stripes } => {
+                self.state.check_term(term)?;
+                check_stripes(stripes)?;
+                UnitReply::StreamBytes(storage.stream_bytes(stream, stripes))
+            }
             UnitRequest::Lacking {
                 stripes,
                 from,
@@ -198,9 +203,7 @@ impl Unit {
         trusted: bool,
     ) -> Result<Position, Refusal> {
         self.state.check_term(term)?;
-        if !stripes.is_valid() {
-            return Err(Refusal::malformed("the stripes are invalid"));
-        }
+        check_stripes(stripes)?;
         // A segment keeps its entry when it is closed, or merged with the next one.
         let span = Span::new(stripes.span.start, Position(u64::MAX));
         let key = Stripes { span, ..stripes };
@@ -261,9 +264,7 @@ impl Unit {
         count_max: u32,
     ) -> Result<UnitReply, Refusal> {
         self.state.check_term(term)?;
-        if !stripes.is_valid() {
-            return Err(Refusal::malformed("the stripes are invalid"));
-        }
+        check_stripes(stripes)?;
         let count_max = (count_max as usize).clamp(1, SPANS_MAX);
         let end = stripes.span.end.min(self.state.known_end());
         let stripes = Stripes {
@@ -336,6 +337,13 @@ fn usage_page(
         }
     }
     UnitReply::StreamUsage { streams, next }
+}
+
+fn check_stripes(stripes: Stripes) -> Result<(), Refusal> {
+    if !stripes.is_valid() {
+        return Err(Refusal::malformed("the stripes are invalid"));
+    }
+    Ok(())
 }
 
 /// A reply to a read, in progress.

@@ -336,6 +336,10 @@ impl Storage for SharedDirectory {
         self.lock().store.stream_usage(from, span)
     }
 
+    fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
+        self.lock().store.stream_bytes(stream, stripes)
+    }
+
     fn collection(&self) -> CollectionStatus {
         self.lock().store.collection()
     }

@@ -117,7 +117,7 @@ fn to_a_unit() -> Vec<UnitRequest> {
     ]
 }
 
-fn about_streams() -> [UnitRequest; 6] {
+fn about_streams() -> [UnitRequest; 7] {
     let stream = StreamId::of_name("s");
     let trim = StreamTrim {
         stream,
@@ -144,6 +144,10 @@ fn about_streams() -> [UnitRequest; 6] {
             from: stream,
             count_max: 2,
             span: SPAN,
+        },
+        UnitRequest::StreamBytes {
+            stream,
+            stripes: layout().segments[0].stripes(0),
         },
     ]
 }

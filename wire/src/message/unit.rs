@@ -233,6 +233,14 @@ pub enum UnitRequest {
         /// Range in which records count.
         span: Span,
     },
+    /// Counts the payload bytes of one stream in the stripes of one chain. If the unit also holds
+    /// records between those, as after a move (P12), the result may be too low, but never too high.
+    StreamBytes {
+        /// The stream.
+        stream: StreamId,
+        /// Positions at which records count.
+        stripes: Stripes,
+    },
 }
 
 impl UnitRequest {
@@ -266,6 +274,7 @@ impl UnitRequest {
             Self::CopyTombstones { .. } => "copy-tombstones",
             Self::ForgetStreams { .. } => "forget-streams",
             Self::StreamUsage { .. } => "stream-usage",
+            Self::StreamBytes { .. } => "stream-bytes",
         }
     }
 }
@@ -445,4 +454,6 @@ pub enum UnitReply {
         /// Start of the next page; `None` at the end.
         next: Option<StreamId>,
     },
+    /// Reply to [`UnitRequest::StreamBytes`].
+    StreamBytes(u64),
 }

@@ -4,13 +4,34 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink, StreamTrim, StreamUsage};
+use milonga_wire::{
+    Backpointers, Position, Span, StreamId, StreamLink, StreamTrim, StreamUsage, Stripes,
+};
 
 use super::{FileIndex, Index};
 use crate::storage::{SlotContent, StreamChange, TrimPage};
 
 /// Dead records that one page of a listing passes.
 const SKIPPED_MAX: usize = 16 << 10;
+/// Most records of a stream in one file that are tested against stripes one by one.
+const FILTERED_RECORDS_MAX: u64 = 1_024;
+
+/// True if `file` has a record in the span of `stripes` that belongs to another chain.
+fn has_record_between(file: &FileIndex, stripes: Stripes) -> bool {
+    let mut from = stripes.span.start;
+    while stripes.chains > 1
+        && let Some(next) = file
+            .slots
+            .first_from(from)
+            .filter(|it| *it < stripes.span.end)
+    {
+        match stripes.run_from(next) {
+            Some(stripe) if stripe.start == next => from = stripe.end,
+            Some(_) | None => return true,
+        }
+    }
+    false
+}
 
 impl Index {
     /// Applies a change that is durable (GC-2). Sweeps follow by [`Index::sweep`].
@@ -198,6 +219,31 @@ impl Index {
             usage.add(&self.usage_in(file, stream, span));
         }
         Some(usage)
+    }
+
+    pub(crate) fn stream_bytes(&self, stream: StreamId, stripes: Stripes) -> u64 {
+        let start = self.trims.of(stream).to.max(self.trimmed);
+        let span = stripes.span.intersect(Span::new(start, Position(u64::MAX)));
+        let mut bytes = 0;
+        for (_, file) in self.files_within(span) {
+            let usage = self.usage_in(file, stream, span);
+            let Some((first, last)) = usage.first.zip(usage.last) else {
+                continue;
+            };
+            let span = Span::new(first, last.next());
+            if stripes.chains > 1 && usage.records <= FILTERED_RECORDS_MAX {
+                let positions = file
+                    .streams
+                    .positions(stream, first)
+                    .take_while(|it| *it <= last);
+                let own = positions.filter(|it| stripes.contains(*it));
+                let slots = own.filter_map(|it| file.slots.find(it));
+                bytes += slots.map(|it| u64::from(it.payload())).sum::<u64>();
+            } else if !has_record_between(file, Stripes { span, ..stripes }) {
+                bytes += usage.bytes;
+            }
+        }
+        bytes
     }
 
     fn usage_in(&self, file: &FileIndex, stream: StreamId, span: Span) -> StreamUsage {
