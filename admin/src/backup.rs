@@ -2,9 +2,8 @@
 //!
 //! ```text
 //! DIR/backup.json   what is in it: written last, when all of it is there
-//! DIR/log/          a log unit's store that holds the positions of all chains, so `milonga
-//! inspect` reads and checks it DIR/trims.json    trim points of streams whose dead records it
-//! still keeps (`trims.rs`)
+//! DIR/log/          a log unit's store with the positions of all chains, for `milonga inspect`
+//! DIR/trims.json    trim points of streams whose dead records it still keeps (`trims.rs`)
 //! ```
 //! A backup into the same directory continues the earlier one. By default it keeps the prefix that
 //! the log has trimmed since. It copies records again that it finds damaged. If the log was trimmed
@@ -23,6 +22,7 @@ mod pin;
 pub(crate) mod stored;
 mod trims;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -176,7 +176,7 @@ pub async fn take(
         let trims = SourceTrims::fetch(log, &last_records).await?;
         let end = trims.end;
         check_same_log(log, dir, &mut store, end).await?;
-        check_same_streams(log, dir, &mut store, &last_records).await?;
+        check_same_streams(log, dir, &mut store, &last_records, &run.known).await?;
         // An interrupted run may have left a gap, too.
         let lost_to = trimmed.max(store.durable().trimmed).max(complete_to);
         if !holds_all(&store, Span::new(complete_to, lost_to)) {
@@ -195,10 +195,11 @@ pub async fn take(
         let stored = Span::new(from, store.durable().end.max(from));
         run.aim_at(&trims);
         run.repair(&mut store, stored).await?;
-        if run
-            .copy(&mut store, Span::new(stored.end, Position(u64::MAX)))
-            .await?
-        {
+        let new = Span::new(stored.end, Position(u64::MAX));
+        let is_copied = run.copy(&mut store, new).await?;
+        // Tombstones may be of a stream that was deleted and forgotten after `trims` (GC-10).
+        let needs_trims = std::mem::take(&mut run.has_new_tombstones);
+        if is_copied && !needs_trims {
             break trims.table;
         }
     };
@@ -349,24 +350,49 @@ async fn check_same_log(
     Ok(())
 }
 
-/// Compares the newest of `last_records` that the log has not collected (BACKUP-2). The very last
-/// record of a backup is often dead by its next run, and then proves nothing.
+/// Compares the newest live records of both sides (BACKUP-2). The very last record of a backup is
+/// often dead by its next run, and then proves nothing. `known` are the backup's trim points.
 async fn check_same_streams(
     log: &Log,
     dir: &Path,
     store: &mut UnitStore,
     last_records: &[(Position, StreamId)],
+    known: &TrimTable,
 ) -> Result<(), BackupError> {
-    for &(position, _) in last_records.iter().rev() {
-        match (store.holder(position), log.read(position).await?.kind) {
-            (Ok(Some(ours)), EntryKind::Data { stamp, .. })
-                if ours != PositionHolder::Data(stamp) =>
-            {
-                return Err(BackupError::OtherEntry(dir.to_owned(), position));
-            }
-            (_, EntryKind::Collected) => {}
+    let stored = Span::new(store.durable().trimmed, store.durable().end);
+    let decided = log.newest_layout().await?;
+    let mut collected = BTreeMap::new();
+    for &(position, stream) in last_records.iter().rev() {
+        match log.read(position).await?.kind {
+            EntryKind::Collected if decided.layout.lost_around(position).is_some() => {}
+            EntryKind::Collected => _ = collected.insert(stream, position),
+            // `check_same_log` has compared it.
+            _ if position.next() == stored.end => return Ok(()),
             _ => break,
         }
+    }
+    // Both come after the reads, so they include the trims that made those tombstones.
+    let trims = log.stream_trims().await?;
+    let usage = log.stream_usage_in(stored).await?;
+    let other_entry = |position| Err(BackupError::OtherEntry(dir.to_owned(), position));
+    for kept in &usage {
+        if let Some(&position) = collected.get(&kept.stream)
+            && trims
+                .get(&kept.stream)
+                .copied()
+                .or(kept.first)
+                .is_some_and(|from| from <= position)
+        {
+            return other_entry(position);
+        }
+    }
+    if let Some(position) = usage.iter().filter_map(|kept| kept.last).max()
+        && let EntryKind::Data { stamp, streams, .. } = log.read(position).await?.kind
+        && let Ok(Some(ours)) = store.holder(position)
+        && ours != PositionHolder::Data(stamp)
+        && !(ours == PositionHolder::Collected && known.is_dead(position, &streams))
+    {
+        return other_entry(position);
     }
     Ok(())
 }
@@ -502,6 +528,8 @@ struct BackupRun<'a> {
     known: TrimTable,
     /// The end that the run has to reach. It moves if a trim overtakes the copy.
     end: Position,
+    /// Set when a tombstone is copied.
+    has_new_tombstones: bool,
     pin: Option<BackupPin>,
 }
 
@@ -534,6 +562,7 @@ impl<'a> BackupRun<'a> {
             history,
             known,
             end: finished,
+            has_new_tombstones: false,
             pin: None,
         })
     }
@@ -604,6 +633,7 @@ impl<'a> BackupRun<'a> {
         let (Some(first), Some(trims)) = (first, &batch.trims) else {
             return Ok(());
         };
+        self.has_new_tombstones = true;
         if trims
             .table
             .points()

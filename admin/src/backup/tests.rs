@@ -1,10 +1,11 @@
 //! Backups and restores of a log in memory whose streams are trimmed one by one (BACKUP-4).
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use milonga_client::control::Genesis;
 use milonga_client::{Options, Role, StreamTrim, WriteMode};
-use milonga_wire::Spread;
+use milonga_wire::{Request, Spread, UnitRequest};
 use miniature::{Cluster, Fault, Gate, once};
 use tempfile::TempDir;
 
@@ -74,11 +75,10 @@ impl SavedCluster {
     }
 }
 
-/// Restores onto two chains. Returns the records, with `x` for a tombstone, and the trim point.
-async fn restored(dir: &Path, to: u64) -> Result<String, OpenBackupError> {
+/// Restores onto two new chains.
+async fn restore_onto(cluster: &Cluster, dir: &Path, to: u64) -> Result<Log, OpenBackupError> {
     let mut backup = StoredBackup::open(dir)?;
     let end = backup.end(Some(to))?;
-    let cluster = Cluster::third();
     cluster.wipe_layout_server("l-0");
     let genesis = Genesis {
         layout_servers: vec![cluster.address()],
@@ -92,12 +92,19 @@ async fn restored(dir: &Path, to: u64) -> Result<String, OpenBackupError> {
         writes: WriteMode::Parallel,
         spread: Spread::default(),
     };
-    let log = client(&cluster);
+    let log = client(cluster);
     control::init_from_backup(&log, &genesis, &mut backup, end, &|_, _| ())
         .await
         .unwrap();
+    Ok(log)
+}
+
+/// The records of a restored log, with `x` for a tombstone, and the trim point.
+async fn restored(dir: &Path, to: u64) -> Result<String, OpenBackupError> {
+    let cluster = Cluster::third();
+    let log = restore_onto(&cluster, dir, to).await?;
     let entries = log
-        .read_range(Span::new(Position::FIRST, end))
+        .read_range(Span::new(Position::FIRST, Position(to)))
         .await
         .unwrap();
     let letters = entries.iter().map(|entry| match &entry.kind {
@@ -190,7 +197,12 @@ async fn a_backup_that_a_trim_overtakes_goes_on_to_the_snapshots() {
         gate.open();
     });
 
-    assert_eq!(saved.restored(summary.end).await.unwrap(), "xkxk 3");
+    // The record of its pin follows.
+    let restored = saved.restored(summary.end).await.unwrap();
+    assert!(
+        restored.starts_with("xkxk") && restored.ends_with(" 3"),
+        "{restored}"
+    );
     assert!(
         saved.log.end().await.unwrap().counter > Position(4),
         "it has pinned"
@@ -281,4 +293,78 @@ async fn directories_with_a_dead_record_and_its_tombstone_are_verified_and_saved
         .unwrap();
         assert_eq!(restored(dir.path(), 5).await.unwrap(), "xxkxs 4");
     }
+}
+
+/// BACKUP-2: the log was restored to position 1, went on otherwise, and has trimmed since. The
+/// backup would lack a record of it, or take a live stream for a deleted one.
+#[tokio::test(start_paused = true)]
+async fn another_history_is_recognised_among_tombstones() {
+    for (first, second) in [("kss", "ks"), ("kk", "s")] {
+        let mut saved = SavedCluster::new(first).await;
+        saved.back_up(false).await;
+        saved.cluster = Cluster::new(1, 1, 1, 1);
+        saved.log = restore_onto(&saved.cluster, saved.dir.path(), 1)
+            .await
+            .unwrap();
+        saved.append(second).await;
+        saved.trim(first.len() as u64).await;
+
+        let options = BackupOptions::default();
+        let refused = take(&saved.log, saved.dir.path(), options, &Observer::silent()).await;
+
+        assert!(
+            matches!(refused, Err(BackupError::OtherEntry(_, Position(1)))),
+            "{refused:?}"
+        );
+    }
+}
+
+/// GC-10: no trim point tells of the deletion, for which the last record stands.
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_is_forgotten_during_a_run_is_not_saved_in_part() {
+    let saved = SavedCluster::new("ks").await;
+    saved.back_up(false).await;
+    saved.append("s").await;
+    let gate = Gate::new();
+    let held = gate.clone();
+    let is_first = AtomicBool::new(true);
+    saved.cluster.rule(move |_, request| {
+        let is_new = matches!(request, Request::Unit(UnitRequest::Read { spans, .. }) if spans[0].start == Position(2));
+        (is_new && is_first.swap(false, Ordering::Relaxed)).then(|| Fault::Hold(held.clone()))
+    });
+
+    let (summary, ()) = tokio::join!(saved.back_up(false), async {
+        gate.arrived().await;
+        saved.append("k").await;
+        let trim = saved.trim(3).await;
+        assert_eq!(saved.log.forget_streams(&[trim]).await.unwrap(), [SHORT]);
+        gate.open();
+    });
+
+    assert_eq!(saved.restored(summary.end).await.unwrap(), "kxxk 2");
+}
+
+/// GC-13: the store stands for an inconsistent mirror, whose source is lost.
+#[tokio::test(start_paused = true)]
+async fn directories_with_a_trim_point_above_their_end_are_saved_only_on_request() {
+    let saved = SavedCluster::new("sk").await;
+    saved.back_up(false).await;
+    let path = saved.dir.path();
+    let mut store = open_store(path, saved.log.caller().cluster, &saved.log.host().random).unwrap();
+    let ahead = StreamTrim {
+        stream: SHORT,
+        to: Position(9),
+    };
+    let ahead = StreamChange::Trim(ahead, Backpointers::Known(vec![Position(8)]));
+    commit(&mut store, &[StorageChange::Streams(ahead)]).unwrap();
+    drop(store);
+    let dir = tempfile::tempdir().unwrap();
+
+    for loses_data in [false, true] {
+        let stopped = StoppedCluster::open(&[path.join(STORE)]).unwrap();
+        let taken = offline::take(stopped, dir.path(), loses_data, &Observer::silent());
+        assert_eq!(taken.is_ok(), loses_data, "{taken:?}");
+    }
+
+    assert_eq!(restored(dir.path(), 2).await.unwrap(), "xk 2");
 }
