@@ -10,11 +10,15 @@ use std::collections::BTreeSet;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::STREAM_TAILS_PAGE_MAX;
-use milonga_wire::{Layout, Position, StreamId, StreamTrim, UnitReply, UnitRequest};
+use milonga_wire::{
+    Backpointers, Layout, Position, ServerKind, StreamId, StreamTrim, UnitReply, UnitRequest,
+};
 
+use crate::chain::tombstones::send_trims;
 use crate::cluster::calls::unexpected;
 use crate::cluster::retry::Interruption;
 use crate::control::copy::heal::gaps;
+use crate::control::health::describe::{describe_soon, described_server, is_empty};
 use crate::log::Log;
 use crate::trim::TrimError;
 
@@ -71,6 +75,9 @@ async fn forget_in_term(
         if trims.is_empty() {
             break;
         }
+        if !check_only {
+            delete_on_spares(log, layout, &trims).await?;
+        }
         let request = UnitRequest::ForgetStreams {
             trims: trims.clone(),
             check_only,
@@ -88,6 +95,35 @@ async fn forget_in_term(
         }
     }
     Ok(trims)
+}
+
+/// Deletes the streams from unfinished copies on the spares that answer. These get trim points only
+/// when a layout lists them, which would be too late.
+async fn delete_on_spares(
+    log: &Log,
+    layout: &Layout,
+    trims: &[StreamTrim],
+) -> Result<(), Interruption> {
+    for spare in &layout.spares {
+        let described = describe_soon(log, spare, ServerKind::LogUnit).await;
+        let Some(now) = described.filter(|it| it.identity == spare.identity && !is_empty(it))
+        else {
+            continue;
+        };
+        let spare = described_server(&now, &spare.address);
+        let without_tails: Vec<_> = trims
+            .iter()
+            .map(|it| (*it, Backpointers::Known(vec![])))
+            .collect();
+        send_trims(&log.calls, &spare, now.term, &without_tails).await?;
+        // A spare that still holds a record keeps the trim point.
+        let request = UnitRequest::ForgetStreams {
+            trims: trims.to_vec(),
+            check_only: false,
+        };
+        log.calls.unit(&spare, now.term, request).await?;
+    }
+    Ok(())
 }
 
 /// The first position that any unit lacks, or of which healing is to make another copy.

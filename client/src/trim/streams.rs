@@ -44,19 +44,19 @@ impl Log {
     }
 }
 
-/// The highest trim points of the units of the open segment, which all have to answer.
+/// The highest trim points of the units. All those of the open segment have to answer.
 pub(crate) fn highest_trims(log: &Log) -> BoxFuture<'_, Result<TrimTable, Unavailable>> {
     Box::pin(log.retry(move |newest| async move {
         let layout = &newest.layout;
-        let mut fetches = vec![];
-        for chain in &layout.open_segment().chains {
-            for unit in layout.units_of(chain) {
-                fetches.push(fetch_trims(&log.calls, unit, layout.term, 0));
-            }
-        }
+        let fetch = |unit| fetch_trims(&log.calls, unit, layout.term, 0);
+        let fetched = join_all(layout.units.iter().map(fetch)).await;
         let mut table = TrimTable::default();
-        for fetched in join_all(fetches).await {
-            table.extend(fetched?.0);
+        for (unit, fetched) in layout.units.iter().zip(fetched) {
+            let chains = &layout.open_segment().chains;
+            let is_open = chains.iter().any(|it| it.units.contains(&unit.identity));
+            if fetched.is_ok() || is_open {
+                table.extend(fetched?.0);
+            }
         }
         Ok(table)
     }))

@@ -113,7 +113,8 @@ pub enum MirrorError {
     /// The mirror cannot be promoted before it has copied up to this position (MIRROR-6).
     #[error(
         "the mirror is inconsistent until it reaches position {0}: it lacks trimmed records, and the snapshots that replace them; \
-         let it catch up with its source, or restore a backup"
+         let it catch up with its source; if that is lost, restore a backup, \
+         or stop the mirror and take one from its directories with `--force-lose-data`"
     )]
     Inconsistent(Position),
     /// The clusters hold different records.

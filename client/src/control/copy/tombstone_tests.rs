@@ -8,6 +8,7 @@ use milonga_wire::{
     UnitReply, UnitRequest,
 };
 
+use super::heal::{CopyScope, MissingCopy, copy_gap};
 use super::step::{HeldEntries, read_step, write_step};
 use crate::append::search::find_batch;
 use crate::control::tests::{dead, with_spare};
@@ -455,4 +456,62 @@ async fn no_stream_is_forgotten_while_a_unit_lacks_a_position() {
 
     repair(&log, &"u-00".parse().unwrap()).await.unwrap();
     assert_eq!(log.forget_streams(&short_to(2)).await.unwrap(), [SHORT]);
+}
+
+/// Adds a chain of one new unit, and removes the first chain, whose units keep the closed segment.
+pub(super) async fn replace_chain(cluster: &Cluster, log: &Log) {
+    let added = LayoutEdit {
+        chains: vec![vec![cluster.add_unit("n-0")]],
+        ..LayoutEdit::default()
+    };
+    change(log, &added, "a test").await.unwrap();
+    let remove = ChangeRequest::RemoveChains { chains: vec![0] };
+    apply_request(log, &remove, "a test").await.unwrap();
+}
+
+/// P12: the units keep their former stripes. Retention by size would delete too much if those
+/// counted.
+#[tokio::test(start_paused = true)]
+async fn no_moved_record_counts_twice() {
+    for (records, least) in [(12, 12), (6_000, 0)] {
+        let cluster = Cluster::new(3, 1, records / 6);
+        let log = cluster.client(Role::Control);
+        let batch = vec!["k".into(); records as usize];
+        log.append_batch(&batch, &[KEPT]).await.unwrap();
+        let all = span(0, records.into());
+        let remove = ChangeRequest::RemoveChains { chains: vec![2] };
+        apply_request(&log, &remove, "a test").await.unwrap();
+        assert_eq!(log.stream_bytes(KEPT, all).await.unwrap(), all.len());
+
+        let unit = "u-20".to_owned();
+        apply_request(&log, &ChangeRequest::Drain { unit }, "a test")
+            .await
+            .unwrap();
+
+        let bytes = log.stream_bytes(KEPT, all).await.unwrap();
+        assert!((least..=all.len()).contains(&bytes), "{bytes}");
+    }
+}
+
+/// GC-10: no trim reaches a spare, which has the copy of an interrupted drain.
+#[tokio::test(start_paused = true)]
+async fn a_spare_brings_no_forgotten_record_back() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (log, _) = with_spare(&cluster).await;
+    append(&log, "sk").await;
+    replace_chain(&cluster, &log).await;
+    let decided = log.newest_layout().await.unwrap();
+    let gap = MissingCopy {
+        segment: Position::FIRST,
+        chain: 0,
+        stripes: decided.layout.segments[0].stripes(0),
+        unit: decided.layout.spares[0].clone(),
+    };
+    copy_gap(&log, &decided, &gap, CopyScope::All)
+        .await
+        .unwrap();
+
+    delete_and_forget(&log, 2).await;
+
+    assert_eq!(content(&cluster, "s-0", 2).await, "xk");
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use milonga_wire::{Backpointers, ClusterMode, Position, Role};
+use milonga_wire::{Backpointers, ClusterMode, Position, Role, Span};
 
 use super::tombstone_tests::{
-    SHORT, append, collect_up_to, content, delete_and_forget, short_to, trim_one, trim_point,
+    SHORT, append, collect_up_to, content, delete_and_forget, replace_chain, short_to, trim_one,
+    trim_point,
 };
 use crate::control::tests::dead;
 use crate::control::*;
@@ -246,4 +247,45 @@ async fn a_mirror_copies_into_its_reserve() {
     pair.copy_all().await.unwrap();
 
     assert_eq!(content(&pair.mirrored, "u-01", 3).await, "ssk");
+}
+
+/// A comparison that fails ends the mirror's process.
+#[tokio::test(start_paused = true)]
+async fn a_trim_that_has_reached_only_a_closed_segment_is_no_divergence() {
+    let pair = MirroredLog::new(Cluster::parallel(1), "ssk").await;
+    pair.copy_all().await.unwrap();
+    replace_chain(&pair.original, &pair.source).await;
+    pair.source.trim_streams(&short_to(1)).await.unwrap();
+
+    trim_one(&pair.original, "u-00", 2).await;
+
+    pair.compare().await;
+}
+
+/// MIRROR-6: the second chain has all its entries when the first still lacks its tombstones.
+#[tokio::test(start_paused = true)]
+async fn a_mirror_of_two_chains_continues_at_the_first_gap_of_either() {
+    let pair = MirroredLog::new(Cluster::new(3, 1, 2), "kssskskk").await;
+    let added = LayoutEdit {
+        chains: vec![["n-0", "n-1"].map(|it| pair.mirrored.add_unit(it)).into()],
+        ..LayoutEdit::default()
+    };
+    change(&pair.mirror, &added, "a test").await.unwrap();
+    pair.source.trim_streams(&short_to(4)).await.unwrap();
+    pair.copy_records_only().await;
+    pair.mirrored.restart_sequencer("q-0");
+
+    let layout = pair.mirrored.next_term().await;
+
+    assert!(layout.open_segment().start <= Position(2));
+    pair.copy_all().await.unwrap();
+    pair.compare().await;
+    promote(&pair.mirror, None).await.unwrap();
+    let all = Span::new(Position::FIRST, Position(8));
+    let read = pair.mirror.read_stream(SHORT, all, None).await.unwrap();
+    let read: Vec<_> = read
+        .iter()
+        .map(|it| (it.position.0, it.is_trimmed()))
+        .collect();
+    assert_eq!(read, [(0, true), (5, false)]);
 }
