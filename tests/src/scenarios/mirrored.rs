@@ -176,7 +176,7 @@ impl Operator {
             Ok(Err(MirrorError::Incomparable)) => {}
             // GC-13: no cursor protects this mirror from the trims of its source.
             Ok(Err(MirrorError::Inconsistent { .. })) if !is_planned => {
-                self.world.count("inconsistent mirror refused")
+                self.world.count("inconsistent mirror refused");
             }
             Ok(Err(MirrorError::Promoted)) => self.world.count("no copier ever began"),
             Err(_) if timeout < RECOVERY_MAX => self.world.count("promotion cut off"),
