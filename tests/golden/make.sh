@@ -48,6 +48,8 @@ m kv values --in-log-from 1KiB --map images
 head -c 2000 /dev/zero | tr '\0' x >large
 m kv put large --file large --map images
 timeout -s INT 2 "$milonga" log follow --from 0 --stream orders --cursor billing >/dev/null || true
+seq 3 | m log append --stream scratch --lines -
+m stream delete scratch
 m cluster backup backup
 stop
 
