@@ -442,7 +442,7 @@ async fn a_scan_skips_tombstones_and_reports_only_those_of_its_stream() {
     let trim = async |stream| {
         log.trim_streams(&[StreamTrim { stream, to: second }])
             .await
-            .unwrap()
+            .unwrap();
     };
 
     trim(OTHER).await;
