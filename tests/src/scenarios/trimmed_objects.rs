@@ -277,7 +277,7 @@ impl LedgerClient {
             1..6 if one != other => {
                 self.book(vec![one.min(other), one.max(other)], None)
                     .await?
-            }
+            };
             1..10 => self.book(vec![other], Some(view)).await?,
             10..13 => {
                 let checked = self.objects.open(SHORT_LIVED).await?;
