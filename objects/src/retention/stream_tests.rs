@@ -599,3 +599,44 @@ async fn a_round_sends_no_request_for_an_unchanged_object() {
     }
     assert_eq!(requests[0], requests[1]);
 }
+
+/// 10.4: a copy that went on would commit transactions that all other replicas abort.
+#[tokio::test(start_paused = true)]
+async fn the_copies_of_a_removed_object_stop_even_if_only_its_snapshot_was_left() {
+    let mut site = Site::new();
+    let map = site.map("m").await;
+    churn(&map, "1").await;
+    site.rounds(2, GRACE).await;
+    let copy: Map = Objects::new(&site.log).host(map.stream());
+    copy.sync().await.unwrap();
+
+    site.policy.objects().remove("m").await.unwrap();
+    site.rounds(5, GRACE).await;
+
+    assert_eq!(site.bytes(map.stream()).await, 0);
+    copy.sync().await.unwrap_err();
+}
+
+/// GC-11.
+#[tokio::test(start_paused = true)]
+async fn the_retention_of_the_log_waits_until_a_removed_object_is_freed() {
+    let mut site = Site::new();
+    let read = site.map("read").await;
+    read.put("k", "1").await.unwrap();
+    let written = Map::open(read.objects(), "written").await.unwrap();
+    append_untold(read.objects(), |txn| {
+        txn.get(&read, b"k").unwrap();
+        txn.put(&written, "k", "2");
+    })
+    .await;
+    drop((read, written));
+    let retain = RetentionUpdate::Retain(ONE_MINUTE);
+    site.policy.update(&retain).await.unwrap();
+    site.policy.objects().directory().snapshot().await.unwrap();
+    site.rounds(1, 2 * MINUTE).await;
+
+    site.policy.objects().remove("read").await.unwrap();
+    site.rounds(2, GRACE).await;
+
+    assert_eq!(value(&site.map("written").await, "k").await, 2);
+}

@@ -126,6 +126,15 @@ impl StreamSurvey {
             .filter(move |it| !owned.contains(it))
     }
 
+    /// The position at which the oldest removed object was created that still has records.
+    pub(super) fn oldest_removed(&self) -> Option<Position> {
+        let removed = self.objects.values().filter(|it| it.removed.is_some());
+        removed
+            .filter(|it| it.streams.iter().any(|it| self.kept(*it).is_some()))
+            .map(|it| it.since)
+            .min()
+    }
+
     /// A stream, then those of its object's parent, grandparent and so on.
     pub(super) fn lineage(&self, stream: StreamId) -> Vec<StreamId> {
         let parent = |stream: &StreamId| self.objects.get(stream)?.parent;

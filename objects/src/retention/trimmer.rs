@@ -223,13 +223,12 @@ impl StreamTrimmer {
             return Ok((usable.checked_trims(log, survey).await?, usable.next));
         }
         let stream = object.id.stream;
-        if let Some(kept) = survey.kept(stream) {
-            let listed = snapshot::list_recent(log, &object.id).await?;
-            let saved = listed.newest().map_or(object.since, |(_, it)| it.as_of);
-            let objects = self.policy.objects();
-            // GC-11: other objects may wait for transactions that have read this one.
-            objects.end_stream(stream, saved.max(kept.start)).await?;
-        }
+        let listed = snapshot::list_recent(log, &object.id).await?;
+        let saved = listed.newest().map_or(object.since, |(_, it)| it.as_of);
+        let from = survey.kept(stream).map_or(saved, |it| saved.max(it.start));
+        // GC-11: other objects may wait for transactions that have read this one. Copies must stop
+        // even if only its snapshot is left.
+        self.policy.objects().end_stream(stream, from).await?;
         let used = object
             .streams
             .into_iter()
