@@ -105,11 +105,6 @@ impl UntypedView {
         Ok(())
     }
 
-    /// Writes a snapshot of the current state into the log.
-    pub(crate) async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
-        Box::pin(self.snapshot_with(self.objects.log(), Position::FIRST)).await
-    }
-
     /// Writes a snapshot through `log`, with no part below `reuse_from`. Returns a valid one with
     /// at least the current state, which may be that of a concurrent writer.
     pub(crate) async fn snapshot_with(

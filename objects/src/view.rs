@@ -53,7 +53,8 @@ impl Objects {
     /// is replayed along, so its kind must be known here.
     ///
     /// An object without a name ([`Objects::open`]) does not keep its history from being trimmed:
-    /// see [`crate::RetentionPolicy`].
+    /// see [`crate::RetentionPolicy`]. Nor does a second index, and the history of a named object
+    /// is trimmed by default: keep it with [`crate::RetentionPolicy::retain_stream`].
     pub fn host<O: Object>(&self, stream: StreamId) -> View<O> {
         self.register::<O>();
         View::new(self, stream)
@@ -552,13 +553,14 @@ impl<O: Object> View<O> {
     /// Writes a snapshot of the current state into the log. Later openings start from it, and
     /// earlier records may be trimmed.
     ///
-    /// Appends only the parts that differ from the previous snapshot. Readers wait while the items
-    /// are encoded, unless the type has [`Object::begin_snapshot`].
+    /// A view that was opened by name appends only the parts that differ from the previous
+    /// snapshot. Readers wait while the items are encoded, unless the type has
+    /// [`Object::begin_snapshot`].
     ///
     /// # Errors
     /// [`SnapshotError`].
     pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
-        self.untyped.snapshot().await
+        self.snapshot_through(self.log()).await
     }
 
     /// Like [`View::snapshot`], in the space that a full disk keeps in reserve. Use it only for a
@@ -568,7 +570,18 @@ impl<O: Object> View<O> {
     /// [`SnapshotError`].
     pub async fn snapshot_to_free(&self) -> Result<Snapshot, SnapshotError> {
         let log = self.objects().log_for(SpaceClass::Reserve);
-        Box::pin(self.untyped.snapshot_with(log, Position::FIRST)).await
+        self.snapshot_through(log).await
+    }
+
+    async fn snapshot_through(&self, log: &Log) -> Result<Snapshot, SnapshotError> {
+        // Retention knows only named objects. It deletes the parts of others by their age.
+        let has_name = self.removal.is_some();
+        let reuse_from = if has_name {
+            Position::FIRST
+        } else {
+            Position(u64::MAX)
+        };
+        Box::pin(self.untyped.snapshot_with(log, reuse_from)).await
     }
 }
 

@@ -113,7 +113,7 @@ impl Objects {
         for _ in 0..SAVES_MAX {
             let saved = match self.can_load(object, kind).await {
                 Ok(false) => UntypedView::new(self, object.stream, kind)
-                    .snapshot()
+                    .snapshot_with(self.log(), Position(u64::MAX))
                     .await
                     .map(drop),
                 Err(error @ PlayError::Unavailable(_)) => Err(error.into()),

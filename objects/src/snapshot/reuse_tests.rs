@@ -6,9 +6,9 @@ use milonga_wire::{Refusal, Request, Role, Term, UnitRequest};
 use miniature::Slot;
 
 use super::*;
-use crate::Map;
 use crate::testing::{Cluster, Fault, Gate, once};
 use crate::transaction::commit::tests::process;
+use crate::{Map, Objects, RetentionPolicy};
 
 const KEYS: u64 = 40;
 
@@ -23,7 +23,8 @@ async fn fill(map: &Map, keys: Range<u64>, round: u64) {
 
 async fn filled_map() -> (Cluster, Map) {
     let cluster = Cluster::new(1, 1, 1);
-    let (_, [map]) = process(&cluster, ["a"]);
+    let (objects, []) = process(&cluster, []);
+    let map = Map::open(&objects, "a").await.unwrap();
     fill(&map, 0..KEYS, 0).await;
     (cluster, map)
 }
@@ -57,7 +58,7 @@ async fn trim(cluster: &Cluster, map: &Map) {
 }
 
 async fn assert_loads(cluster: &Cluster, map: &Map) {
-    let (_, [late]) = process(cluster, ["a"]);
+    let late: Map = process(cluster, []).0.host(map.stream());
     let loaded = late.read(Clone::clone).await.unwrap();
     assert!(map.read(|state| *state == loaded).await.unwrap());
 }
@@ -203,4 +204,20 @@ async fn a_load_that_a_trim_overtakes_starts_from_the_next_snapshot() {
 
         assert_eq!(loaded.unwrap().unwrap().start(), next.as_of);
     }
+}
+
+/// The retention of the log deletes old parts of such an object, however new their manifest is.
+#[tokio::test(start_paused = true)]
+async fn an_object_without_a_name_reuses_no_parts() {
+    let cluster = Cluster::new(1, 1, 1);
+    let (_, [map]) = process(&cluster, ["a"]);
+    fill(&map, 0..KEYS, 0).await;
+    save(&map).await;
+    let changed = map.put("10a", "new").await.unwrap();
+    save(&map).await;
+
+    let policy = RetentionPolicy::of(&Objects::new(&cluster.client(Role::Control)));
+    assert_eq!(policy.trim(changed).await.unwrap().trimmed, changed);
+
+    assert_loads(&cluster, &map).await;
 }
