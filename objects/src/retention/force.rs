@@ -11,9 +11,10 @@ use milonga_wire::{Position, StreamId};
 
 use super::needs::RUNTIME;
 use super::{RangeOwner, RequiredRange, RetentionError, RetentionPolicy};
+use crate::directory::Folder;
 use crate::error::{OpenError, PlayError, SnapshotError};
-use crate::snapshot;
 use crate::untyped_view::UntypedView;
+use crate::{Object, snapshot};
 
 /// Names that a forced trim removes concurrently, so that they share a batch.
 const REMOVED_TOGETHER: usize = 512;
@@ -174,6 +175,8 @@ impl RetentionPolicy {
         let remaining: BTreeSet<_> = remaining.iter().map(|it| it.object.stream).collect();
         let lost = named
             .into_iter()
+            // A folder has nothing to lose, and would take its intact parts with it.
+            .filter(|(_, listed)| listed.kind != Folder::KIND)
             .filter(|(_, listed)| !remaining.contains(&listed.stream));
         Ok(lost.map(|(name, _)| name).collect())
     }

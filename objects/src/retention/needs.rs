@@ -468,16 +468,16 @@ async fn history_of(
 /// True if an object cannot start without records that are trimmed, or lie below `to`.
 async fn is_lost(log: &Log, history: &ObjectHistory, to: Position) -> Result<bool, PlayError> {
     let is_deleted = |entry: &Entry| entry.position < to || entry.kind == EntryKind::Trimmed;
-    // The parts of a snapshot lie above this.
-    let as_of = history.as_of();
-    if !is_deleted(&log.read(as_of).await?) {
-        return Ok(false);
-    }
+    // Reused parts lie below the position of the state.
     let parts = history.newest.iter().flat_map(|newest| &newest.chunks);
     if let Some(first) = parts.min()
         && is_deleted(&log.read(*first).await?)
     {
         return Ok(true);
+    }
+    let as_of = history.as_of();
+    if !is_deleted(&log.read(as_of).await?) {
+        return Ok(false);
     }
     // The deleted records may belong to other streams.
     let mut reader = read_stream(log, history.object.stream, as_of).await?;

@@ -640,3 +640,19 @@ async fn the_retention_of_the_log_waits_until_a_removed_object_is_freed() {
 
     assert_eq!(value(&site.map("written").await, "k").await, 2);
 }
+
+/// O11: the folder's stream may seem to have trimmed records.
+#[tokio::test(start_paused = true)]
+async fn a_forced_trim_removes_no_folder_with_its_intact_parts() {
+    let site = Site::new();
+    let objects = site.policy.objects();
+    let folder = objects.open::<Folder>("topic").await.unwrap().stream();
+    site.cluster.burn(1, &[folder]);
+    let part: Map = objects.open_under(folder, "part").await.unwrap();
+    part.put("k", "1").await.unwrap();
+    let to = part.snapshot().await.unwrap().needs;
+
+    site.policy.trim_by_force(to).await.unwrap();
+
+    assert_eq!(value(&site.map("part").await, "k").await, 1);
+}

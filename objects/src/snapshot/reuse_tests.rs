@@ -221,3 +221,17 @@ async fn an_object_without_a_name_reuses_no_parts() {
 
     assert_loads(&cluster, &map).await;
 }
+
+/// R10.
+#[tokio::test(start_paused = true)]
+async fn a_forced_trim_of_reused_parts_removes_the_name() {
+    let (cluster, map) = filled_map().await;
+    save(&map).await;
+    let changed = map.put("10a", "new").await.unwrap();
+    save(&map).await;
+    let policy = RetentionPolicy::of(&Objects::new(&cluster.client(Role::Control)));
+
+    let forced = policy.trim_by_force(changed).await.unwrap();
+
+    assert_eq!(forced.lost, ["a"]);
+}
