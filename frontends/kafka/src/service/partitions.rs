@@ -91,7 +91,11 @@ impl Partitions {
                 .contains(&number)
                 .then_some(found.created)
         };
-        let created = match self.namespace.read_stale(find) {
+        if self.namespace.catalog.is_removed() {
+            return Err(KafkaError::NotWritten);
+        }
+        // A copy that a trim has stopped may be older than a transaction that needs its markers.
+        let created = match self.namespace.catalog.read_local(find).unwrap_or(None) {
             Some(created) => created,
             None => self
                 .namespace
@@ -265,13 +269,21 @@ async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
         };
         let results = partition.view.update_batch(&records).await;
         // Another front end may have deleted and recreated the topic. This copy of the
-        // catalogue is as new as the partition's.
-        let created = namespace.topic(&partition.topic, |topic| topic.created);
+        // catalogue is as new as the partition's, unless a trim has stopped it.
+        let exists = |catalog: &Catalog| {
+            let topic = catalog.topics.get(&partition.topic);
+            topic.is_some_and(|topic| topic.created == partition.created)
+        };
+        let exists = match namespace.catalog.read_local(exists) {
+            Ok(exists) => Some(exists),
+            Err(_) => Box::pin(namespace.read(exists)).await.ok(),
+        };
         let is_removed = namespace.is_removed() || partition.view.is_removed();
         for (answer, result) in answers.into_iter().zip(results) {
             let result = match result {
-                Ok(_) if created != Some(partition.created) => Err(KafkaError::UnknownTopic),
+                Ok(_) if exists == Some(false) => Err(KafkaError::UnknownTopic),
                 Ok(_) if is_removed => Err(KafkaError::NotWritten),
+                Ok(_) if exists.is_none() => Err(KafkaError::TimedOut),
                 Ok((_, offset)) => offset,
                 Err(error) => Err(error.into()),
             };

@@ -1,6 +1,6 @@
 //! Transactions over more partitions than a record has streams, and batches larger than a record.
 
-use milonga_wire::{Request, SequencerRequest};
+use milonga_wire::{Request, SequencerRequest, StreamTrim};
 
 use super::offsets::fetch_sizes;
 use super::*;
@@ -287,4 +287,38 @@ async fn a_large_batch_is_given_up_if_a_later_part_is_declared_lost() {
     front.cleaner().clean_up_at(0).await.unwrap();
 
     assert!(read_all(&front, "t", 0).await.0[0].1.len() < 100);
+}
+
+/// Creates the topic again, and trims that from the catalogue. The old partitions are still there.
+async fn recreate_and_trim(cluster: &Cluster, front: &Frontend) {
+    let delete = CatalogUpdate::DeleteTopic { name: "t".into() };
+    front.namespace().change(&delete).await.unwrap();
+    create(front, "t").await;
+    let catalog = &front.namespace().catalog;
+    let trims = [StreamTrim {
+        stream: catalog.stream(),
+        to: catalog.snapshot().await.unwrap().as_of,
+    }];
+    let admin = connect_as(cluster, Role::Control);
+    admin.trim_streams(&trims).await.unwrap();
+}
+
+/// KAFKA-5: a partition that misses the marker of a commit would later abort the transaction.
+#[tokio::test(start_paused = true)]
+async fn a_catalogue_that_a_trim_has_stopped_leads_to_no_deleted_topic() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let slow = front_end(&cluster, 2).await;
+    create(&front, "t").await;
+    assert_eq!(write(&slow, "t", batch(PLAIN, 0, &["a"])).await, Ok(0));
+
+    recreate_and_trim(&cluster, &front).await;
+    let written = write(&slow, "t", batch(PLAIN, 0, &["b"])).await;
+    assert_eq!(written, Err(KafkaError::UnknownTopic));
+
+    recreate_and_trim(&cluster, &front).await;
+    slow.namespace().transactions.sync().await.unwrap();
+    slow.namespace().catalog.read_local(|_| ()).unwrap_err();
+    let marked = slow.partitions().streams_of(&names(1)).await;
+    assert_eq!(marked, front.partitions().streams_of(&names(1)).await);
 }
