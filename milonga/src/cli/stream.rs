@@ -157,7 +157,7 @@ impl RetentionArguments {
             .retain_stream(stream, (!self.default).then_some(retention))
             .await?;
         if found.is_none() {
-            notice("the stream has no records yet");
+            notice("the stream has no records yet; this does not apply to a later object or topic");
             control::name_streams(policy.log(), self.stream.name().as_slice()).await;
         }
         let after = policy.streams().await?;
