@@ -31,7 +31,8 @@ class Levels:
                     values[f"disk of {server['role']}"].append(self.cluster.stored_bytes(server["name"]))
         for kind, pid in processes:
             with contextlib.suppress(OSError):
-                values[f"memory of {kind}"] += [memory_bytes(pid)]
+                # The kernel drops and loads the pages of the program as it likes.
+                values[f"memory of {kind}"].append(memory_bytes(pid, "RssAnon"))
         for name, found in values.items():
             self.samples[name].append((self.workers.elapsed(), max(found, default=0)))
 

@@ -34,7 +34,7 @@ def is_open(port):
 
 
 def memory_bytes(pid, field="VmRSS"):
-    """Returns the resident memory of a process, or with `VmHWM` its peak."""
+    """Returns the resident memory of a process, with `VmHWM` its peak, with `RssAnon` without mapped files."""
     found = re.search(rf"{field}:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text())
     if not found:
         raise ProcessLookupError(pid)
@@ -100,6 +100,8 @@ class Cluster:
         return self
 
     def __exit__(self, _kind, error, _trace):
+        # A signal to a whole group can be followed by one from the parent.
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
         for front_end in self.front_ends:
             front_end.process.kill()
             front_end.process.wait()
