@@ -245,7 +245,7 @@ async fn find_deleted_run(
     Ok(run)
 }
 
-/// Reads the start of `span` once from each chain. Also returns true if all that was deleted. Any
+/// Reads the start of `span` once from each chain. Also returns true if the run may go on. Any
 /// unit will do, since a tombstone is final, and a run that ends too early only costs time.
 async fn skip_round(
     log: &Log,
@@ -259,6 +259,7 @@ async fn skip_round(
         end: limit,
         trimmed: Position::FIRST,
     };
+    let mut first_kept = span.end;
     for (chain, asked) in by_chain(layout, &[Span::new(span.start, limit)]).into_values() {
         if asked[0].start >= run.end {
             continue;
@@ -275,13 +276,17 @@ async fn skip_round(
         if let Some(kept) = asked.iter().find(|span| span.end > passed) {
             run.end = run.end.min(kept.start.max(passed));
         }
+        if let Some(kept) = answers.iter().find(|it| !it.is_tombstone()) {
+            first_kept = first_kept.min(kept.span().start);
+        }
         if let Some(stream) = stream {
             run.trimmed = run
                 .trimmed
                 .max(trim_point_at(log, layout, unit, stream).await?);
         }
     }
-    let may_go_on = run.end == limit;
+    // A unit cuts its reply short while it is still replacing dead records.
+    let may_go_on = span.start < run.end && run.end < first_kept;
     Ok((run, may_go_on))
 }
 

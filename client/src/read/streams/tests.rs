@@ -260,6 +260,19 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
+/// Events with silent losses, or with trims of streams. No unit answers "unwritten" where another
+/// has a tombstone (GC-1, GC-4), so the two do not meet.
+fn events() -> impl Strategy<Value = Vec<Event>> {
+    (prop::collection::vec(event(), 0..45), any::<bool>()).prop_map(|(mut events, has_losses)| {
+        events.retain(|event| match event {
+            Event::LoseAtTail(_) => has_losses,
+            Event::TrimStreams { .. } => !has_losses,
+            _ => true,
+        });
+        events
+    })
+}
+
 fn streams_of(bits: u8) -> Vec<StreamId> {
     let all = (0..3).filter(|number| bits & (1 << number) != 0);
     all.map(|number| StreamId([7 + number; 16])).collect()
@@ -336,11 +349,11 @@ async fn in_bulk(log: &Log, span: Span, last: Option<&Backpointers>) -> Vec<Entr
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 800, ..ProptestConfig::default() })]
     /// C8, C9: index entries may be missing, and positions may have been issued again.
     #[test]
     fn in_bulk_a_stream_is_what_a_scan_finds(
-        events in prop::collection::vec(event(), 0..40),
+        events in events(),
         from in 0_u64..50,
         length in 0_u64..60,
     ) {
