@@ -276,8 +276,8 @@ impl LedgerClient {
             0 => self.book((0..LEDGERS).collect(), None).await?,
             1..6 if one != other => {
                 self.book(vec![one.min(other), one.max(other)], None)
-                    .await?
-            };
+                    .await?;
+            }
             1..10 => self.book(vec![other], Some(view)).await?,
             10..13 => {
                 let checked = self.objects.open(SHORT_LIVED).await?;
