@@ -674,7 +674,8 @@ fn check_trims(store: &UnitStore, model: &Model) {
     }
 }
 
-/// Compares the counts of each stream, at a time when no record is in two files.
+/// Compares the counts of each stream. A record counts once, also if a crash has left it in two
+/// files.
 fn check_counts(store: &UnitStore, model: &Model, within: Span) {
     for stream in (0..4).map(stream_id) {
         let items = model
@@ -777,6 +778,8 @@ proptest! {
             if !matches!(action, Action::Commit(_) | Action::Tidy(_)) {
                 machine.check();
                 prop_assert!(!machine.store().durable().lacks);
+                let model = machine.model.clone();
+                check_counts(machine.store(), &model, span(0, u64::MAX));
             }
         }
     }

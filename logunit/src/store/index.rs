@@ -45,6 +45,9 @@ pub(super) struct FileIndex {
     pub(super) all: RecordTally,
     /// Records that are neither trimmed nor collected.
     pub(super) live: RecordTally,
+    /// Positions whose record a newer file has, too (INDEX-1). A limit of size would delete too
+    /// much if both counted.
+    pub(super) replaced: SpanMap<()>,
 }
 
 impl Default for FileIndex {
@@ -60,6 +63,7 @@ impl Default for FileIndex {
             rank: 0,
             all: RecordTally::default(),
             live: RecordTally::default(),
+            replaced: SpanMap::default(),
         }
     }
 }
@@ -172,6 +176,7 @@ impl FileIndex {
             junk: self.junk.clone(),
             damaged: self.damaged.clone(),
             notes: self.notes.clone(),
+            replaced: self.replaced.clone(),
             ..*self
         }
     }
@@ -250,8 +255,34 @@ impl Index {
         self.files.insert(key.number, file);
         for span in spans {
             self.enter_span(key.number, span);
+            self.note_replaced(key.number, span);
         }
         self.version += 1;
+    }
+
+    /// Finds other files with records in `span`, all of which file `number` holds, and marks the
+    /// older record of each pair.
+    fn note_replaced(&mut self, number: u64, span: Span) {
+        let own = (self.files[&number].rank, number);
+        let pages = self
+            .pages
+            .range(span.start.0 >> PAGE_BITS..=span.end.0 >> PAGE_BITS);
+        let mut replaced = vec![];
+        for other in pages
+            .flat_map(|(_, files)| files)
+            .filter(|it| **it != number)
+        {
+            let Some(file) = self.files.get(other) else {
+                continue;
+            };
+            let (_, older) = own.min((file.rank, *other));
+            replaced.extend(file.slots.runs_within(span).map(|run| (older, run)));
+        }
+        for (older, run) in replaced {
+            self.files
+                .entry(older)
+                .and_modify(|file| file.replaced.insert(run, ()));
+        }
     }
 
     /// Removes junk and damage where the newer `file` has records (INDEX-2).
@@ -309,7 +340,8 @@ impl Index {
         if !self.junk.is_empty() {
             self.junk.remove(Span::one(position));
         }
-        if !self.damaged.is_empty() {
+        if !self.damaged.is_empty() && self.damaged.at(position).is_some() {
+            self.note_replaced(place.file, Span::one(position));
             self.damaged.remove(Span::one(position));
         }
         if position < self.trims.highest {

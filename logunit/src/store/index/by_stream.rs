@@ -33,6 +33,36 @@ fn has_record_between(file: &FileIndex, stripes: Stripes) -> bool {
     false
 }
 
+/// The records of `stream` in `span` that no newer file than `file` holds.
+fn usage_without_replaced(file: &FileIndex, stream: StreamId, span: Span) -> StreamUsage {
+    if file.replaced.is_empty() {
+        return file.streams.usage(stream, span, &file.slots);
+    }
+    let mut usage = StreamUsage::empty(stream);
+    let mut from = span.start;
+    while let Some(next) = file
+        .streams
+        .positions(stream, from)
+        .next()
+        .filter(|it| *it < span.end)
+    {
+        if let Some((replaced, ())) = file.replaced.at(next) {
+            from = replaced.end;
+        } else {
+            from = file
+                .replaced
+                .first_from(next)
+                .map_or(span.end, |it| it.min(span.end));
+            usage.add(
+                &file
+                    .streams
+                    .usage(stream, Span::new(next, from), &file.slots),
+            );
+        }
+    }
+    usage
+}
+
 impl Index {
     /// Applies a change that is durable (GC-2). Sweeps follow by [`Index::sweep`].
     pub(crate) fn apply(&mut self, change: &StreamChange) {
@@ -236,7 +266,8 @@ impl Index {
                     .streams
                     .positions(stream, first)
                     .take_while(|it| *it <= last);
-                let own = positions.filter(|it| stripes.contains(*it));
+                let own =
+                    positions.filter(|it| stripes.contains(*it) && file.replaced.at(*it).is_none());
                 let slots = own.filter_map(|it| file.slots.find(it));
                 bytes += slots.map(|it| u64::from(it.payload())).sum::<u64>();
             } else if !has_record_between(file, Stripes { span, ..stripes }) {
@@ -247,7 +278,7 @@ impl Index {
     }
 
     fn usage_in(&self, file: &FileIndex, stream: StreamId, span: Span) -> StreamUsage {
-        let usage = file.streams.usage(stream, span, &file.slots);
+        let usage = usage_without_replaced(file, stream, span);
         if !usage
             .first
             .is_some_and(|first| self.tombstones.contains(first))
@@ -260,8 +291,7 @@ impl Index {
             .positions(stream, span.start)
             .find(|it| !self.tombstones.contains(*it));
         let start = first.unwrap_or(span.end).min(span.end);
-        file.streams
-            .usage(stream, Span::new(start, span.end), &file.slots)
+        usage_without_replaced(file, stream, Span::new(start, span.end))
     }
 
     /// Records and payload bytes in `file` of the streams whose trim point is passing through it.
