@@ -164,7 +164,10 @@ impl ChainClient<'_> {
             let is_trimmed = |found: &UnitContent| {
                 matches!(found, UnitContent::Trimmed(_) | UnitContent::Collected(_))
             };
-            found.retain(|found| is_trimmed(found) || found.span().end <= watermark);
+            // Tombstones further on must not hide that the first position needs the failed unit.
+            let is_final =
+                |found: &&UnitContent| is_trimmed(found) || found.span().end <= watermark;
+            found.truncate(found.iter().take_while(is_final).count());
             return if found.is_empty() {
                 Err(error)
             } else {

@@ -498,3 +498,30 @@ async fn a_record_that_another_stream_keeps_does_not_hide_a_trim() {
     assert_eq!(positions(&others), [0]);
     assert_eq!(others[0].payload().unwrap(), "both");
 }
+
+/// Found by the simulator: the reader took a later tombstone for progress, and never learnt that a
+/// new term must list the restarted unit.
+#[tokio::test(start_paused = true)]
+async fn a_tombstone_behind_a_record_does_not_hide_a_restarted_unit() {
+    let cluster = Cluster::parallel(2);
+    let writer = cluster.client(Role::Writer);
+    writer.append_to("kept", &[STREAM]).await.unwrap();
+    let to = writer.append_to("dead", &[OTHER]).await.unwrap().next();
+    // Unlike a trim, this gives the unit no watermark.
+    let trims = vec![(
+        StreamTrim { stream: OTHER, to },
+        Backpointers::Known(vec![]),
+    )];
+    cluster
+        .command("u-00", UnitRequest::LearnTrims { trims }, Payload::new())
+        .await;
+    cluster.restart_unit("u-01");
+
+    let entries = cluster
+        .client(Role::Control)
+        .read_some(Span::new(Position::FIRST, to))
+        .await
+        .unwrap();
+
+    assert_eq!(entries[0].payload().unwrap(), "kept");
+}
