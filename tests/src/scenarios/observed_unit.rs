@@ -53,15 +53,21 @@ impl ObservedUnit {
     }
 
     fn count_copies(&self, request: &NetworkRequest, respond: Responder) -> Responder {
-        let slices = match &request.head.request {
-            Request::Unit(UnitRequest::Write { slices, .. }) => slices.as_slice(),
-            Request::Unit(UnitRequest::Place { slice, .. }) => std::slice::from_ref(slice),
-            _ => return respond,
-        };
         let Some(unit) = request.head.to.as_ref().map(|to| to.identity) else {
             return respond;
         };
         let cluster = request.head.cluster;
+        let slices = match &request.head.request {
+            Request::Unit(UnitRequest::Write { slices, .. }) => slices.as_slice(),
+            Request::Unit(UnitRequest::Place { slice, .. }) => std::slice::from_ref(slice),
+            Request::Unit(UnitRequest::CopyTombstones { spans }) => {
+                for span in spans {
+                    self.copies.lock().add_tombstones(cluster, unit, *span);
+                }
+                return respond;
+            }
+            _ => return respond,
+        };
         let written: Vec<_> = slices.iter().map(|it| (it.span(), it.term)).collect();
         for (span, term) in &written {
             self.copies.lock().add(cluster, unit, *span, *term);
