@@ -44,7 +44,8 @@ class Keyspace:
 
     def check(self):
         self.front_end.restart()
-        for number, pair in zip(range(len(self.versions)), Etcd(self.front_end).scan(b"key/"), strict=True):
+        etcd = Etcd(self.front_end).wait_until_ready()
+        for number, pair in zip(range(len(self.versions)), etcd.scan(b"key/"), strict=True):
             assert pair == self.pair(number), f"key {number} differs"
 
 

@@ -19,7 +19,12 @@ class Etcd:
     def __init__(self, front_end, timeout=120):
         channel = grpc.insecure_channel(front_end.address, list(OPTIONS.items()))
         self.kv, self.leases, self.watches = rpc.KVStub(channel), rpc.LeaseStub(channel), rpc.WatchStub(channel)
-        self.timeout = timeout
+        self.timeout, self.channel = timeout, channel
+
+    def wait_until_ready(self):
+        """A front end takes connections only once it has loaded its keys."""
+        grpc.channel_ready_future(self.channel).result(self.timeout)
+        return self
 
     def put(self, pairs, lease=0):
         """Puts all keys of a dictionary in one transaction, and returns its revision."""
