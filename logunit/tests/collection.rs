@@ -217,6 +217,33 @@ fn files_and_tombstones_do_not_grow_with_history() {
     assert_eq!(store.run(span(8, 99)), (SlotContent::Absent, span(8, 12)));
 }
 
+/// Found by the simulator: a removed unit held the record of a failed append, and stayed out for
+/// good once a tombstone had replaced the junk that proved the failure.
+#[test]
+fn recent_junk_outlives_its_file() {
+    let disk = MemoryDisk::new(1 << 30);
+    let mut store = open_sized(&disk, 256 << 10);
+    let junk = StorageChange::Junk {
+        span: span(0, 1),
+        term: Term(1),
+    };
+    store.commit(&[junk]).unwrap();
+    let first = data_files(&disk).remove(0);
+    for position in 1..200 {
+        store
+            .commit(&[
+                record(position, &[BUSY], 4_000),
+                trim_stream(BUSY, position),
+            ])
+            .unwrap();
+        tidy(&mut store);
+    }
+    drop(store);
+
+    assert!(!data_files(&disk).contains(&first));
+    assert_eq!(open(&disk).slot(Position(0)), SlotContent::Junk(Term(1)));
+}
+
 /// FILE-5, FILE-9.
 #[test]
 fn a_crash_at_any_step_of_collection_loses_nothing() {

@@ -35,6 +35,10 @@ const LOOK_UP_WORK: u64 = 64;
 /// A checkpoint waits until it frees this many times its size, unless the disk is full.
 const CHECKPOINT_GAIN: u64 = 16;
 
+/// The newest spans of junk stay. Unlike a tombstone, junk proves that an append failed, to its
+/// writer and to the check of a removed unit that holds its record.
+const JUNK_SPANS_KEPT: usize = 256;
+
 /// Progress of collection since the start.
 #[derive(Default)]
 pub(super) struct Collection {
@@ -146,7 +150,7 @@ impl UnitStore {
 
     fn usage_of(&self, number: u64, bytes: u64) -> Option<FileUsage> {
         let file = self.index.file(number)?;
-        let junk = self.index.junk_of(file, self.index.trims.highest).count() as u64;
+        let junk = self.index.junk_of(file, self.junk_border()).count() as u64;
         Some(FileUsage {
             number,
             bytes: bytes.saturating_sub(PAGE),
@@ -154,6 +158,13 @@ impl UnitStore {
             dead: file.dead_bytes(),
             is_moved: file.rank != number,
         })
+    }
+
+    /// Junk below this position becomes tombstones when its file is collected.
+    fn junk_border(&self) -> Position {
+        self.index
+            .end_of_older_junk(JUNK_SPANS_KEPT)
+            .min(self.index.trims.highest)
     }
 
     fn expiring_bytes(&self, number: u64) -> u64 {
@@ -304,9 +315,10 @@ impl UnitStore {
             .index
             .junk_of(self.index.file(number)?, Position::FIRST)
             .collect();
+        let junk_border = self.junk_border();
         for (span, term) in junk {
             // Junk would keep the tombstones around it apart forever (GC-3).
-            let border = self.index.trims.highest.clamp(span.start, span.end);
+            let border = junk_border.clamp(span.start, span.end);
             self.index.put_tombstones(Span::new(span.start, border));
             let span = Span::new(border, span.end);
             if !span.is_empty() {

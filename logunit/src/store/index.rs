@@ -391,6 +391,14 @@ impl Index {
         self.files.values().map(FileIndex::dead_bytes).sum()
     }
 
+    /// The end of all junk but the `kept` highest spans.
+    pub(super) fn end_of_older_junk(&self, kept: usize) -> Position {
+        self.junk
+            .iter()
+            .nth_back(kept)
+            .map_or(Position::FIRST, |(span, _)| span.end)
+    }
+
     /// The junk in `file` that still counts, from `from` on.
     pub(super) fn junk_of(
         &self,

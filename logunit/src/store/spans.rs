@@ -88,7 +88,7 @@ impl<V: Copy + Eq> SpanMap<V> {
         self.0.len()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Span, V)> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Span, V)> {
         self.0
             .iter()
             .map(|(start, (end, value))| (Span::new(*start, *end), *value))
