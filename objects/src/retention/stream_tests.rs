@@ -656,3 +656,21 @@ async fn a_forced_trim_removes_no_folder_with_its_intact_parts() {
 
     assert_eq!(value(&site.map("part").await, "k").await, 1);
 }
+
+/// GC-1: no trim passes a hole, and readers of other streams never meet it.
+#[tokio::test(start_paused = true)]
+async fn a_hole_in_a_stream_without_readers_does_not_stop_the_trims_of_others() {
+    let cluster = Cluster::new(1, 1, 4);
+    let log = cluster.client(Role::Control);
+    let mut task = RetentionTask::new(&Objects::new(&log));
+    cluster.burn(1, &[AUDIT]);
+    let busy = Map::open(&Objects::new(&log), "busy").await.unwrap();
+    let first = churn(&busy, "7").await;
+
+    for _ in 0..12 {
+        task.work().await.unwrap();
+        log.host().clock.sleep(GRACE / 2).await;
+    }
+
+    assert!(log.stream_trimmed(busy.stream()).await.unwrap() > first);
+}

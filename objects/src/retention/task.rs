@@ -29,6 +29,8 @@ const MARK_PAUSE_MS: u64 = 10_000;
 const OWN_RECORDS: u64 = 4;
 /// A trim of the whole log examines every object, so it waits one round for each so many.
 const OBJECTS_PER_ROUND: usize = 16;
+/// Rounds for which a hole is left to its writer and to readers.
+const HOLE_ROUNDS: usize = 4;
 /// Rounds between two searches for cursors that block trims.
 const REPORT_ROUNDS: usize = 12;
 /// The snapshots of a round take at most this fraction of the space that a full disk has left.
@@ -50,6 +52,8 @@ pub struct RetentionTask {
     /// Stays loaded between rounds.
     _cursors: Cursors,
     rounds: usize,
+    /// The end of the log at the last check for holes.
+    earlier_end: Position,
     /// The trim point of the whole log.
     trimmed: Position,
     /// The cursors that were last found to block trims.
@@ -68,6 +72,7 @@ impl RetentionTask {
             trimmer: StreamTrimmer::new(&RetentionPolicy::of(objects)),
             _cursors: Cursors::of(objects),
             rounds: 0,
+            earlier_end: Position::FIRST,
             blockers: vec![],
         }
     }
@@ -157,9 +162,8 @@ impl RetentionTask {
             let written = Box::pin(self.snapshots.write_due(&survey, reserve_bytes)).await;
             let mut result = None;
             if self.snapshots.kinds.is_empty() && self.log().caller().may(Role::Control) {
-                if is_full {
-                    self.fill_holes().await;
-                }
+                self.fill_holes(Span::new(survey.watermark.min(end), end), is_full)
+                    .await;
                 if is_full || !matches!(written, Ok(false)) {
                     survey = self.policy.survey().await?;
                 }
@@ -184,8 +188,17 @@ impl RetentionTask {
         Ok(full.map(|unit| unit.free_bytes / RESERVE_FRACTION).min())
     }
 
-    /// Refused appends leave holes, and no trim passes the watermark.
-    async fn fill_holes(&self) {
+    /// Dead writers and refused appends leave holes that no reader may ever meet, and no trim
+    /// passes one. `open` reaches from the watermark to the end. A full disk cannot wait.
+    async fn fill_holes(&mut self, open: Span, is_full: bool) {
+        let mut overdue = Position::FIRST;
+        if self.rounds.is_multiple_of(HOLE_ROUNDS) {
+            // A later term may have a lower end.
+            overdue = std::mem::replace(&mut self.earlier_end, open.end).min(open.end);
+        }
+        if !is_full && overdue <= open.start {
+            return;
+        }
         let log = self.log();
         let filled = async { log.check_trim(log.end().await?.counter).await };
         if let Err(error) = filled.await {
