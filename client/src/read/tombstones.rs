@@ -285,7 +285,7 @@ async fn skip_round(
                 .max(trim_point_at(log, layout, unit, stream).await?);
         }
     }
-    // A unit cuts its reply short while it is still replacing dead records.
+    // A reply may end before the tombstones do.
     let may_go_on = span.start < run.end && run.end < first_kept;
     Ok((run, may_go_on))
 }

@@ -448,7 +448,12 @@ async fn a_scan_skips_tombstones_and_reports_only_those_of_its_stream() {
     cluster.next_term().await;
     let batch = vec![bytes::Bytes::new(); 10_000];
     for _ in 0..6 {
-        log.append_batch(&batch, &[OTHER]).await.unwrap();
+        let appended = log.append_batch(&batch, &[OTHER]).await.unwrap();
+        // A unit would finish a larger trim in the background.
+        let to = appended.positions[0];
+        log.trim_streams(&[StreamTrim { stream: OTHER, to }])
+            .await
+            .unwrap();
     }
     let first = log.append_to("a", &[STREAM]).await.unwrap();
     let second = log.append_to("b", &[STREAM]).await.unwrap();
