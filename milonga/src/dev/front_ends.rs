@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::failure::{Failure, Outcome};
 use crate::output::notice;
+#[cfg(feature = "etcd")]
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::front_ends;
 
@@ -47,11 +48,10 @@ impl FrontendTasks {
             return Ok(());
         }
         let config = ClusterConfig::load(cluster_file)?;
+        #[cfg(feature = "etcd")]
         let metrics = MetricsRegistry::install()?;
         let (log, transport) = config.connect_with_transport()?;
         self.transport = Some(transport);
-        let host = log.host();
-        host.tasks.spawn(metrics.clone().upkeep(host.clock.clone()));
         #[cfg(feature = "etcd")]
         if let Some(address) = asked.etcd {
             let options = front_ends::etcd::EtcdOptions::new(address);

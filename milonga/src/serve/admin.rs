@@ -77,6 +77,7 @@ impl MetricsRegistry {
             .map_err(collected)?
             .install_recorder()
             .map_err(collected)?;
+        spawn_upkeep(handle.clone())?;
         metrics::describe_gauge!("milonga_build_info", "1, with the version of the program.");
         metrics::gauge!("milonga_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         process::describe();
@@ -112,14 +113,21 @@ impl MetricsRegistry {
         let plain = "text/plain; version=0.0.4; charset=utf-8";
         ([(header::CONTENT_TYPE, plain)], self.render())
     }
+}
 
-    /// Folds samples into buckets for as long as it is polled.
-    pub(crate) async fn upkeep(self, clock: Clock) {
-        loop {
-            clock.sleep(UPKEEP).await;
-            self.handle.run_upkeep();
-        }
-    }
+/// Folds samples into buckets until the process ends. The recorder keeps every sample until then,
+/// also in a process that serves no metrics.
+fn spawn_upkeep(handle: PrometheusHandle) -> Outcome {
+    let upkeep = move || loop {
+        std::thread::park_timeout(UPKEEP);
+        handle.run_upkeep();
+    };
+    let spawned = std::thread::Builder::new()
+        .name("metrics".to_owned())
+        .spawn(upkeep);
+    spawned
+        .map(drop)
+        .map_err(|why| Failure::failed(format!("cannot start a thread: {why}")))
 }
 
 /// Serves `/metrics`, `/livez` and `/readyz` on `address` until `tasks` end, and returns the bound
@@ -141,9 +149,8 @@ pub(crate) async fn serve(
     };
     let listener = TcpListener::bind(address).await.map_err(listen)?;
     let bound = listener.local_addr().map_err(listen)?;
-    let routes = routes(metrics.clone(), ready, clock.clone());
-    tasks.spawn(bounded::serve(listener, routes, clock.clone(), LIFETIME));
-    tasks.spawn(metrics.upkeep(clock));
+    let routes = routes(metrics, ready, clock.clone());
+    tasks.spawn(bounded::serve(listener, routes, clock, LIFETIME));
     Ok(bound)
 }
 

@@ -123,13 +123,8 @@ impl EtcdAssembly {
             log,
             metrics,
         } = self;
-        let upkeep = metrics.clone().upkeep(log.host().clock.clone());
         let others = log_routes(&log, server.frontend().request_memory())
             .route("/metrics", get(|| async move { metrics.response() }));
-        tokio::select! {
-            biased;
-            () = upkeep => Ok(()),
-            served = server.run(others, stop) => served.map_err(Failure::failed),
-        }
+        server.run(others, stop).await.map_err(Failure::failed)
     }
 }
