@@ -294,9 +294,12 @@ impl<O: Object> View<O> {
     /// Appends updates that [`View::record`] has encoded, in order and in few batches, and replays
     /// up to them. Returns the position and outcome of each, or its error. After the failure of a
     /// log unit, an update may be in the log although an earlier one is not.
+    ///
+    /// `space` is the lowest [`Object::space`] of the updates.
     pub async fn update_batch(
         &self,
         records: &[Bytes],
+        space: SpaceClass,
     ) -> Vec<Result<(Position, O::Outcome), DecideError>> {
         let mut results = Vec::with_capacity(records.len());
         while let rest @ [next, ..] = &records[results.len()..] {
@@ -304,12 +307,11 @@ impl<O: Object> View<O> {
                 let error = after_failure(error);
                 results.resize_with(records.len(), || Err(error.clone().into()));
             } else if parts::is_large(next) {
-                let space = self.space_of(&rest[..1]);
                 let applied =
                     Box::pin(self.append_and_play(next.clone(), &[self.stream()], space)).await;
                 results.push(applied.map(first));
             } else {
-                results.extend(self.update_together(first_batch(rest)).await);
+                results.extend(self.update_together(first_batch(rest), space).await);
             }
         }
         results
@@ -319,6 +321,7 @@ impl<O: Object> View<O> {
     async fn update_together(
         &self,
         records: &[Bytes],
+        space: SpaceClass,
     ) -> Vec<Result<(Position, O::Outcome), DecideError>> {
         if let Err(why) = self.objects().catch_up(Some(self.named())).await {
             tracing::debug!(%why, "updating an object that could not be replayed yet");
@@ -329,7 +332,7 @@ impl<O: Object> View<O> {
                 .map(|_| Err(removed.clone().into()))
                 .collect();
         }
-        let log = self.objects().log_for(self.space_of(records));
+        let log = self.objects().log_for(space);
         let streams = [self.stream()];
         let waiter = OutcomeWaiter::new(self);
         let appended = log.append_in_order(records, &streams).await;
@@ -373,20 +376,6 @@ impl<O: Object> View<O> {
             });
         }
         results
-    }
-
-    /// The lowest class of the updates in `records`.
-    fn space_of(&self, records: &[Bytes]) -> SpaceClass {
-        let mut lowest = SpaceClass::Reserve;
-        for record in records {
-            let updates = self.updates_in(record).unwrap_or_default();
-            let class = updates.iter().map(O::space).min();
-            lowest = lowest.min(class.unwrap_or(SpaceClass::Bulk));
-            if lowest == SpaceClass::Bulk {
-                break;
-            }
-        }
-        lowest
     }
 
     /// Reads the updates that this object got at the position of `entry`, in order, whether they

@@ -132,7 +132,7 @@ async fn a_large_update_takes_place_in_order_and_can_be_read_back() {
     let sent = [large(1), large(17), large(1)];
     let records = sent.each_ref().map(|update| view.record(update).unwrap());
 
-    let results = view.update_batch(&records).await;
+    let results = view.update_batch(&records, view.log().space()).await;
 
     let (positions, outcomes): (Vec<_>, Vec<_>) = results.into_iter().map(Result::unwrap).unzip();
     assert_eq!(outcomes, [1, 2, 3]);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use milonga_client::EntryKind;
-use milonga_objects::PlayError;
+use milonga_objects::{Object, PlayError};
 use milonga_wire::{Position, Span};
 
 use crate::protocol::batch::{self, BatchHeader};
@@ -235,6 +235,10 @@ async fn append_all(
     mut batches: &[(u64, Bytes)],
     is_urgent: bool,
 ) -> Result<Vec<BatchEntry>, KafkaError> {
+    let space = Partition::space(&PartitionUpdate::Store {
+        batch: Bytes::new(),
+        is_urgent,
+    });
     let mut entries = vec![];
     while !batches.is_empty() {
         let mut records = vec![];
@@ -246,7 +250,7 @@ async fn append_all(
             let record = record.map_err(|_| KafkaError::BatchTooLarge)?;
             records.push(record);
         }
-        let written = partition.view.update_batch(&records).await;
+        let written = partition.view.update_batch(&records, space).await;
         for ((offset, batch), written) in batches.iter().zip(written) {
             let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;
             let place = UpdatePlace::at(written?.0);

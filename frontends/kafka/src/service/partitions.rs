@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use milonga_host::BoxFuture;
 use milonga_host::sync::Mutex;
 use milonga_objects::{OpenError, View};
-use milonga_wire::{Position, StreamId};
+use milonga_wire::{Position, SpaceClass, StreamId};
 use tokio::sync::oneshot;
 
 use crate::protocol::error::KafkaError;
@@ -267,7 +267,10 @@ async fn write_waiting(namespace: &Namespace, partition: &PartitionHandle) {
         let Some((records, answers)) = partition.take_waiting(now) else {
             return;
         };
-        let results = partition.view.update_batch(&records).await;
+        let results = partition
+            .view
+            .update_batch(&records, SpaceClass::Bulk)
+            .await;
         // Another front end may have deleted and recreated the topic. This copy of the
         // catalogue is as new as the partition's, unless a trim has stopped it.
         let exists = |catalog: &Catalog| {
