@@ -82,7 +82,11 @@ async fn read_log(log: &Log, mut span: Span) -> Result<(Vec<Entry>, Position), A
         if tombstones == 0 || !entries.is_empty() {
             return Ok((entries, span.start));
         }
-        span.start = log.skip_trimmed(span).await?;
+        let kept = log.skip_trimmed(span).await?;
+        // That also passes a new trim of the log, of which the client must be told.
+        if log.trimmed().await? <= span.start {
+            span.start = kept;
+        }
     }
 }
 
