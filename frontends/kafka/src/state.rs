@@ -9,6 +9,7 @@ pub(crate) mod cache;
 pub(crate) mod catalog;
 pub(crate) mod classic_group;
 pub(crate) mod compaction;
+pub(crate) mod copy_budget;
 pub(crate) mod index;
 pub(crate) mod page;
 pub(crate) mod partition;

@@ -40,6 +40,8 @@ pub(crate) struct Directory {
     pub(crate) store: UnitStore,
     /// The space left, as the unit is told.
     pub(crate) room: FreeSpace,
+    /// The free space that the unit reports in place of the real one.
+    pub(crate) writable_bytes: Option<u64>,
     disk: MemoryDisk,
     options: StoreOptions,
     random: Random,
@@ -63,6 +65,7 @@ impl SharedDirectory {
         Self(Arc::new(Mutex::new(Directory {
             store: UnitStore::open(disk.attach(), options.clone(), &random).unwrap(),
             room: FreeSpace::Plenty,
+            writable_bytes: None,
             disk,
             options,
             random,
@@ -349,7 +352,10 @@ impl Storage for SharedDirectory {
     }
 
     fn writable_bytes(&self) -> u64 {
-        self.lock().store.writable_bytes()
+        let directory = self.lock();
+        directory
+            .writable_bytes
+            .unwrap_or_else(|| directory.store.writable_bytes())
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -182,6 +182,12 @@ impl Cluster {
         self.set_room(unit, FreeSpace::Essential);
     }
 
+    /// Like [`Cluster::refuse_bulk`], and `unit` reports so many free bytes.
+    pub fn refuse_bulk_with(&self, unit: &str, free_bytes: u64) {
+        self.directory(unit).lock().writable_bytes = Some(free_bytes);
+        self.refuse_bulk(unit);
+    }
+
     /// `unit` has only its reserve left.
     pub fn in_reserve(&self, unit: &str) {
         self.set_room(unit, FreeSpace::Reserve);

@@ -10,7 +10,7 @@ use milonga_objects::{Object, PlayError};
 use milonga_wire::Position;
 
 use crate::protocol::error::KafkaError;
-use crate::service::compactor::Compactor;
+use crate::service::compactor::{Compactor, give_up_lost};
 use crate::service::feeds::Feeds;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
@@ -220,13 +220,12 @@ impl Cleaner {
         now_ms: u64,
     ) -> Result<(), KafkaError> {
         let _cleanup = partition.cleanup.lock().await;
-        self.compactor.give_up_lost(partition).await?;
-        if let Some(rules) = self.read_settings(partition, settings::compaction_rules)? {
-            self.compactor
-                .compact(partition, rules, now_ms.cast_signed())
-                .await?;
-        }
-        self.compactor.relocate(partition).await?;
+        give_up_lost(partition).await?;
+        let rules = self.read_settings(partition, settings::compaction_rules)?;
+        let front_ends = self.namespace.read_stale(|it| it.brokers().count());
+        self.compactor
+            .compact(partition, rules, now_ms.cast_signed(), front_ends)
+            .await?;
         while let Some(page) = partition
             .look_up(|it, loaded| it.index().merged_page(loaded))
             .await?

@@ -5,232 +5,335 @@
 //! batches, which lie below the new ones, keep the stream from being trimmed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_client::EntryKind;
+use milonga_client::control::{ProbedServer, probe_all};
+use milonga_client::{EntryKind, Log};
+use milonga_host::sync::Mutex;
 use milonga_objects::{Object, PlayError};
-use milonga_wire::{Position, Span};
+use milonga_wire::{Position, ServerKind, Span};
 
 use crate::protocol::batch::{self, BatchHeader};
 use crate::protocol::error::KafkaError;
 use crate::service::partition_handle::{BATCHES_MAX, PartitionHandle};
 use crate::state::compaction::{CompactedBatch, Compaction};
+use crate::state::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
 use crate::state::index::PageRef;
 use crate::state::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
-use crate::state::partition::{CompactionRules, Partition, PartitionUpdate};
+use crate::state::partition::{CompactionRules, DueCompaction, Partition, PartitionUpdate};
 
 /// Bytes of the batches that are read in one step.
 const STEP_BYTES_MAX: u64 = 6 << 20;
 /// Records of a lost range that are read at a time; each may have a megabyte.
 const CHECKED_MAX: usize = 16;
-/// Bytes that a front end copies while the disks refuse producers. They take the room of offsets
-/// and heartbeats, and a large copy frees nothing before it is complete.
-const URGENT_BYTES_MAX: usize = 1 << 20;
+/// Bytes that are copied to free one byte of garbage on a full disk.
+const FULL_DISK_COST_MAX: u64 = 8;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// New contents of batches, by their offsets. `None` removes the batch.
 type BatchChanges = BTreeMap<u64, Option<Bytes>>;
 
 #[derive(Default)]
 pub(crate) struct Compactor {
-    /// Bytes that were copied since the disks last had room.
-    urgent_bytes: AtomicUsize,
+    budget: Mutex<CopyBudget>,
 }
 
 impl Compactor {
-    /// Removes records with newer ones of the same key, if that is due.
+    /// Removes records with newer ones of the same key, and copies the batches that keep their
+    /// garbage in the stream, as far as either is due.
     pub(crate) async fn compact(
         &self,
         partition: &PartitionHandle,
-        rules: CompactionRules,
+        rules: Option<CompactionRules>,
         now_ms: i64,
+        front_ends: usize,
     ) -> Result<(), KafkaError> {
-        let due = partition.look_up(|it, loaded| it.due_compaction(rules, now_ms, loaded));
-        let Some(due) = due.await? else {
-            return Ok(());
-        };
-        partition.write_pages(1).await?;
-        let mut compaction = Compaction::new(due.tombstones_below, due.last_batch);
-        let mut next = Some(due.end);
-        while let Some(below) = next {
-            let Some(page) = page_below(partition, below).await? else {
-                next = compaction.go_back();
-                continue;
-            };
-            let found = take_step(page.batches_below(below).iter().rev());
-            next = found.last().map(|it| it.offset);
-            let mut changes = BatchChanges::new();
-            let mut discarded = vec![];
-            for (entry, batch) in read_all(partition, found).await? {
-                // Recompressing many batches can take seconds.
-                tokio::task::yield_now().await;
-                let is_aborted = page.aborted.iter().any(|it| it.has(entry.offset, &batch));
-                let rest = match compaction.compact(entry.offset, &batch, is_aborted) {
-                    CompactedBatch::Same => continue,
-                    CompactedBatch::Smaller(batch) => Some(batch),
-                    CompactedBatch::Empty => None,
-                };
-                changes.insert(entry.offset, rest);
-                discarded.push(entry);
-            }
-            self.rewrite(partition, &page, changes, &discarded).await?;
-        }
-        let done = due.finish(compaction.is_complete(), compaction.first_tombstone());
-        partition.update(&done).await
-    }
-
-    /// Copies the batches that keep the garbage of compactions in the stream, if that is due.
-    pub(crate) async fn relocate(&self, partition: &PartitionHandle) -> Result<(), KafkaError> {
-        let Some(below) = partition.view.read_stale(Partition::due_relocation) else {
-            return Ok(());
-        };
-        partition.write_pages(1).await?;
-        loop {
-            let page = partition.look_up(|it, loaded| {
-                let first = it
-                    .index()
-                    .pages()
-                    .iter()
-                    .find(|it| it.batches.lowest < below);
-                first.map(|it| loaded.get(it).cloned()).transpose()
-            });
-            let Some(page) = page.await? else {
-                return Ok(());
-            };
-            let found = take_step(page.batches.iter().filter(|it| it.place.position < below));
-            let stored = read_all(partition, found).await?.into_iter();
-            let copies = stored.map(|(entry, batch)| (entry.offset, Some(batch)));
-            self.rewrite(partition, &page, copies.collect(), &[])
-                .await?;
-        }
-    }
-
-    /// Replaces the batches and pages that were declared lost after a snapshot had listed them.
-    /// Consumers and compactions would stop at them.
-    pub(crate) async fn give_up_lost(&self, partition: &PartitionHandle) -> Result<(), KafkaError> {
-        let decided = partition
-            .view
-            .log()
-            .layout()
-            .await
-            .map_err(PlayError::from)?;
-        let spans = &decided.layout.lost;
-        if *partition.checked_losses.lock() == *spans {
+        let due = partition.look_up(|it, loaded| {
+            rules.map_or(Ok(None), |rules| it.due_compaction(rules, now_ms, loaded))
+        });
+        let due = due.await?;
+        if due.is_none() && due_relocation(partition, FULL_DISK_COST_MAX).is_none() {
             return Ok(());
         }
-        partition.view.sync().await?;
-        partition.write_pages(1).await?;
-        let (pages, tail) = partition
-            .view
-            .read_local(|it| (it.index().pages().clone(), it.index().tail_summary()))?;
-        for name in &pages {
-            if !overlaps(spans, name.batches.lowest, name.place.position) {
-                continue;
-            }
-            if !find_lost(partition, spans, name, vec![name.place])
-                .await?
-                .is_empty()
-            {
-                self.give_up_page(partition, name).await?;
-                continue;
-            }
-            let page = partition
-                .look_up(|_, loaded| loaded.get(name).cloned())
-                .await?;
-            let places = page.batches.iter().map(|it| it.place).collect();
-            let lost = find_lost(partition, spans, name, places).await?;
-            let lost = || page.batches.iter().filter(|it| lost.contains(&it.place));
-            let changes = lost()
-                .map(|it| (it.offset, Some(page.substitute(it))))
-                .collect();
-            self.rewrite(partition, &page, changes, &[]).await?;
-            if let Some(lost) = BatchSummary::of(lost()) {
-                report_loss(partition, &lost);
+        if !partition.view.log().has_full_unit().await {
+            let result = compact_whole(partition, due).await;
+            if result != Err(KafkaError::DiskFull) {
+                *self.budget.lock() = CopyBudget::default();
+                return result;
             }
         }
-        // Batches of open transactions are in no page yet.
-        if tail.is_none_or(|it| !overlaps(spans, it.lowest, Position(u64::MAX))) {
-            partition.checked_losses.lock().clone_from(spans);
-        }
-        Ok(())
+        Box::pin(self.free_beginning(partition, due, front_ends)).await
     }
 
-    /// Replaces all batches of a lost page. See [`IndexPage::substitute`] for those that remain.
-    async fn give_up_page(
+    /// One round on a full disk: see `state/copy_budget.rs`.
+    async fn free_beginning(
         &self,
         partition: &PartitionHandle,
-        name: &PageRef,
+        due: Option<DueCompaction>,
+        front_ends: usize,
     ) -> Result<(), KafkaError> {
-        let lost = name.batches;
-        let before = page_below(partition, lost.first).await?.unwrap_or_default();
-        let mut batches = BTreeMap::from([(lost.end - 1, batch::placeholder(1, lost.latest_ms))]);
-        for aborted in &before.aborted {
-            if (lost.first..lost.end).contains(&aborted.marker) {
-                batches.insert(
-                    aborted.marker,
-                    batch::marker(aborted.producer, 0, false, lost.latest_ms),
-                );
-            }
-        }
-        let stored = self.store(partition, batches.into_iter().collect()).await?;
-        let page = IndexPage::new(stored, &before.aborted);
-        partition
-            .update(&PartitionUpdate::page(lost, &page, &[]))
-            .await?;
-        report_loss(partition, &lost);
-        Ok(())
-    }
-
-    /// Changes batches of a page. Those in `discarded` count as garbage.
-    async fn rewrite(
-        &self,
-        partition: &PartitionHandle,
-        page: &IndexPage,
-        changes: BatchChanges,
-        discarded: &[BatchEntry],
-    ) -> Result<(), KafkaError> {
-        let Some(old) = BatchSummary::of(&page.batches).filter(|_| !changes.is_empty()) else {
+        partition.write_pages(1).await?;
+        let postponed = match due {
+            Some(due) => compact_pages(partition, due, Some(Position::FIRST)).await?,
+            None => PostponedBatches::default(),
+        };
+        let Some(end) = postponed
+            .end
+            .max(due_relocation(partition, FULL_DISK_COST_MAX))
+        else {
             return Ok(());
         };
-        let mut batches = page.batches.clone();
-        batches.retain(|it| !changes.contains_key(&it.offset));
-        let new = changes
-            .into_iter()
-            .filter_map(|(offset, it)| Some((offset, it?)))
-            .collect();
-        batches.extend(self.store(partition, new).await?);
-        batches.sort_unstable_by_key(|it| it.offset);
-        let page = IndexPage::new(batches, &page.aborted);
-        partition
-            .update(&PartitionUpdate::page(old, &page, discarded))
-            .await
+        let share = self.measure_share(partition.view.log(), front_ends).await?;
+        let window = find_window(partition, end, share, &postponed).await?;
+        if window.is_empty() {
+            return Err(KafkaError::DiskFull);
+        }
+        if let Some(due) = due.filter(|_| postponed.has_below(window.end)) {
+            compact_pages(partition, due, Some(window.end)).await?;
+        }
+        relocate(partition, window.end, true).await?;
+        let saved = partition.view.snapshot_to_free().await;
+        saved.map(drop).map_err(|_| KafkaError::NotWritten)
     }
 
-    /// Writes batches for these offsets into the log.
-    async fn store(
-        &self,
-        partition: &PartitionHandle,
-        batches: Vec<(u64, Bytes)>,
-    ) -> Result<Vec<BatchEntry>, KafkaError> {
-        match append_all(partition, &batches, false).await {
-            Err(KafkaError::DiskFull) => {
-                let bytes: usize = batches.iter().map(|(_, batch)| batch.len()).sum();
-                if self.urgent_bytes.load(Ordering::Relaxed) + bytes > URGENT_BYTES_MAX {
-                    return Err(KafkaError::DiskFull);
-                }
-                self.urgent_bytes.fetch_add(bytes, Ordering::Relaxed);
-                append_all(partition, &batches, true).await
-            }
-            Ok(stored) if !stored.is_empty() => {
-                self.urgent_bytes.store(0, Ordering::Relaxed);
-                Ok(stored)
-            }
-            result => result,
-        }
+    async fn measure_share(&self, log: &Log, front_ends: usize) -> Result<u64, PlayError> {
+        let decided = log.layout().await?;
+        let layout = &decided.layout;
+        let chains = layout.open_segment().chains.iter();
+        let units: Vec<_> = chains.flat_map(|it| layout.units_of(it)).cloned().collect();
+        let probed = probe_all(log, &units, ServerKind::LogUnit, PROBE_TIMEOUT).await;
+        let answers: Option<Vec<_>> = probed.iter().map(ProbedServer::answer).collect();
+        // The silent unit may be the fullest.
+        let Some(answers) = answers else {
+            return Ok(0);
+        };
+        let free_bytes = answers.iter().map(|it| it.free_bytes).min().unwrap_or(0);
+        let is_full = answers.iter().any(|it| it.refused_space.is_some());
+        Ok(self.budget.lock().share(free_bytes, is_full, front_ends))
     }
 }
 
-async fn append_all(
+fn due_relocation(partition: &PartitionHandle, cost_max: u64) -> Option<Position> {
+    partition.view.read_stale(|it| it.due_relocation(cost_max))
+}
+
+async fn compact_whole(
+    partition: &PartitionHandle,
+    due: Option<DueCompaction>,
+) -> Result<(), KafkaError> {
+    if let Some(due) = due {
+        partition.write_pages(1).await?;
+        compact_pages(partition, due, None).await?;
+    }
+    if let Some(below) = due_relocation(partition, 1) {
+        partition.write_pages(1).await?;
+        relocate(partition, below, false).await?;
+    }
+    Ok(())
+}
+
+/// The lowest batches below `end` whose copies take at most `share` bytes.
+async fn find_window(
+    partition: &PartitionHandle,
+    end: Position,
+    share: u64,
+    postponed: &PostponedBatches,
+) -> Result<CopyWindow, KafkaError> {
+    let (pages, tail) = partition
+        .view
+        .read_local(|it| (it.index().pages().clone(), it.index().tail_summary()))?;
+    // The batches of an open transaction cannot be moved, so copies above them would free nothing.
+    let mut window = CopyWindow::new(tail.map_or(end, |it| it.lowest.min(end)), share);
+    for name in &pages {
+        if name.batches.lowest < window.end {
+            let page = partition.look_up(|_, loaded| loaded.get(name).cloned());
+            for batch in page.await?.batches {
+                window.add(batch.place.position, postponed.bytes_of(&batch));
+            }
+        }
+    }
+    Ok(window)
+}
+
+/// Runs a compaction. With `urgent_below` it writes only batches below that position, even to a
+/// full disk, and the compaction does not count as done if others should have been written.
+async fn compact_pages(
+    partition: &PartitionHandle,
+    due: DueCompaction,
+    urgent_below: Option<Position>,
+) -> Result<PostponedBatches, KafkaError> {
+    let mut postponed = PostponedBatches::default();
+    let mut compaction = Compaction::new(due.tombstones_below, due.last_batch);
+    let mut next = Some(due.end);
+    while let Some(below) = next {
+        let Some(page) = page_below(partition, below).await? else {
+            next = compaction.go_back();
+            continue;
+        };
+        let found = take_step(page.batches_below(below).iter().rev());
+        next = found.last().map(|it| it.offset);
+        let mut changes = BatchChanges::new();
+        let mut discarded = vec![];
+        for (entry, batch) in read_all(partition, found).await? {
+            // Recompressing many batches can take seconds.
+            tokio::task::yield_now().await;
+            let is_aborted = page.aborted.iter().any(|it| it.has(entry.offset, &batch));
+            let rest = match compaction.compact(entry.offset, &batch, is_aborted) {
+                CompactedBatch::Same => continue,
+                CompactedBatch::Smaller(batch)
+                    if urgent_below.is_some_and(|it| entry.place.position >= it) =>
+                {
+                    postponed.add(entry.place, batch.len());
+                    continue;
+                }
+                CompactedBatch::Smaller(batch) => Some(batch),
+                CompactedBatch::Empty => None,
+            };
+            changes.insert(entry.offset, rest);
+            discarded.push(entry);
+        }
+        rewrite(
+            partition,
+            &page,
+            changes,
+            &discarded,
+            urgent_below.is_some(),
+        )
+        .await?;
+    }
+    // Otherwise the time of tombstones would run while older records are left (KAFKA-8).
+    if postponed.end.is_none() {
+        let done = due.finish(compaction.is_complete(), compaction.first_tombstone());
+        partition.update(&done).await?;
+    }
+    Ok(postponed)
+}
+
+/// Copies the batches of all pages that lie below a position.
+async fn relocate(
+    partition: &PartitionHandle,
+    below: Position,
+    is_urgent: bool,
+) -> Result<(), KafkaError> {
+    loop {
+        let page = partition.look_up(|it, loaded| {
+            let first = it
+                .index()
+                .pages()
+                .iter()
+                .find(|it| it.batches.lowest < below);
+            first.map(|it| loaded.get(it).cloned()).transpose()
+        });
+        let Some(page) = page.await? else {
+            return Ok(());
+        };
+        let found = take_step(page.batches.iter().filter(|it| it.place.position < below));
+        let stored = read_all(partition, found).await?.into_iter();
+        let copies = stored.map(|(entry, batch)| (entry.offset, Some(batch)));
+        rewrite(partition, &page, copies.collect(), &[], is_urgent).await?;
+    }
+}
+
+/// Replaces the batches and pages that were declared lost after a snapshot had listed them.
+/// Consumers and compactions would stop at them.
+pub(crate) async fn give_up_lost(partition: &PartitionHandle) -> Result<(), KafkaError> {
+    let decided = partition
+        .view
+        .log()
+        .layout()
+        .await
+        .map_err(PlayError::from)?;
+    let spans = &decided.layout.lost;
+    if *partition.checked_losses.lock() == *spans {
+        return Ok(());
+    }
+    partition.view.sync().await?;
+    partition.write_pages(1).await?;
+    let (pages, tail) = partition
+        .view
+        .read_local(|it| (it.index().pages().clone(), it.index().tail_summary()))?;
+    for name in &pages {
+        if !overlaps(spans, name.batches.lowest, name.place.position) {
+            continue;
+        }
+        if !find_lost(partition, spans, name, vec![name.place])
+            .await?
+            .is_empty()
+        {
+            give_up_page(partition, name).await?;
+            continue;
+        }
+        let page = partition
+            .look_up(|_, loaded| loaded.get(name).cloned())
+            .await?;
+        let places = page.batches.iter().map(|it| it.place).collect();
+        let lost = find_lost(partition, spans, name, places).await?;
+        let lost = || page.batches.iter().filter(|it| lost.contains(&it.place));
+        let changes = lost()
+            .map(|it| (it.offset, Some(page.substitute(it))))
+            .collect();
+        rewrite(partition, &page, changes, &[], true).await?;
+        if let Some(lost) = BatchSummary::of(lost()) {
+            report_loss(partition, &lost);
+        }
+    }
+    // Batches of open transactions are in no page yet.
+    if tail.is_none_or(|it| !overlaps(spans, it.lowest, Position(u64::MAX))) {
+        partition.checked_losses.lock().clone_from(spans);
+    }
+    Ok(())
+}
+
+/// Replaces all batches of a lost page. See [`IndexPage::substitute`] for those that remain.
+async fn give_up_page(partition: &PartitionHandle, name: &PageRef) -> Result<(), KafkaError> {
+    let lost = name.batches;
+    let before = page_below(partition, lost.first).await?.unwrap_or_default();
+    let mut batches = BTreeMap::from([(lost.end - 1, batch::placeholder(1, lost.latest_ms))]);
+    for aborted in &before.aborted {
+        if (lost.first..lost.end).contains(&aborted.marker) {
+            batches.insert(
+                aborted.marker,
+                batch::marker(aborted.producer, 0, false, lost.latest_ms),
+            );
+        }
+    }
+    let stored = store(partition, &Vec::from_iter(batches), true).await?;
+    let page = IndexPage::new(stored, &before.aborted);
+    partition
+        .update(&PartitionUpdate::page(lost, &page, &[]))
+        .await?;
+    report_loss(partition, &lost);
+    Ok(())
+}
+
+/// Changes batches of a page. Those in `discarded` count as garbage.
+async fn rewrite(
+    partition: &PartitionHandle,
+    page: &IndexPage,
+    changes: BatchChanges,
+    discarded: &[BatchEntry],
+    is_urgent: bool,
+) -> Result<(), KafkaError> {
+    let Some(old) = BatchSummary::of(&page.batches).filter(|_| !changes.is_empty()) else {
+        return Ok(());
+    };
+    let mut batches = page.batches.clone();
+    batches.retain(|it| !changes.contains_key(&it.offset));
+    let new: Vec<_> = changes
+        .into_iter()
+        .filter_map(|(offset, it)| Some((offset, it?)))
+        .collect();
+    batches.extend(store(partition, &new, is_urgent).await?);
+    batches.sort_unstable_by_key(|it| it.offset);
+    let page = IndexPage::new(batches, &page.aborted);
+    partition
+        .update(&PartitionUpdate::page(old, &page, discarded))
+        .await
+}
+
+/// Writes batches for these offsets into the log.
+async fn store(
     partition: &PartitionHandle,
     mut batches: &[(u64, Bytes)],
     is_urgent: bool,

@@ -8,7 +8,7 @@
 //! - KAFKA-13 The begin and the marker of a transaction may come late or twice. They never open a
 //!   transaction that has ended here, and never end a later one.
 //! - KAFKA-22 Unchanged batches are copied only to free at least as many bytes that compactions of
-//!   the same partition have discarded.
+//!   the same partition have discarded, unless a disk is full.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -403,14 +403,15 @@ impl Partition {
     }
 
     /// The position below which batches should be copied, to free the garbage there (KAFKA-22).
-    pub(crate) fn due_relocation(&self) -> Option<Position> {
+    /// Each byte of it is worth copying `cost_max` bytes.
+    pub(crate) fn due_relocation(&self, cost_max: u64) -> Option<Position> {
         let StreamGarbage { bytes, end } = self.garbage;
         let pages = self.index.pages().iter().map(|it| it.batches);
         let below = pages
             .chain(self.index.tail_summary())
             .filter(|it| it.lowest < end);
         let copied: u64 = below.map(|it| it.bytes).sum();
-        (1..=bytes).contains(&copied).then_some(end)
+        (1..=bytes * cost_max).contains(&copied).then_some(end)
     }
 
     /// The next compaction, if enough bytes are dirty, a dirty batch is overdue, or the time of

@@ -8,6 +8,7 @@ use milonga_host::{CallError, Network, Peer};
 use milonga_objects::{ImageWriter, View};
 
 use super::*;
+use crate::protocol::batch::{BatchHeader, keyed_records, unpack};
 use crate::service::topics::OtherSettings;
 use crate::state::settings::SettingChange;
 
@@ -349,12 +350,130 @@ async fn only_small_copies_go_on_while_producers_are_refused() {
         let view = &front.partitions().open("t", 0).await.unwrap().view;
         let before = view.read_stale(Partition::refers_to);
 
-        cluster.refuse_bulk("u-00");
+        cluster.refuse_bulk_with("u-00", 4 << 20);
         front.cleaner().clean_up_at(0).await.unwrap();
 
         assert_eq!(consumed(&front, "t").await, [0, 1, 5]);
         assert_eq!(view.read_stale(Partition::refers_to) > before, is_copied);
     }
+}
+
+/// The keys that a consumer gets, in order.
+async fn consumed_keys(front: &Frontend, topic: &str) -> Vec<String> {
+    let mut keys = vec![];
+    for (_, stored) in read_all(front, topic, 0).await.0 {
+        let header = BatchHeader::parse(&stored).unwrap();
+        let unpacked = unpack(&stored).unwrap();
+        for record in keyed_records(&header, &unpacked).unwrap() {
+            keys.push(String::from_utf8(record.key.unwrap().to_vec()).unwrap());
+        }
+    }
+    keys
+}
+
+/// A batch with a record that stays, and one that the next such batch replaces.
+fn half_dead(key: usize, bytes: usize) -> Bytes {
+    of_records(
+        &[key.to_string(), "hot".to_owned()].map(|key| TopicRecord::new(key, vec![b'v'; bytes])),
+    )
+}
+
+async fn used_bytes(log: &Log) -> u64 {
+    log.stream_usage()
+        .await
+        .unwrap()
+        .iter()
+        .map(|it| it.bytes)
+        .sum()
+}
+
+/// The current values exceed the free space, the oldest batches have no garbage, and none is wholly
+/// garbage. At first nothing is trimmed. Producers take whatever is gained.
+#[tokio::test(start_paused = true)]
+async fn a_compacted_topic_frees_a_full_disk_within_a_quarter_of_its_room() {
+    const FREE_BYTES: u64 = 400_000;
+    let cluster = Cluster::new(1, 1, 64, 1);
+    let front = front_end(&cluster, 1).await;
+    let caretaker = Objects::new(&connect_as(&cluster, Role::Control));
+    let log = caretaker.log();
+    create_with(&front, "t", 1, COMPACT).await;
+    fill(
+        &front,
+        "t",
+        0,
+        (0..30).map(|key| sized(key, 5_000)).collect(),
+    )
+    .await;
+    fill(
+        &front,
+        "t",
+        0,
+        (30..100).map(|key| half_dead(key, 5_000)).collect(),
+    )
+    .await;
+
+    let watch_disk = async {
+        let mut lowest = u64::MAX;
+        for _ in 0..120 {
+            let used = used_bytes(log).await;
+            lowest = lowest.min(used);
+            assert!(
+                used - lowest < FREE_BYTES / 4 + 10_000,
+                "{lowest} to {used}"
+            );
+            cluster.refuse_bulk_with("u-00", FREE_BYTES - (used - lowest));
+            pause(&front, 4).await;
+        }
+    };
+    let retention = async {
+        pause(&front, 100).await;
+        tokio::join!(front.run_retention(), RetentionTask::new(&caretaker).run())
+    };
+    tokio::select! {
+        biased;
+        () = watch_disk => {}
+        _ = retention => {}
+    }
+
+    let used = used_bytes(log).await;
+    assert!(used < 580_000, "{used}");
+    let keys = (0..100)
+        .map(|key| key.to_string())
+        .chain(["hot".to_owned()]);
+    assert_eq!(
+        consumed_keys(&front_end(&cluster, 2).await, "t").await,
+        keys.collect::<Vec<_>>()
+    );
+}
+
+/// One is copied, one removed, one stays above a record of the log, and one falls below it.
+#[tokio::test(start_paused = true)]
+async fn batches_of_several_records_are_compacted_and_freed() {
+    const LARGE: usize = 1_100_000;
+    let cluster = Cluster::new(1, 1, 64, 1);
+    let front = front_end(&cluster, 1).await;
+    let caretaker = Objects::new(&connect_as(&cluster, Role::Control));
+    create_with(&front, "t", 1, COMPACT).await;
+    let cold = sized(0, LARGE);
+    let batches = vec![
+        cold.clone(),
+        sized("hot", LARGE),
+        half_dead(1, LARGE),
+        half_dead(2, LARGE / 2),
+        sized("hot", 1),
+    ];
+    fill(&front, "t", 0, batches).await;
+
+    let retention =
+        async { tokio::join!(front.run_retention(), RetentionTask::new(&caretaker).run()) };
+    let clock = front.namespace().clock();
+    clock.within(SECOND * 60, retention).await.unwrap_err();
+
+    assert!(used_bytes(caretaker.log()).await < 2_800_000);
+    let next = front_end(&cluster, 2).await;
+    assert_eq!(consumed(&next, "t").await, [0, 2, 4, 6]);
+    assert_eq!(consumed_keys(&next, "t").await, ["0", "1", "2", "hot"]);
+    assert_eq!(read_all(&next, "t", 0).await.0[0].1, cold);
 }
 
 /// No client uses the partitions after the restart. The limit on size ends within a page.
