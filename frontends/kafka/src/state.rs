@@ -11,6 +11,7 @@ pub(crate) mod classic_group;
 pub(crate) mod compaction;
 pub(crate) mod copy_budget;
 pub(crate) mod index;
+pub(crate) mod lost_page;
 pub(crate) mod page;
 pub(crate) mod partition;
 pub(crate) mod partitioner;

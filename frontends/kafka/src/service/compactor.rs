@@ -20,6 +20,7 @@ use crate::service::partition_handle::{BATCHES_MAX, PartitionHandle};
 use crate::state::compaction::{CompactedBatch, Compaction};
 use crate::state::copy_budget::{CopyBudget, CopyWindow, PostponedBatches};
 use crate::state::index::PageRef;
+use crate::state::lost_page::PageBuilder;
 use crate::state::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use crate::state::partition::{CompactionRules, DueCompaction, Partition, PartitionUpdate};
 
@@ -261,7 +262,14 @@ pub(crate) async fn give_up_lost(partition: &PartitionHandle) -> Result<(), Kafk
             .await?
             .is_empty()
         {
-            give_up_page(partition, name).await?;
+            match Box::pin(rebuild_page(partition, spans, name.batches)).await? {
+                Some(page) => {
+                    partition
+                        .update(&PartitionUpdate::page(name.batches, &page, &[]))
+                        .await?;
+                }
+                None => give_up_page(partition, name).await?,
+            }
             continue;
         }
         let page = partition
@@ -285,6 +293,45 @@ pub(crate) async fn give_up_lost(partition: &PartitionHandle) -> Result<(), Kafk
     Ok(())
 }
 
+/// Finds the batches of a lost page in the stream; `None` if their offsets are not certain.
+async fn rebuild_page(
+    partition: &PartitionHandle,
+    spans: &[Span],
+    lost: BatchSummary,
+) -> Result<Option<IndexPage>, KafkaError> {
+    if overlaps(spans, lost.lowest, lost.highest) {
+        return Ok(None);
+    }
+    let view = &partition.view;
+    let mut builder = PageBuilder::new(lost);
+    let span = Span::new(lost.lowest, lost.highest.next());
+    let mut reader = view.log().stream_reader(view.stream(), span, None);
+    while let Some(entries) = reader.next().await.map_err(PlayError::from)? {
+        for entry in entries {
+            let position = entry.position;
+            let Some(updates) = view.updates_at(&entry).await? else {
+                return Ok(None);
+            };
+            for (part, update) in (0..=u16::MAX).zip(updates) {
+                if !builder.add(UpdatePlace { position, part }, &update) {
+                    return Ok(None);
+                }
+            }
+        }
+    }
+    let before = page_below(partition, lost.first).await?.unwrap_or_default();
+    let next = view.read_local(|it| it.index().pages_from(lost.end).next().copied())?;
+    if let Some(next) = next
+        && !find_lost(partition, spans, &next, vec![next.place])
+            .await?
+            .is_empty()
+    {
+        return Ok(builder.finish(&before, None));
+    }
+    let after = partition.look_up(|it, loaded| it.index().page_from(lost.end, loaded).cloned());
+    Ok(builder.finish(&before, Some(&after.await?)))
+}
+
 /// Replaces all batches of a lost page. See [`IndexPage::substitute`] for those that remain.
 async fn give_up_page(partition: &PartitionHandle, name: &PageRef) -> Result<(), KafkaError> {
     let lost = name.batches;
@@ -303,7 +350,13 @@ async fn give_up_page(partition: &PartitionHandle, name: &PageRef) -> Result<(),
     partition
         .update(&PartitionUpdate::page(lost, &page, &[]))
         .await?;
-    report_loss(partition, &lost);
+    tracing::error!(
+        topic = partition.topic,
+        stream = %partition.view.stream(),
+        offsets = ?(lost.first..lost.end),
+        positions = ?(lost.lowest.0..=lost.highest.0),
+        "a lost page of the index cannot be rebuilt; consumers skip all its records"
+    );
     Ok(())
 }
 

@@ -343,7 +343,7 @@ impl BatchIndex {
     }
 
     /// The pages that end above an offset.
-    fn pages_from(&self, offset: u64) -> impl Iterator<Item = &PageRef> {
+    pub(crate) fn pages_from(&self, offset: u64) -> impl Iterator<Item = &PageRef> {
         self.pages
             .range(self.pages.partition_point(|it| it.batches.end <= offset)..)
     }

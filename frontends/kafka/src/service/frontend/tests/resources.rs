@@ -240,31 +240,84 @@ async fn an_abort_is_known_in_all_its_pages() {
     assert_eq!(read_all(&front, "t", 0).await.1, []);
 }
 
-#[tokio::test(start_paused = true)]
-async fn consumers_skip_the_batches_of_a_lost_page() {
-    let cluster = Cluster::new(1, 1, 8, 1);
-    let front = front_end(&cluster, 1).await;
-    create(&front, "t").await;
+/// Loses a page of the topic `t` that a snapshot lists. Returns the next front end.
+async fn lose_page(cluster: &Cluster, front: Frontend, number: usize) -> Frontend {
     let partition = front.partitions().open("t", 0).await.unwrap();
-    for _ in 0..2 {
-        fill(&front, "t", 0, vec![sized("k", 1); 3]).await;
-        partition.write_pages(1).await.unwrap();
-    }
     partition.view.snapshot().await.unwrap();
     let lost = partition
         .view
-        .read_stale(|it| it.index().pages()[0].place.position);
+        .read_stale(|it| it.index().pages()[number].place.position);
     drop((partition, front));
     cluster.damage("u-00", lost.0);
     let request = ChangeRequest::DeclareLost(Span::one(lost));
-    apply_request(&connect_as(&cluster, Role::Admin), &request, "test")
+    apply_request(&connect_as(cluster, Role::Admin), &request, "test")
         .await
         .unwrap();
-
-    let front = front_end(&cluster, 1).await;
+    let front = front_end(cluster, 1).await;
     front.cleaner().clean_up_at(0).await.unwrap();
+    front
+}
 
-    assert_eq!(consumed(&front, "t").await, [2, 3, 4, 5]);
+async fn write_page(front: &Frontend) {
+    let partition = front.partitions().open("t", 0).await.unwrap();
+    partition.write_pages(1).await.unwrap();
+}
+
+/// KAFKA-23: a batch that was sent twice would shift the offsets behind it.
+#[tokio::test(start_paused = true)]
+async fn consumers_skip_the_batches_of_a_lost_page_only_if_their_offsets_are_uncertain() {
+    for (sequences, first) in [(&[0, 1, 2][..], 0), (&[0, 1, 1, 2], 2)] {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = front_end(&cluster, 1).await;
+        create(&front, "t").await;
+        for sequences in [sequences, &[3, 4, 5]] {
+            let batches = sequences.iter().map(|it| batch((7, 0, *it), 0, &["a"]));
+            fill(&front, "t", 0, batches.collect()).await;
+            write_page(&front).await;
+        }
+
+        let front = lose_page(&cluster, front, 0).await;
+
+        assert_eq!(consumed(&front, "t").await, (first..6).collect::<Vec<_>>());
+    }
+}
+
+/// KAFKA-21: one abort lies in both pages, and one in the second.
+#[tokio::test(start_paused = true)]
+async fn a_rebuilt_page_knows_its_aborts() {
+    for lost in 0..2 {
+        let cluster = Cluster::new(1, 1, 8, 1);
+        let front = front_end(&cluster, 1).await;
+        create(&front, "t").await;
+        let transactions = front.transactions();
+        let mut producers = vec![];
+        for id in ["p", "q"] {
+            let producer = transactions.begin_producer(ANYONE, id, 60_000, None);
+            let producer = producer.await.unwrap();
+            let added =
+                transactions.add_partitions(ANYONE, id, producer, vec![("t".to_owned(), 0)]);
+            added.await.unwrap();
+            let sent = transactional((producer.id, producer.epoch, 0), &["a"]);
+            write(&front, "t", sent).await.unwrap();
+            producers.push((id, producer));
+        }
+        for (id, producer) in producers {
+            transactions.end(ANYONE, id, producer, false).await.unwrap();
+            write_page(&front).await;
+        }
+        let page_at = async |front: &Frontend| {
+            let partition = front.partitions().open("t", 0).await.unwrap();
+            let page =
+                partition.look_up(|it, loaded| loaded.get(&it.index().pages()[lost]).cloned());
+            page.await.unwrap()
+        };
+        let before = page_at(&front).await;
+
+        let front = lose_page(&cluster, front, lost).await;
+
+        assert_eq!(before.aborted.len(), lost + 1);
+        assert_eq!(page_at(&front).await, before);
+    }
 }
 
 /// KAFKA-22: an old key that never changes must not keep all later garbage.
