@@ -140,3 +140,39 @@ pub(super) async fn streams(State(api): State<LogApi>) -> Answer {
         .map(|(id, name)| json!({"id": id.to_string(), "name": name}));
     Ok(Json(json!({"streams": streams.collect::<Vec<_>>()})))
 }
+
+#[cfg(test)]
+mod tests {
+    use milonga_client::Options;
+    use milonga_wire::{Role, StreamTrim};
+    use miniature::{Cluster, Fault, Gate, once};
+
+    use super::*;
+
+    /// The client would otherwise take the trimmed record for one more tombstone.
+    #[tokio::test(start_paused = true)]
+    async fn a_trim_is_not_skipped_along_with_tombstones() {
+        let cluster = Cluster::new(1, 1, 64, 1);
+        let (host, caller) = cluster.connect(Role::Admin);
+        let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        let stream = StreamId([1; 16]);
+        let to = log.append_to("dead", &[stream]).await.unwrap().next();
+        log.trim_streams(&[StreamTrim { stream, to }])
+            .await
+            .unwrap();
+        let gate = Gate::new();
+        cluster.rule(once("u-00", "read", Fault::HoldReply(gate.clone())));
+        let overtake = async {
+            gate.arrived().await;
+            let unread = log.append("unread").await.unwrap();
+            log.append("kept").await.unwrap();
+            log.trim(unread.next()).await.unwrap();
+            gate.open();
+        };
+
+        let all = Span::new(Position::FIRST, Position(3));
+        let (read, ()) = tokio::join!(read_log(&log, all), overtake);
+
+        assert_eq!(read.unwrap().0[0].kind, EntryKind::Trimmed);
+    }
+}
