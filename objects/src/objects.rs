@@ -37,7 +37,7 @@ use crate::metrics::TransactionMetrics;
 use crate::replay::any_object::{AnyObject, ObjectKind, TypedObject};
 use crate::replay::followers::Followers;
 use crate::replay::player::{ObjectRegistry, OwnRecords, Player, WRITER_TIMEOUT, publish_decision};
-use crate::replay::state::ReplayState;
+use crate::replay::state::{DirectoryLookup, ReplayState};
 use crate::replay::view_table::ViewTable;
 
 /// A transaction may begin without a sync if the last one is at most this old. Records are rarely
@@ -70,7 +70,7 @@ struct LoadedObjects {
     essential: Log,
     reserve: Log,
     directory: ObjectId,
-    created: fn(&ReplayState, StreamId) -> Option<Position>,
+    created: DirectoryLookup,
     registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
     round_ended: Notify,
@@ -162,10 +162,11 @@ impl Objects {
         known: impl IntoIterator<Item = ObjectKind>,
         on_change: fn(&Self, &BTreeSet<StreamId>),
         directory: ObjectId,
-        created: fn(&ReplayState, StreamId) -> Option<Position>,
+        created: DirectoryLookup,
     ) -> Self {
         let kinds = known.into_iter().map(|kind| (kind.name, kind)).collect();
         let replay_state = Arc::new(Mutex::new(ReplayState::new(Some(log.session()))));
+        replay_state.lock().directory = Some((directory.clone(), created));
         let loaded = Arc::clone(&replay_state);
         let registry = Arc::new(ObjectRegistry {
             kinds: Mutex::new(kinds),
@@ -451,6 +452,7 @@ impl Objects {
 
     /// Notes that `object`, which must have a view, has a name. Returns the flag of its removal.
     pub(crate) fn mark_named(&self, object: &ObjectId) -> Option<Arc<AtomicBool>> {
+        self.replay_state().named.insert(object.clone());
         self.shared.views.lock().mark_named(object)
     }
 
@@ -723,7 +725,9 @@ impl Objects {
     pub(crate) fn remove_view(&self, object: &ObjectId) {
         let mut views = self.shared.views.lock();
         if views.remove(object) {
-            self.replay_state().remove(object);
+            let mut state = self.replay_state();
+            state.remove(object);
+            state.named.remove(object);
         }
     }
 

@@ -3,6 +3,8 @@
 //! - O7 All objects here are at the same position of the log, so they decide a transaction like
 //!   every other replica.
 //! - O8 A transaction takes place in all objects that it writes, or in none.
+//! - REMOVED-2 The copy of a named object decides for other objects only while the directory lists
+//!   it. Once the units have forgotten its stream, nothing else shows that it has missed records.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +53,14 @@ pub(crate) struct ReplayState {
     /// All records below it were replayed, except those that a later term wrote at positions that
     /// were issued before but never written.
     pub(crate) played: Position,
+    /// The objects that were opened by name.
+    pub(crate) named: BTreeSet<ObjectId>,
+    /// Set in the state of a process. Other states have no `named` objects.
+    pub(crate) directory: Option<(ObjectId, DirectoryLookup)>,
 }
+
+/// Finds the position at which the object of a stream got its name, in the loaded directory.
+pub(crate) type DirectoryLookup = fn(&ReplayState, StreamId) -> Option<Position>;
 
 /// Input that is missing to apply the next record.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -91,6 +100,8 @@ impl ReplayState {
             verdicts: PendingOutcomes::default(),
             applied: None,
             played: Position::FIRST,
+            named: BTreeSet::new(),
+            directory: None,
         }
     }
 
@@ -677,6 +688,10 @@ impl ReplayState {
         if commit.is_late(position) {
             return Some(TransactionOutcome::Aborted(AbortReason::Late));
         }
+        let in_doubt = |object| self.may_be_removed(object) && commit.decided_by().contains(object);
+        if commit.objects.len() > 1 && commit.objects.iter().any(in_doubt) {
+            return None;
+        }
         let loaded = |number: u32| {
             let object = self.object(commit.object(number))?;
             must_apply(object, position).then_some(object)
@@ -699,6 +714,15 @@ impl ReplayState {
             }
         }
         Some(conflict.map_or(TransactionOutcome::Committed, TransactionOutcome::Aborted))
+    }
+
+    /// REMOVED-2. A directory that a trim has stopped may have missed the removal.
+    fn may_be_removed(&self, object: &ObjectId) -> bool {
+        let Some((directory, created)) = &self.directory else {
+            return false;
+        };
+        self.named.contains(object)
+            && (self.stopped(directory).is_some() || created(self, object.stream).is_none())
     }
 
     /// O8: all inputs must be present before a transaction changes anything.

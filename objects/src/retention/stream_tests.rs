@@ -6,11 +6,12 @@ use milonga_wire::{Request, Role, SequencerRequest, StreamTrim, UnitRequest};
 use super::trim_points::TrimProposal;
 use super::trimmer::GRACE;
 use super::*;
+use crate::codec::TransactionOutcome;
 use crate::cursors::CursorCondition::Always;
 use crate::directory::Folder;
 use crate::map::MapState;
 use crate::testing::{Cluster, Fault, Gate};
-use crate::transaction::commit::tests::{append_untold, value};
+use crate::transaction::commit::tests::{append_untold, encode_transaction, value};
 use crate::{Cursors, Keys, Lock, Map, OpenError, PlayError, UpdateError, snapshot};
 
 const ORDERS: StreamId = StreamId([1; 16]);
@@ -673,4 +674,39 @@ async fn a_hole_in_a_stream_without_readers_does_not_stop_the_trims_of_others() 
     }
 
     assert!(log.stream_trimmed(busy.stream()).await.unwrap() > first);
+}
+
+/// REMOVED-2: neither an end record nor a trim point is left to stop the writer's copy.
+#[tokio::test(start_paused = true)]
+async fn a_paused_writer_does_not_commit_after_a_checked_object_is_forgotten() {
+    for trims_directory in [false, true] {
+        let mut site = Site::new();
+        let read = site.map("read").await;
+        let written = Map::open(read.objects(), "written").await.unwrap();
+        read.put("k", "1").await.unwrap();
+        let encoded = encode_transaction(read.objects(), |txn| {
+            txn.get(&read, b"k").unwrap();
+            txn.put(&written, "k", "2");
+        })
+        .await;
+        site.map("read").await.put("k", "3").await.unwrap();
+        site.policy.objects().remove("read").await.unwrap();
+        site.task.trimmer.forget_after = MINUTE;
+        site.rounds(8, MINUTE).await;
+        assert_eq!(site.log.stream_trims().await.unwrap().len(), 0);
+        if trims_directory {
+            let directory = site.policy.objects().directory();
+            let saved = directory.snapshot().await.unwrap().as_of;
+            site.policy
+                .trim_stream(directory.stream(), saved)
+                .await
+                .unwrap();
+        }
+
+        let (_, outcome) = read.objects().commit(&encoded).await.unwrap();
+
+        assert_ne!(outcome, TransactionOutcome::Committed, "{trims_directory}");
+        assert_eq!(value(&written, "k").await, 0);
+        assert_eq!(value(&site.map("written").await, "k").await, 0);
+    }
 }

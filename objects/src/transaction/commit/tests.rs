@@ -48,18 +48,24 @@ pub(crate) async fn append_untold(
     objects: &Objects,
     body: impl FnOnce(&mut Transaction<'_>),
 ) -> Position {
-    objects.sync().await.unwrap();
-    let encoded = {
-        let replay_state = objects.replay_state();
-        let mut txn = Transaction::new(&replay_state, Isolation::Serializable);
-        body(&mut txn);
-        let (checks, writes) = txn.finish().unwrap();
-        writes.encode(checks, None).unwrap()
-    };
+    let encoded = encode_transaction(objects, body).await;
     let log = objects.log();
     log.append_to(encoded.record, &encoded.streams)
         .await
         .unwrap()
+}
+
+/// Runs a transaction up to its append.
+pub(crate) async fn encode_transaction(
+    objects: &Objects,
+    body: impl FnOnce(&mut Transaction<'_>),
+) -> TransactionRecord {
+    objects.sync().await.unwrap();
+    let replay_state = objects.replay_state();
+    let mut txn = Transaction::new(&replay_state, Isolation::Serializable);
+    body(&mut txn);
+    let (checks, writes) = txn.finish().unwrap();
+    writes.encode(checks, None).unwrap()
 }
 
 /// X3, O8; Tango (SOSP '13), "Transactions": whatever objects a process hosts, and however terms
