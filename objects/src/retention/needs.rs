@@ -287,10 +287,26 @@ impl RetentionPolicy {
                 }
                 self.objects().losses().snapshot_parts.extend(lost);
             };
+            self.end_removed_below(limit).await?;
             let trimmed = self.log().trim(limit).await?;
             self.save_unused(trimmed).await;
             Ok(TrimResult { trimmed, held_by })
         })
+    }
+
+    /// GC-11: ends the removed objects that a trim up to `to` may cut into. Call it after the needs
+    /// were read, so that an object which is removed in between counts for one of both.
+    async fn end_removed_below(&self, to: Position) -> Result<(), RetentionError> {
+        let has_any = |it: &DirectoryState| it.removed().any(|it| it.entry.since < to);
+        if self.log().is_mirror() || !self.objects().directory().read(has_any).await? {
+            return Ok(());
+        }
+        let survey = self.survey().await?;
+        let removed: Vec<_> = survey.removed_below(to).collect();
+        for batch in removed.chunks(CONCURRENCY) {
+            try_join_all(batch.iter().map(|it| self.end_removed(&survey, it))).await?;
+        }
+        Ok(())
     }
 
     /// R9: reads the snapshots to which a trim up to `to` deletes an alternative. Returns a part

@@ -620,7 +620,7 @@ async fn the_copies_of_a_removed_object_stop_even_if_only_its_snapshot_was_left(
 
 /// GC-11.
 #[tokio::test(start_paused = true)]
-async fn the_retention_of_the_log_waits_until_a_removed_object_is_freed() {
+async fn the_retention_of_the_log_keeps_the_outcomes_that_depend_on_a_removed_object() {
     let mut site = Site::new();
     let read = site.map("read").await;
     read.put("k", "1").await.unwrap();
@@ -709,4 +709,25 @@ async fn a_paused_writer_does_not_commit_after_a_checked_object_is_forgotten() {
         assert_eq!(value(&written, "k").await, 0);
         assert_eq!(value(&site.map("written").await, "k").await, 0);
     }
+}
+
+/// GC-11.
+#[tokio::test(start_paused = true)]
+async fn a_manual_trim_keeps_the_outcomes_that_depend_on_a_removed_object() {
+    let site = Site::new();
+    let read = site.map("read").await;
+    let to = read.put("k", "1").await.unwrap().next();
+    let written = Map::open(read.objects(), "written").await.unwrap();
+    append_untold(read.objects(), |txn| {
+        txn.get(&read, b"k").unwrap();
+        txn.put(&written, "k", "2");
+    })
+    .await;
+    drop((read, written));
+    site.policy.objects().remove("read").await.unwrap();
+    site.policy.objects().directory().snapshot().await.unwrap();
+
+    assert_eq!(site.policy.trim(to).await.unwrap().trimmed, to);
+
+    assert_eq!(value(&site.map("written").await, "k").await, 2);
 }

@@ -126,13 +126,11 @@ impl StreamSurvey {
             .filter(move |it| !owned.contains(it))
     }
 
-    /// The position at which the oldest removed object was created that still has records.
-    pub(super) fn oldest_removed(&self) -> Option<Position> {
+    /// The removed objects that have records below `to`.
+    pub(super) fn removed_below(&self, to: Position) -> impl Iterator<Item = &SurveyedObject> {
+        let has_record = move |stream| self.kept(stream).is_some_and(|kept| kept.start < to);
         let removed = self.objects.values().filter(|it| it.removed.is_some());
-        removed
-            .filter(|it| it.streams.iter().any(|it| self.kept(*it).is_some()))
-            .map(|it| it.since)
-            .min()
+        removed.filter(move |it| it.streams.into_iter().any(has_record))
     }
 
     /// A stream, then those of its object's parent, grandparent and so on.

@@ -229,8 +229,6 @@ impl RetentionTask {
         if to == Position::FIRST || !is_complete {
             return Ok(None);
         }
-        // GC-11: the trimmer publishes the outcomes that depend on removed objects first.
-        let to = survey.oldest_removed().map_or(to, |since| since.min(to));
         if to > self.trimmed && round.is_multiple_of(1 + survey.objects.len() / OBJECTS_PER_ROUND) {
             self.trimmed = self.policy.trim(to).await?.trimmed;
         }

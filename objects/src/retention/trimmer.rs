@@ -17,9 +17,9 @@ use super::needs::CONCURRENCY;
 use super::survey::{StreamSurvey, SurveyedObject};
 use super::trim_points::{TrimProposal, UsableSnapshots};
 use super::{RetentionError, RetentionPolicy, RetentionUpdate};
+use crate::PlayError;
 use crate::directory::DirectoryUpdate;
 use crate::types::lease_renewal::leases_stream;
-use crate::{PlayError, snapshot};
 
 /// Time for replicas and watches to read the updates that a snapshot has replaced.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
@@ -222,13 +222,7 @@ impl StreamTrimmer {
             let usable = UsableSnapshots::below(log, &object.id, limit).await?;
             return Ok((usable.checked_trims(log, survey).await?, usable.next));
         }
-        let stream = object.id.stream;
-        let listed = snapshot::list_recent(log, &object.id).await?;
-        let saved = listed.newest().map_or(object.since, |(_, it)| it.as_of);
-        let from = survey.kept(stream).map_or(saved, |it| saved.max(it.start));
-        // GC-11: other objects may wait for transactions that have read this one. Copies must stop
-        // even if only its snapshot is left.
-        self.policy.objects().end_stream(stream, from).await?;
+        self.policy.end_removed(survey, object).await?;
         let used = object
             .streams
             .into_iter()
