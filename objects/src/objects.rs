@@ -25,7 +25,7 @@ use futures_util::future::join_all;
 use milonga_client::{End, Log, Subscription, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
-use milonga_wire::{Position, SpaceClass, Span, StreamId};
+use milonga_wire::{Backpointers, Position, SpaceClass, Span, StreamId, StreamLink};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -45,6 +45,10 @@ use crate::replay::view_table::ViewTable;
 const SYNC_AGE_MAX: Duration = Duration::from_secs(1);
 /// Number of transactions that begin with a sync after an unsynced one had a conflict.
 const SYNCED_AFTER_CONFLICT: u32 = 20;
+/// A process that only appends looks for removals once in this time, and waits for that at most as
+/// long as the timeout.
+const REMOVAL_CHECK_PAUSE: Duration = Duration::from_secs(5);
+const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The replicated objects of a process. Clones share them.
 ///
@@ -121,6 +125,8 @@ struct ReplayRounds {
     result: Option<Result<End, PlayError>>,
     /// Start of the last round without an error.
     confirmed: Option<Moment>,
+    /// Start of the last check for removals.
+    removals_checked: Option<Moment>,
     /// Number of transactions that must begin with a sync.
     syncs_due: u32,
     /// Own updates of several records. Each token is cancelled once its update is applied.
@@ -145,6 +151,16 @@ impl ReplayRounds {
             self.task = Weak::new();
         }
         is_wanted
+    }
+
+    /// Returns true for one caller, if neither a round nor such a check has begun recently.
+    fn begin_removal_check(&mut self, now: Moment) -> bool {
+        let last = self.confirmed.max(self.removals_checked);
+        let is_due = last.is_some_and(|last| now.since(last) >= REMOVAL_CHECK_PAUSE);
+        if is_due {
+            self.removals_checked = Some(now);
+        }
+        is_due
     }
 
     /// Result of the last round, unless it began before round `number`.
@@ -265,6 +281,33 @@ impl Objects {
     /// REMOVED-1: a copy of the directory that a trim has overtaken has missed removals.
     async fn catch_up_directory(&self) -> Result<(), PlayError> {
         self.catch_up(Some(&self.shared.directory)).await
+    }
+
+    /// Keeps a process that never reads from appending to a removed object forever. Most calls send
+    /// no request, and nothing is replayed unless the directory has changed.
+    pub(crate) async fn notice_removals(&self) {
+        let clock = &self.log().host().clock;
+        let now = clock.now();
+        let is_due = self.shared.rounds.lock().begin_removal_check(now);
+        if is_due && !self.replay_state().named.is_empty() {
+            // After a failure, a later call tries again.
+            let _ =
+                Box::pin(clock.within(REMOVAL_CHECK_TIMEOUT, self.sync_changed_directory())).await;
+        }
+    }
+
+    async fn sync_changed_directory(&self) -> Result<(), PlayError> {
+        let directory = &self.shared.directory;
+        let end = self.log().end_of(&[directory.stream]).await?;
+        let applied = self.replay_state().applied;
+        let is_applied = |link: &StreamLink| match &link.backpointers {
+            Backpointers::Known(last) => last.iter().all(|it| Some(*it) <= applied),
+            Backpointers::Unknown => false,
+        };
+        if !end.streams.iter().all(is_applied) {
+            self.sync_for(directory).await?;
+        }
+        Ok(())
     }
 
     /// Time since the last successful sync began; `None` before the first. Everything that was

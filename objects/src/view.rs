@@ -203,8 +203,8 @@ impl<O: Object> View<O> {
         }
     }
 
-    /// Appends an update and returns its position, without waiting for the outcome. Replays
-    /// nothing, so it notices the removal of the object only after a read of this process has.
+    /// Appends an update and returns its position, without waiting for the outcome. It may
+    /// succeed for about five seconds after a removal of the object, unless this process reads.
     ///
     /// # Errors
     /// [`UpdateError`]: one of the three outcomes of an append, never a guess.
@@ -212,7 +212,10 @@ impl<O: Object> View<O> {
         let record = self.record(update)?;
         self.check_exists()?;
         let log = self.objects().log_for(O::space(update));
-        parts::append(log, record, &[self.stream()]).await
+        let position = parts::append(log, record, &[self.stream()]).await?;
+        self.objects().notice_removals().await;
+        self.check_exists()?;
+        Ok(position)
     }
 
     /// Fails if this process has replayed the removal of the object.

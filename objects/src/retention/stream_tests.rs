@@ -450,7 +450,9 @@ async fn a_removed_object_is_freed_with_its_parts_and_never_reads_as_empty() {
     site.policy.objects().remove("topic").await.unwrap();
     site.rounds(4, GRACE).await;
     assert_eq!(site.bytes(topic).await, 0);
-    part.put("late", "1").await.unwrap();
+    let late = part.put("late", "1").await;
+    assert!(matches!(late, Err(UpdateError::Removed)));
+    assert!(site.bytes(topic).await > 0);
     site.rounds(4, GRACE).await;
     assert_eq!(site.bytes(topic).await, 0);
     site.task.trimmer.forget_after = MINUTE;
@@ -730,4 +732,21 @@ async fn a_manual_trim_keeps_the_outcomes_that_depend_on_a_removed_object() {
     assert_eq!(site.policy.trim(to).await.unwrap().trimmed, to);
 
     assert_eq!(value(&site.map("written").await, "k").await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_never_reads_learns_of_a_removal() {
+    let site = Site::new();
+    let map = site.map("m").await;
+    let played = map.played();
+    for _ in 0..2 {
+        site.log.host().clock.sleep(GRACE).await;
+        map.put("k", "1").await.unwrap();
+    }
+    assert_eq!(map.played(), played);
+
+    site.policy.objects().remove("m").await.unwrap();
+    site.log.host().clock.sleep(GRACE).await;
+
+    assert!(matches!(map.put("k", "2").await, Err(UpdateError::Removed)));
 }

@@ -172,13 +172,15 @@ impl Objects {
     }
 
     /// Appends writes to several objects. They take place together, unconditionally.
-    /// Replays nothing.
+    /// Does not replay them. Like [`crate::View::append`], it notices a removal late: the first
+    /// call after five seconds succeeds, and makes later ones fail.
     ///
     /// # Errors
     /// [`UpdateError`].
     pub fn append(&self, writes: Writes) -> BoxFuture<'_, Result<Position, UpdateError>> {
         Box::pin(async move {
             let encoded = writes.encode(vec![], None)?;
+            self.notice_removals().await;
             let log = self.log_for(encoded.space);
             if encoded.is_wide(log.caller()) {
                 return Ok(self.commit_wide(log, encoded.record).await?.0);
