@@ -750,3 +750,29 @@ async fn a_writer_that_never_reads_learns_of_a_removal() {
 
     assert!(matches!(map.put("k", "2").await, Err(UpdateError::Removed)));
 }
+
+/// 4.6: a record takes space until all its streams are trimmed.
+#[tokio::test(start_paused = true)]
+async fn a_resume_stream_is_trimmed_with_the_streams_of_its_input() {
+    let mut site = Site::new();
+    let [shared, alone] = [1, 2].map(|request| {
+        let saved = milonga_client::SavedAppend {
+            session: site.log.session(),
+            request,
+            first: 0,
+            placed: vec![],
+            before: 0,
+        };
+        saved.resume_stream()
+    });
+    site.append(&[alone], 1).await;
+    let middle = site.append(&[ORDERS, AUDIT, shared], 3).await;
+    site.append(&[ORDERS, AUDIT, shared], 2).await;
+
+    site.policy.delete_stream(ORDERS).await.unwrap();
+    site.policy.trim_stream(AUDIT, middle).await.unwrap();
+    site.rounds(2, GRACE).await;
+
+    assert_eq!(site.bytes(shared).await, 200);
+    assert_eq!(site.bytes(alone).await, 100);
+}

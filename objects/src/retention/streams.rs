@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_client::control;
+use milonga_client::{SavedAppend, control};
 use milonga_host::BoxFuture;
 use milonga_wire::{Position, Span, StreamId, StreamTrim};
 use serde::Serialize;
@@ -115,6 +115,11 @@ impl RetentionPolicy {
             let mut names = control::stream_names(self.log()).await;
             names.insert(leases_stream(), LEASES_STREAM.to_owned());
             names.insert(StreamId::NONE, NO_STREAM_NAME.to_owned());
+            for (stream, usage) in &survey.usage {
+                if SavedAppend::is_resume_stream(*stream) && usage.records > 0 {
+                    names.insert(*stream, format!("{INTERNAL_PREFIX}resumed-input"));
+                }
+            }
             Ok(summarise(&survey, &names, self.log().trimmed().await?))
         })
     }
@@ -386,7 +391,8 @@ fn summarise(
             .as_deref()
             .is_some_and(|kind| RUNTIME.contains(&kind));
         let is_deleted = deleted.contains_key(&it.stream) && it.retention.is_none();
-        it.records > 0 || !(it.removed || is_runtime || is_deleted)
+        let is_resumed = SavedAppend::is_resume_stream(it.stream);
+        it.records > 0 || !(it.removed || is_runtime || is_deleted || is_resumed)
     });
     for summary in &mut all {
         summary

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use milonga_client::Log;
+use milonga_client::{Log, SavedAppend};
 use milonga_host::Moment;
 use milonga_wire::{Position, Span, StreamId, StreamTrim, Term};
 
@@ -20,6 +20,7 @@ use super::{RetentionError, RetentionPolicy, RetentionUpdate};
 use crate::PlayError;
 use crate::directory::DirectoryUpdate;
 use crate::types::lease_renewal::leases_stream;
+use crate::wide::lookahead::StreamRecord;
 
 /// Time for replicas and watches to read the updates that a snapshot has replaced.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
@@ -45,6 +46,8 @@ pub(super) struct StreamTrimmer {
     term: Term,
     /// Deleted streams, with the time since which they are empty and copied.
     empty_since: BTreeMap<StreamId, Moment>,
+    /// The other streams of the records of each resume stream.
+    resumed: BTreeMap<StreamId, Vec<StreamId>>,
 }
 
 /// The reason why an object need not be examined again.
@@ -71,6 +74,7 @@ impl StreamTrimmer {
             confirmed: BTreeMap::new(),
             term: Term::GENESIS,
             empty_since: BTreeMap::new(),
+            resumed: BTreeMap::new(),
         }
     }
 
@@ -113,11 +117,13 @@ impl StreamTrimmer {
     }
 
     async fn propose_for_native(
-        &self,
+        &mut self,
         survey: &StreamSurvey,
         followed: Position,
     ) -> Result<Vec<TrimProposal>, PlayError> {
         let mut proposals = vec![];
+        self.resumed
+            .retain(|stream, _| survey.kept(*stream).is_some());
         for stream in survey.native_streams() {
             let Some(kept) = survey.kept(stream) else {
                 continue;
@@ -130,7 +136,9 @@ impl StreamTrimmer {
                 to = to.min(followed);
             }
             if to > kept.start {
-                to = to.min(survey.released(self.log(), stream).await?);
+                let released = survey.released(self.log(), stream).await?;
+                let with_input = self.input_trim_point(survey, stream).await;
+                to = to.min(released.max(with_input.unwrap_or_default()));
             }
             if to > kept.start {
                 proposals.push(TrimProposal {
@@ -141,6 +149,26 @@ impl StreamTrimmer {
             }
         }
         Ok(proposals)
+    }
+
+    /// For a resume stream (4.6), the lowest trim point of the streams of its input. `None` if the
+    /// input has no stream: then the resume stream alone keeps the records.
+    async fn input_trim_point(
+        &mut self,
+        survey: &StreamSurvey,
+        stream: StreamId,
+    ) -> Option<Position> {
+        if !SavedAppend::is_resume_stream(stream) || survey.own_retention(stream).is_some() {
+            return None;
+        }
+        if !self.resumed.contains_key(&stream) {
+            let first = self.log().read(survey.kept(stream)?.start).await.ok()?;
+            let mut streams = StreamRecord::of(&first)?.streams;
+            streams.swap_remove(streams.iter().position(|it| *it == stream)?);
+            self.resumed.insert(stream, streams);
+        }
+        let streams = self.resumed[&stream].iter();
+        streams.map(|it| survey.policy.trim_point(*it)).min()
     }
 
     /// An object that fails does not keep the others from being trimmed.
