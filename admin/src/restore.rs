@@ -7,16 +7,21 @@ use std::sync::Arc;
 
 use milonga_client::control::{self, Genesis, RestoreError, SavedLog};
 use milonga_client::{AppendError, Log, Position};
+use milonga_objects::cursors::{CursorCondition, CursorUpdate};
 use milonga_objects::retention::{
     RetentionError, RetentionPolicy, RetentionState, RetentionUpdate,
 };
-use milonga_objects::{Objects, UpdateError};
+use milonga_objects::{Cursors, Objects, UpdateError};
 use milonga_wire::DecidedLayout;
 
 use crate::Observer;
 use crate::backup::OpenBackupError;
 use crate::backup::stored::StoredBackup;
 use crate::mirror::remove_mirror_cursors;
+
+/// The cursor that keeps the histories of objects, and removed objects, in a restored log. No limit
+/// applies to those, so lifting the limits does not keep them.
+pub const RESTORE_CURSOR: &str = "milonga/restore";
 
 /// A restore did not finish. Repeating it continues the copy.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +49,8 @@ pub enum RestoreNotice {
     MissingObject(String),
     /// The search for such objects failed. Repeating the restore repeats it.
     ObjectsUnchecked(RetentionError),
+    /// No space is freed until [`RESTORE_CURSOR`] is removed.
+    TrimsBlocked,
 }
 
 impl fmt::Display for RestoreNotice {
@@ -53,6 +60,10 @@ impl fmt::Display for RestoreNotice {
                 write!(f, "`{name}` is not in the backup, and begins empty")
             }
             Self::ObjectsUnchecked(why) => write!(f, "the objects could not be checked: {why}"),
+            Self::TrimsBlocked => write!(
+                f,
+                "a cursor keeps all records, so no space is freed until you run `milonga cursor delete {RESTORE_CURSOR}`"
+            ),
         }
     }
 }
@@ -75,7 +86,7 @@ pub struct PendingRestore {
 
 impl PendingRestore {
     /// Opens the backup in `dir`, to restore the positions below `to`, or all. With `keeps_all`,
-    /// the new log has no retention limit.
+    /// the new log has no retention limit, and gets the cursor [`RESTORE_CURSOR`].
     ///
     /// # Errors
     /// [`OpenBackupError`], after all records up to the end have been read and checked.
@@ -120,6 +131,14 @@ impl PendingRestore {
             let policy = RetentionPolicy::of(&Objects::new(log));
             let record = policy.record(&RetentionUpdate::KeepAll)?;
             log.append_batch(&[record], &[policy.stream()]).await?;
+            let cursors = Cursors::of(policy.objects());
+            let record = cursors.record(&CursorUpdate::MoveIn {
+                name: RESTORE_CURSOR.to_owned(),
+                stream: None,
+                to: Position::FIRST,
+                expect: CursorCondition::Always,
+            })?;
+            log.append_batch(&[record], &[cursors.stream()]).await?;
         }
         let restored =
             control::init_from_backup(log, genesis, saved, end, observer.progress).await?;
@@ -143,6 +162,9 @@ impl PendingRestore {
             Err(why) => observer.notify(RestoreNotice::ObjectsUnchecked(why)),
         }
         remove_mirror_cursors(log, self.end).await;
+        if let Ok(Some(_)) = Cursors::of(policy.objects()).get(RESTORE_CURSOR).await {
+            observer.notify(RestoreNotice::TrimsBlocked);
+        }
         let has_limit = policy.read(RetentionState::has_limit).await;
         RestoredLog {
             layout,

@@ -433,6 +433,9 @@ fn a_log_that_was_trimmed_without_objects_has_a_retention_after_a_restore() {
     let restored = restored(&backup, &["--keep-all"]);
 
     restored.run(&["log", "retention"]).done();
+    restored
+        .run(&["cursor", "set", "milonga/restore", "3"])
+        .done();
     restored.run(&["log", "trim", "3"]).done();
 }
 

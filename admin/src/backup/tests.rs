@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use milonga_client::control::Genesis;
 use milonga_client::{Options, Role, StreamTrim, WriteMode};
+use milonga_objects::retention::RetentionTask;
+use milonga_objects::{Map, Objects};
 use milonga_wire::{Request, Spread, UnitRequest};
 use miniature::{Cluster, Fault, Gate, once};
 use tempfile::TempDir;
 
 use super::stored::StoredBackup;
 use super::*;
+use crate::restore::PendingRestore;
 use crate::stopped_cluster::StoppedCluster;
 
 const SHORT: StreamId = StreamId([1; 16]);
@@ -75,12 +78,9 @@ impl SavedCluster {
     }
 }
 
-/// Restores onto two new chains.
-async fn restore_onto(cluster: &Cluster, dir: &Path, to: u64) -> Result<Log, OpenBackupError> {
-    let mut backup = StoredBackup::open(dir)?;
-    let end = backup.end(Some(to))?;
+fn blank_servers(cluster: &Cluster) -> Genesis {
     cluster.wipe_layout_server("l-0");
-    let genesis = Genesis {
+    Genesis {
         layout_servers: vec![cluster.address()],
         sequencer: cluster.add_sequencer("q-2").address,
         standbys: vec![],
@@ -91,7 +91,14 @@ async fn restore_onto(cluster: &Cluster, dir: &Path, to: u64) -> Result<Log, Ope
         stripe_width: 2,
         writes: WriteMode::Parallel,
         spread: Spread::default(),
-    };
+    }
+}
+
+/// Restores onto two new chains.
+async fn restore_onto(cluster: &Cluster, dir: &Path, to: u64) -> Result<Log, OpenBackupError> {
+    let mut backup = StoredBackup::open(dir)?;
+    let end = backup.end(Some(to))?;
+    let genesis = blank_servers(cluster);
     let log = client(cluster);
     control::init_from_backup(&log, &genesis, &mut backup, end, &|_, _| ())
         .await
@@ -367,4 +374,34 @@ async fn directories_with_a_trim_point_above_their_end_are_saved_only_on_request
     }
 
     assert_eq!(restored(dir.path(), 2).await.unwrap(), "xk 2");
+}
+
+/// Regression: the caretakers deleted the history that the log was restored for.
+#[tokio::test(start_paused = true)]
+async fn a_restore_keeps_the_histories_of_objects_on_request() {
+    let saved = SavedCluster::new("").await;
+    let map = Map::open(&Objects::new(&saved.log), "m").await.unwrap();
+    let first = map.put("k", "1").await.unwrap();
+    for _ in 0..12 {
+        map.put("k", vec![0; 100 << 10]).await.unwrap();
+    }
+    map.put("k", "2").await.unwrap();
+    saved.back_up(false).await;
+
+    for keeps_all in [false, true] {
+        let cluster = Cluster::third();
+        let genesis = blank_servers(&cluster);
+        let log = client(&cluster);
+        let mut restore = PendingRestore::open(saved.dir.path(), None, keeps_all).unwrap();
+        Box::pin(restore.run(&log, &genesis, &Observer::silent()))
+            .await
+            .unwrap();
+        let mut task = RetentionTask::new(&Objects::new(&log)).grace(Duration::ZERO);
+        for _ in 0..2 {
+            task.work().await.unwrap();
+        }
+
+        let map = Map::open(&Objects::new(&log), "m").await.unwrap();
+        assert_eq!(map.at(first).await.is_ok(), keeps_all);
+    }
 }

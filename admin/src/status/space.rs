@@ -6,6 +6,7 @@ use milonga_objects::{Objects, RetentionPolicy};
 use super::issues::issue;
 use super::{ClusterIssue, ClusterStatus};
 use crate::mirror::is_mirror_cursor;
+use crate::restore::RESTORE_CURSOR;
 
 /// Streams that the advice for a full disk names.
 const LARGEST_SHOWN: usize = 3;
@@ -76,6 +77,10 @@ fn blocked_trim(cursor: &BlockingCursor, streams: &[StreamSummary]) -> ClusterIs
     let fix = if is_mirror_cursor(&cursor.name) {
         format!(
             "let its `milonga cluster mirror` catch up, or give the mirror up with `milonga cursor delete {name}`"
+        )
+    } else if cursor.name == RESTORE_CURSOR {
+        format!(
+            "a restore with --keep-all has set it; to free space again, run `milonga cursor delete {name}`"
         )
     } else {
         format!("let its consumer catch up, or run `milonga cursor delete {name}`")

@@ -49,7 +49,8 @@ pub(super) struct RestoreArguments {
     #[arg(long, value_name = "POSITION")]
     to: Option<u64>,
     /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
-    /// Otherwise records that have become too old since the backup are deleted at once.
+    /// Otherwise records that have become too old since the backup are deleted at once. No space is
+    /// freed until you delete the cursor `milonga/restore`.
     #[arg(long)]
     keep_all: bool,
     #[command(flatten)]

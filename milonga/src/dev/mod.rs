@@ -55,7 +55,8 @@ pub(crate) struct DevOptions {
     #[arg(help_heading = "Starting from a backup")]
     to: Option<u64>,
     /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
-    /// Otherwise records that have become too old since the backup are deleted at once.
+    /// Otherwise records that have become too old since the backup are deleted at once. No space is
+    /// freed until you delete the cursor `milonga/restore`.
     #[arg(long, requires = "restore")]
     #[arg(help_heading = "Starting from a backup")]
     keep_all: bool,
