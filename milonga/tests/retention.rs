@@ -337,3 +337,25 @@ fn a_stream_is_limited_trimmed_and_deleted_by_its_name() {
     run("stream show orders").refused(5, &["no stream `orders`"]);
     assert_eq!(run("kv get k").done().out, "v\n");
 }
+
+/// Regression: the cursor went over to the other stream, and its consumer skipped records.
+#[test]
+fn a_follower_does_not_take_the_cursor_of_another_stream() {
+    let dev = Dev::start(&SMALL);
+    for stream in ["b", "a"] {
+        dev.run(&["log", "append", "--stream", stream, "x"]).done();
+    }
+    dev.run(&["cursor", "set", "c", "0", "--stream", "a"])
+        .done();
+    let follow = ["log", "follow", "--cursor", "c", "--count", "1"];
+    let follow = |flags: &[&str]| dev.run(&[&follow[..], flags].concat());
+
+    follow(&["--stream", "b"]).refused(4, &["belongs to the stream"]);
+    follow(&[]).refused(4, &["belongs to the stream"]);
+
+    dev.run(&["stream", "delete", "a"])
+        .refused(4, &["cursor c"]);
+    follow(&["--stream", "a"]).done();
+    dev.run(&["stream", "delete", "a"]).done();
+    dev.run(&["stream", "show", "a"]).refused(5, &["no stream"]);
+}

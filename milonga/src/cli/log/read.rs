@@ -381,6 +381,14 @@ impl ExclusiveCursor {
     async fn take(log: &Log, name: String, stream: Option<StreamId>) -> Outcome<Self> {
         let cursors = Cursors::of(&Objects::new(log));
         let found = cursors.get(&name).await?;
+        // Its consumer would skip records, and its stream could be trimmed.
+        if let Some(kept) = cursors.read_stale(|all| all.stream_of(&name))
+            && stream != Some(kept)
+        {
+            return Err(Failure::conflict(format!(
+                "the cursor `{name}` belongs to the stream {kept}; nothing was changed; follow that with `--stream`, or use another cursor"
+            )));
+        }
         let mut cursor = Self {
             changes: cursors.changes(),
             cursors,
