@@ -836,7 +836,7 @@ fn idle_server(probed: &ProbedServer, probe: &ClusterProbe) -> Option<ClusterIss
             Some(issue(
                 "disk-full",
                 name,
-                "takes no new records: its disk is full",
+                "refuses appends and producers: its disk is full",
                 fix,
             ))
         }

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use indicatif::BinaryBytes;
 use milonga_client::control;
 use milonga_host::clock::millis;
+use milonga_objects::directory::INTERNAL_PREFIX;
 use milonga_objects::retention::{
     NO_STREAM_NAME, RangeOwner, RequiredRange, Retention, RetentionState, StreamSummary,
     StreamTrimError,
@@ -24,7 +25,7 @@ use crate::serve::size::parse_size_with_unit;
 pub(super) enum StreamCommand {
     /// Lists streams, objects and topics with their bytes, largest first.
     ///
-    /// The bytes are those of one replica. An object includes its snapshots and its parts.
+    /// The bytes are the payloads on one replica. An object includes its snapshots and its parts.
     #[command(after_help = "Example:
   milonga stream list
   milonga stream list --all -o json")]
@@ -233,6 +234,13 @@ fn with_advice(error: StreamTrimError, stream: &StreamSummary) -> Failure {
         _ if stream.parent.is_some() => {
             "use the program that owns it, such as a Kafka client for a topic"
         }
+        _ if stream.label().starts_with(INTERNAL_PREFIX) => "the cluster trims its own objects",
+        _ if stream.kind.as_deref() == Some("etcd") => {
+            "delete keys and compact with an etcd client"
+        }
+        _ if stream.kind.as_deref() == Some("kafka") => {
+            "delete topics or lower their retention with a Kafka client"
+        }
         _ => {
             "a long history is trimmed by itself, behind a snapshot; `milonga object remove` deletes the whole object"
         }
@@ -284,6 +292,9 @@ fn print_one(context: &CommandContext, policy: &RetentionPolicy, one: &StreamSum
     let of_log = policy.read_stale(RetentionState::retention);
     let deletes = match (one.retention, &one.kind) {
         _ if one.removed => "everything".to_owned(),
+        (Some(own), Some(_)) if own.has_limit() => {
+            format!("history beyond {}, but none of its content", limits(own))
+        }
         (Some(own), _) => deleted_records(own.age_ms, own.bytes),
         (None, _) if one.parent.is_some() => {
             "what its owner releases, such as expired messages".to_owned()
