@@ -128,7 +128,7 @@ pub enum Refusal {
         limit: Position,
     },
     /// No space for new entries. Reads, trims and writes of decided entries continue.
-    #[error("the disk of this unit is full; trim the log or add space")]
+    #[error("the disk of this unit is full; trim or delete a large stream, or add space")]
     DiskFull,
     /// A write or sync failed, now or earlier; the unit refuses writes until it is restarted. The
     /// refused data may still be on its disk, and appear after the restart.
