@@ -50,7 +50,7 @@ impl ChainClient<'_> {
     }
 
     /// Gives `target` the trim points that `source` has now.
-    async fn relay_trims(
+    pub(crate) async fn relay_trims(
         &self,
         source: &ServerEntry,
         target: &ServerEntry,

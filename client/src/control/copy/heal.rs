@@ -16,7 +16,7 @@ use futures_util::future::join;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Chain, DecidedLayout, Identity, Layout, Position, Segment, ServerEntry, ServerKind,
-    ServerState, Span, Stripes, UnitRequest, WriteMode,
+    ServerState, SpaceClass, Span, Stripes, UnitRequest, WriteMode,
 };
 
 use crate::chain::{ChainClient, spans};
@@ -514,7 +514,8 @@ fn copy_from<'a>(
         while let Some(last) = step.last() {
             let began = log.host().clock.now();
             let after = last.span().end;
-            let written = write_step(chain, unit, &step, held);
+            // A source that bulk writers have filled must still fit a disk of the same size.
+            let written = write_step(chain, unit, &step, held, SpaceClass::Essential);
             let (written, next) = join(written, read_step(chain, stripes, after, &step)).await;
             written?;
             step = next?;

@@ -528,3 +528,45 @@ async fn the_only_holder_of_a_closed_range_stays_until_it_is_copied() {
     assert!(layout.term.0 < term.0 + 8, "{}", layout.term);
     assert_eq!(records(&log).await, numbers(14));
 }
+
+/// 3.8. Regression: the copy went on until the unit refused deletions, too.
+#[tokio::test(start_paused = true)]
+async fn a_heal_leaves_the_reserve_of_its_target_alone() {
+    let cluster = Cluster::new(1, 2, 1);
+    let (log, _) = with_spare(&cluster).await;
+    fill_up(&log, 0, 10).await;
+    dead(&cluster, "u-01");
+    fill_up(&log, 10, 11).await;
+    cluster.in_reserve("s-0");
+
+    let error = heal(&log, "a test").await.unwrap_err().to_string();
+
+    assert!(error.contains("s-0") && error.contains("full"), "{error}");
+    assert!(cluster.slot("s-0", 5).is_none());
+    cluster.refuse_bulk("s-0");
+    heal(&log, "a test").await.unwrap();
+    assert!(cluster.slot("s-0", 5).is_some());
+}
+
+/// 3.8, P12: a move adds no replica, so it does not get the space of essential records either.
+#[tokio::test(start_paused = true)]
+async fn a_move_takes_only_the_space_of_bulk_records() {
+    let (cluster, log) = with_removed_chain(StreamId::of_name("a")).await;
+    let drain = ChangeRequest::Drain {
+        unit: "u-10".to_owned(),
+    };
+    cluster.refuse_bulk("u-01");
+
+    let error = apply_request(&log, &drain, "a test")
+        .await
+        .unwrap_err()
+        .to_string();
+
+    assert!(error.contains("u-01") && error.contains("full"), "{error}");
+    assert!(cluster.slot("u-01", 1).is_none());
+    // The other unit has its records by now, and needs no more room.
+    cluster.in_reserve("u-00");
+    cluster.full("u-01", false);
+    done(&log, drain).await;
+    assert_eq!(records(&log).await, numbers(10));
+}

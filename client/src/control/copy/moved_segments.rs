@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::SEGMENTS_MAX;
-use milonga_wire::{DecidedLayout, Layout, Position, ServerEntry, Span, Stripes, TermCause};
+use milonga_wire::{
+    DecidedLayout, Layout, Position, ServerEntry, SpaceClass, Span, Stripes, TermCause,
+};
 
 use crate::chain::{ChainClient, UnitContent, spans};
 use crate::cluster::retry::Interruption;
@@ -148,7 +150,7 @@ async fn distribute(
     let mut writes = vec![];
     for &(unit, stripes) in targets {
         let part = part_in(step, stripes);
-        writes.push(async move { write_step(chain, unit, &part, held).await });
+        writes.push(async move { write_step(chain, unit, &part, held, SpaceClass::Bulk).await });
     }
     join_all(writes).await.into_iter().collect()
 }

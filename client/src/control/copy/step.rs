@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use milonga_wire::limits::SPANS_MAX;
-use milonga_wire::{Position, ServerEntry, ServerKind, Span, Stripes, WriteKind};
+use milonga_wire::{
+    Position, Refusal, ServerEntry, ServerKind, SpaceClass, Span, Stripes, WriteKind,
+};
 
 use crate::chain::recovery::step_growth;
 use crate::chain::tombstones::{fetch_trims, tombstones_in};
 use crate::chain::{ChainClient, UnitContent, closed_end, spans};
+use crate::cluster::calls::ServerFailure;
 use crate::cluster::retry::Interruption;
 use crate::log::Log;
 use crate::trim::table::TrimTable;
@@ -68,13 +71,16 @@ pub(super) enum HeldEntries {
     Doubtful,
 }
 
-/// Writes a `step` from [`read_step`], or a part of it, to `unit`.
+/// Writes a `step` from [`read_step`], or a part of it, to `unit`, if that has room for records of
+/// the class `space`.
 pub(super) async fn write_step(
     chain: &ChainClient<'_>,
     unit: &ServerEntry,
     step: &[UnitContent],
     held: HeldEntries,
+    space: SpaceClass,
 ) -> Result<(), Interruption> {
+    check_room(chain, unit, step, space).await?;
     let end = closed_end(chain.layout);
     chain
         .copy(&[chain.tail()], unit, WriteKind::Copy, step, end)
@@ -85,6 +91,37 @@ pub(super) async fn write_step(
     let positions = step.iter().map(|found| found.span().len()).sum();
     metrics::counter!("milonga_client_copied_positions_total").increment(positions);
     Ok(())
+}
+
+/// Fails if `unit` refuses the class `space`, and lacks a record of `step`. The unit itself takes
+/// copies until its reserve is used up, since recovery needs them. A whole segment would then leave
+/// no room for deletions (3.8).
+async fn check_room(
+    chain: &ChainClient<'_>,
+    unit: &ServerEntry,
+    step: &[UnitContent],
+    space: SpaceClass,
+) -> Result<(), Interruption> {
+    let is_record = |found: &UnitContent| matches!(found, UnitContent::Data(..));
+    if !step.iter().any(is_record) {
+        return Ok(());
+    }
+    let description = chain.calls.describe(unit, ServerKind::LogUnit).await?;
+    if description.refused_space < Some(space) {
+        return Ok(());
+    }
+    // No trim reaches a spare, so only this frees the records that have died since their copy.
+    chain.relay_trims(chain.tail(), unit).await?;
+    let records = step.iter().filter(|it| is_record(it));
+    let mut rest = spans::union([&records.map(UnitContent::span).collect()]);
+    loop {
+        let (own, next) = chain.read_prefix(unit, &rest, STEP_BYTES as usize).await?;
+        if !own.iter().all(|it| is_record(it) || it.is_tombstone()) {
+            return Err(ServerFailure::Refused(unit.name.to_string(), Refusal::DiskFull).into());
+        }
+        let Some(next) = next else { return Ok(()) };
+        rest = spans::without(&rest, Span::new(Position::FIRST, next));
+    }
 }
 
 /// Fails if `unit` has a live record where `step` has a tombstone, or the reverse. Writes do not

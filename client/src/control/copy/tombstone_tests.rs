@@ -332,7 +332,14 @@ async fn a_copy_notices_a_live_record_opposite_a_tombstone() {
             .await
             .unwrap();
 
-        let copied = write_step(&chain, &layout.units[target], &step, HeldEntries::Doubtful).await;
+        let copied = write_step(
+            &chain,
+            &layout.units[target],
+            &step,
+            HeldEntries::Doubtful,
+            crate::SpaceClass::Bulk,
+        )
+        .await;
 
         assert!(
             copied
