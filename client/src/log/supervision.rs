@@ -19,6 +19,8 @@ pub(crate) struct Supervision {
     first_unseen_term: AtomicU64,
     is_maintaining: AtomicBool,
     last_outage: Mutex<Option<(Term, Moment)>>,
+    /// Held while last copies are read before a removed unit is emptied.
+    pub(crate) scan_turn: tokio::sync::Mutex<()>,
     /// Limits reports of servers that do not answer.
     pub(crate) suspect_reports: Throttle,
     /// Limits reports of damaged records.

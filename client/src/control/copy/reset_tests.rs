@@ -558,3 +558,40 @@ async fn a_record_is_not_appended_again_while_its_copy_is_unreadable() {
 
     assert!(error.to_string().contains("position 7 may hold"), "{error}");
 }
+
+/// Regression: each timeout began the scan again, and appends waited for minutes.
+#[tokio::test(start_paused = true)]
+async fn the_scan_of_a_slow_last_copy_goes_on_where_it_was() {
+    let cluster = Cluster::new(1, 2, 4);
+    let log = cluster.client(Role::Admin);
+    for _ in 0..4 {
+        log.append(vec![0; 1 << 20]).await.unwrap();
+    }
+    dead(&cluster, "u-01");
+    log.append("without it").await.unwrap();
+    cluster.heal();
+    let mut reads = 0;
+    cluster.rule(move |server, request| {
+        let is_read = server == "u-00" && request.verb() == "read";
+        reads += u32::from(is_read);
+        (is_read && reads % 2 == 0).then_some(Fault::LoseReply)
+    });
+
+    assert!(return_removed_now(&log).await);
+}
+
+/// Regression: each caretaker ran two scans at once, against a unit that was too slow for one.
+#[tokio::test(start_paused = true)]
+async fn a_client_runs_one_scan_of_a_last_copy_at_a_time() {
+    let (cluster, log) = with_last_copy().await;
+    cluster.forget();
+    cluster.rule(|server, request| {
+        (server == "u-00" && request.verb() == "read").then(|| Fault::HoldReply(Gate::new()))
+    });
+
+    let both = async { tokio::join!(biased; return_removed_now(&log), return_removed_now(&log)) };
+    let ended = log.host().clock.within(log.options.call / 2, both).await;
+
+    assert!(ended.is_err());
+    assert_eq!(cluster.seen("u-00", "read"), 1);
+}

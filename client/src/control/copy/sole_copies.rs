@@ -15,15 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, join_all};
+use milonga_host::{BoxFuture, CallError, join_all};
 use milonga_wire::{
-    Address, Chain, DecidedLayout, EntryHead, Identity, Layout, Position, ServerDescription,
-    ServerEntry, ServerKind, ServerState, Span, Stamp, StreamId, Term,
+    Address, Chain, DecidedLayout, EntryHead, Identity, Layout, Position, Refusal,
+    ServerDescription, ServerEntry, ServerKind, ServerState, Span, Stamp, StreamId, Term,
 };
 
 use crate::append::append_as;
 use crate::append::outcome::AppendError;
 use crate::chain::{UnitContent, spans};
+use crate::cluster::calls::ServerFailure;
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::{closed_chains, is_closed_only};
 use crate::control::copy::heal::gaps;
@@ -417,7 +418,8 @@ impl SoleCopies {
 }
 
 /// Reads as much of the front of `rest` from `unit` as one answer brings, and removes it from
-/// `rest`.
+/// `rest`. A slow unit is asked again, and gets more time: a failure would start the whole
+/// comparison over, and add to its load.
 async fn read_front(
     log: &Log,
     layout: &Layout,
@@ -425,11 +427,31 @@ async fn read_front(
     rest: &mut Span,
 ) -> Result<Vec<UnitContent>, Interruption> {
     let chain = Chain::new(vec![unit.identity]);
-    let chain = log.chain(layout, &chain);
-    let found = chain.read(unit, vec![*rest], READ_BYTES).await?;
+    let mut backoff = log.backoff();
+    let mut timeout = log.options.call;
+    let found = loop {
+        let calls = log.calls.with_timeout(timeout);
+        let mut chain = log.chain(layout, &chain);
+        chain.calls = &calls;
+        match chain.read(unit, vec![*rest], READ_BYTES).await {
+            Err(trouble) if is_overload(&trouble) => backoff.pause(|| trouble.to_string()).await?,
+            found => break found?,
+        }
+        timeout = (timeout * 2).min(backoff.remaining()).max(log.options.call);
+    };
     let last = found.last().map(|found| found.span().end);
     rest.start = last.unwrap_or(rest.end);
     Ok(found)
+}
+
+fn is_overload(trouble: &Interruption) -> bool {
+    matches!(
+        trouble,
+        Interruption::Server(
+            ServerFailure::Call(CallError::Deadline { .. } | CallError::Lost { .. })
+                | ServerFailure::Refused(_, Refusal::Busy { .. })
+        )
+    )
 }
 
 /// True if a chain has no sound unit, or its only one has damage in `stored`. That unit is read,
@@ -442,6 +464,8 @@ async fn may_be_unreadable(
     stored: Span,
     yields: bool,
 ) -> Result<bool, Interruption> {
+    // Two scans would halve each other's speed, and the first to finish ends the term of the other.
+    let _turn = log.shared.supervision.scan_turn.lock().await;
     let sound = sound_units(log, layout).await;
     let is_sound = |unit: &&ServerEntry| sound.contains(&unit.identity);
     let count_sound = |chain| layout.units_of(chain).filter(is_sound).count();
