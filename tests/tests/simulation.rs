@@ -9,7 +9,19 @@ fn hold(scenario: &str, profile: &str, from: u64, to: u64) {
     hold_on(Level::Calls, scenario, profile, from, to);
 }
 
-fn hold_on(level: Level, scenario: &str, profile: &str, from: u64, to: u64) {
+/// Runs `seeds` calm and as many mixed seeds, which together must meet all of `events`.
+fn hold_and_meet(scenario: &str, seeds: u64, events: &[&str]) {
+    let met = ["calm", "swarm"]
+        .map(|profile| hold_on(Level::Calls, scenario, profile, 1, 1 + seeds))
+        .concat();
+    for event in events {
+        assert!(met.contains(event), "no run of {scenario} met: {event}");
+    }
+}
+
+/// Returns the events that the runs have met.
+fn hold_on(level: Level, scenario: &str, profile: &str, from: u64, to: u64) -> Vec<&'static str> {
+    let mut met = vec![];
     let play = scenarios::named(scenario).expect("a scenario of that name");
     let packets = match level {
         Level::Calls => "",
@@ -23,7 +35,9 @@ fn hold_on(level: Level, scenario: &str, profile: &str, from: u64, to: u64) {
              --scenario {scenario} --profile {profile}{packets} --seeds 1 --from {seed}",
             outcome.violations
         );
+        met.extend(outcome.counters.into_keys());
     }
+    met
 }
 
 /// N1, N2, N3: the simulated network keeps the promises of the real one.
@@ -114,6 +128,44 @@ fn trims_of_copied_records_take_no_later_ones_along() {
 fn objects_and_their_transactions_stay_whole_while_their_streams_are_trimmed() {
     hold("trimmed_objects", "calm", 1, 5);
     hold("trimmed_objects", "swarm", 1, 11);
+}
+
+/// WIDE-1, WIDE-2; I22.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn an_update_of_several_parts_takes_place_as_a_whole_or_not_at_all() {
+    hold_and_meet(
+        "large_updates",
+        5,
+        &[
+            "large update committed",
+            "large update unknown, and without effect",
+        ],
+    );
+}
+
+/// GC-12, GC-13, BACKUP-1, BACKUP-4; I21 to I23.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn a_backup_that_trims_overtake_restores_all_live_records_and_objects() {
+    for scenario in ["backed_up_streams", "backed_up_objects"] {
+        hold_and_meet(
+            scenario,
+            5,
+            &[
+                "backup killed",
+                "continued backup overtaken by a trim",
+                "tombstones restored",
+            ],
+        );
+    }
+}
+
+/// P12; I1 to I14, I21.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn moved_segments_need_none_of_their_former_units() {
+    hold_and_meet("moved_segments", 5, &["segments moved", "struck at a copy"]);
 }
 
 /// GC-1 to GC-9; I1 to I14, I21.

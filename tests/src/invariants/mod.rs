@@ -34,6 +34,7 @@
 //! - I20 All layout servers have the same layout for a term (`scenarios/audit.rs`).
 //! - I21 Only dead records are collected, and they stay so ([`collection`]).
 //! - I22 Objects and their transactions stay whole while their streams are trimmed ([`ledgers`]).
+//! - I23 A restored log lacks only dead records, and has their trim points ([`restored`]).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!
@@ -51,6 +52,7 @@ pub mod objects;
 pub mod order;
 pub mod prefix;
 pub mod replicas;
+pub mod restored;
 pub mod streams;
 pub mod trim;
 pub mod watermark;

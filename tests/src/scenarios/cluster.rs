@@ -195,7 +195,7 @@ impl Cluster {
         Self::blank_as("", world, profile, shape).await
     }
 
-    async fn blank_as(
+    pub(super) async fn blank_as(
         prefix: &'static str,
         world: &World,
         profile: &Profile,
@@ -377,7 +377,10 @@ impl Builder<'_> {
         milonga_logunit::UnitConfig {
             name: name(text),
             file_bytes,
-            entry_bytes_max: ENTRY_BYTES_MAX as u32,
+            entry_bytes_max: self
+                .profile
+                .entry_bytes_max
+                .unwrap_or(ENTRY_BYTES_MAX as u32),
             queue_bytes_max: 16 << 20,
             layout_servers: self.layout.clone(),
             scrub: None,

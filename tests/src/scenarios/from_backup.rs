@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use milonga_admin::restore::RestoreBackupError;
 use milonga_client::control::{RestoreError, SavedLog, init_from_backup};
 use milonga_client::{
     Backpointers, Entry, EntryKind, Log, Options, Position, Span, StreamId, Term, TrimTable,
@@ -139,76 +140,109 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             Ok(blank) => blank,
             Err(why) => return world.violation(format!("a server does not start: {why}")),
         };
-        let mut saved = Saved::draw(&random);
+        let saved = Saved::draw(&random);
         let end = if flip(&random) {
             saved.end()
         } else {
             // A restore to an earlier position.
             Position(saved.trimmed + 1 + random.below(saved.end().0 - saved.trimmed))
         };
-        world.start_faults(profile.network.clone());
-        let targets = Targets {
-            servers: cluster.servers.clone(),
-            clients: vec![],
-            clients_crash: false,
-            spared: vec![],
+        let mut state = (genesis, saved, end);
+        let restored = restore_under_faults(
+            &world,
+            &profile,
+            &cluster,
+            &mut state,
+            |(genesis, saved, end), admin| {
+                Box::pin(async move {
+                    init_from_backup(admin, genesis, saved, *end, &|_, _| {}).await?;
+                    Ok(())
+                })
+            },
+        );
+        let reader = match restored.await {
+            Ok(reader) => reader,
+            Err(why) => return world.violation(why),
         };
-        let nemesis = Nemesis::start(&world, &profile, &targets);
-        let began = world.clock().now();
-        let mut tries = 0;
-        let mut nemesis = Some(nemesis);
-        let mut calm = None;
-        loop {
-            tries += 1;
-            if world.clock().now().since(began) > profile.busy
-                && let Some(nemesis) = nemesis.take()
-            {
-                nemesis.stop().await;
-                calm = Some(world.clock().now());
-            }
-            let timeout = if nemesis.is_some() {
-                Duration::from_millis(random.below(8_000))
-            } else {
-                RECOVERY_MAX
-            };
-            let node = world.add_client(&format!("admin-{tries}"), Role::Admin, 0);
-            let options = Options {
-                deadline: timeout.max(Duration::from_millis(1)),
-                ..Options::default()
-            };
-            let admin = log(&world, node, Role::Admin, &cluster.layout, options);
-            let restored = init_from_backup(&admin, &genesis, &mut saved, end, &|_, _| {});
-            match world.clock().within(timeout, restored).await {
-                Ok(Ok(_)) => break,
-                // The attempt before was complete, but its client did not learn it.
-                Ok(Err(RestoreError::Taken)) if tries > 1 => break,
-                // A late message may still be on its way to a server that receives nothing else.
-                Ok(Err(error))
-                    if calm.is_some_and(|calm| world.clock().now().since(calm) > RECOVERY_MAX) =>
-                {
-                    return world.violation(format!("not restored: {error}"));
-                }
-                Err(_) if nemesis.is_none() => {
-                    return world.violation(format!("not restored within {timeout:?}"));
-                }
-                Ok(Err(_)) | Err(_) => world.count("restore cut off"),
-            }
-        }
-        world.count("restored");
-        if let Some(nemesis) = nemesis.take() {
-            nemesis.stop().await;
-        }
-        let node = world.add_client("reader", Role::Control, 0);
-        let options = Options {
-            deadline: RECOVERY_MAX,
-            ..Options::default()
-        };
-        let reader = log(&world, node, Role::Control, &cluster.layout, options);
+        let (_, saved, _) = state;
         if let Err(why) = compare(&reader, &saved, end).await {
             world.violation(why);
         }
         check_liveness(&Workload::new(&world, &cluster.layout, false), &cluster).await;
     })
+}
+
+/// One attempt to restore, with the state `S` and a new client.
+type RestoreAttempt<S> =
+    for<'a> fn(&'a mut S, &'a Log) -> BoxFuture<'a, Result<(), RestoreBackupError>>;
+
+/// Repeats `attempt` while the servers crash, and returns a client of the restored cluster.
+pub(super) async fn restore_under_faults<S>(
+    world: &World,
+    profile: &Profile,
+    cluster: &Cluster,
+    state: &mut S,
+    attempt: RestoreAttempt<S>,
+) -> Result<Log, String> {
+    let random = world.random("restore");
+    world.start_faults(profile.network.clone());
+    let targets = Targets {
+        servers: cluster.servers.clone(),
+        clients: vec![],
+        clients_crash: false,
+        spared: vec![],
+    };
+    let nemesis = Nemesis::start(world, profile, &targets);
+    let began = world.clock().now();
+    let mut tries = 0;
+    let mut nemesis = Some(nemesis);
+    let mut calm = None;
+    loop {
+        tries += 1;
+        if world.clock().now().since(began) > profile.busy
+            && let Some(nemesis) = nemesis.take()
+        {
+            nemesis.stop().await;
+            calm = Some(world.clock().now());
+        }
+        let timeout = if nemesis.is_some() {
+            Duration::from_millis(random.below(8_000))
+        } else {
+            RECOVERY_MAX
+        };
+        let node = world.add_client(&format!("{}admin-{tries}", cluster.prefix), Role::Admin, 0);
+        let options = Options {
+            deadline: timeout.max(Duration::from_millis(1)),
+            ..Options::default()
+        };
+        let admin = log(world, node, Role::Admin, &cluster.layout, options);
+        let restored = attempt(state, &admin);
+        match world.clock().within(timeout, restored).await {
+            Ok(Ok(())) => break,
+            // The attempt before was complete, but its client did not learn it.
+            Ok(Err(RestoreBackupError::Copy(RestoreError::Taken))) if tries > 1 => break,
+            // A late message may still be on its way to a server that receives nothing else.
+            Ok(Err(error))
+                if calm.is_some_and(|calm| world.clock().now().since(calm) > RECOVERY_MAX) =>
+            {
+                return Err(format!("not restored: {error}"));
+            }
+            Err(_) if nemesis.is_none() => {
+                return Err(format!("not restored within {timeout:?}"));
+            }
+            Ok(Err(_)) | Err(_) => world.count("restore cut off"),
+        }
+    }
+    world.count("restored");
+    if let Some(nemesis) = nemesis.take() {
+        nemesis.stop().await;
+    }
+    let node = world.add_client(&format!("{}reader", cluster.prefix), Role::Control, 0);
+    let options = Options {
+        deadline: RECOVERY_MAX,
+        ..Options::default()
+    };
+    Ok(log(world, node, Role::Control, &cluster.layout, options))
 }
 
 /// Checks that everything below `end` is there, and that a new record has a higher position.

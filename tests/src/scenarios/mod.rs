@@ -3,6 +3,7 @@
 pub mod admin_changes;
 pub mod append_read_seal_crash;
 pub mod audit;
+pub mod backed_up_streams;
 pub mod busy;
 pub mod caretaker;
 mod churn;
@@ -25,6 +26,7 @@ pub mod lost_unit;
 pub mod map_client;
 pub mod maps;
 pub mod mirrored;
+pub mod moved_segments;
 mod observed_unit;
 pub mod outages;
 pub mod records;
@@ -41,7 +43,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 23] = [
+pub const ALL: [(&str, Scenario); 27] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -64,6 +66,10 @@ pub const ALL: [(&str, Scenario); 23] = [
     ("transactions", transactions::play),
     ("trimmed_objects", trimmed_objects::play),
     ("from_backup", from_backup::play),
+    ("backed_up_streams", backed_up_streams::play),
+    ("backed_up_objects", trimmed_objects::play_with_backups),
+    ("large_updates", trimmed_objects::play_with_large_updates),
+    ("moved_segments", moved_segments::play),
     ("mirrored", mirrored::play),
 ];
 

@@ -4,8 +4,8 @@
 //! replicas (I22).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,9 +18,10 @@ use milonga_objects::{
     ImageError, ImageReader, ImageWriter, Object, Objects, OpenError, PlayError, TransactError,
     UpdateError, View,
 };
-use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
-use milonga_wire::{Caller, Position, Role, ServerName, StreamId};
+use milonga_wire::limits::{ENTRY_BYTES_MAX, STREAMS_PER_ENTRY_MAX};
+use milonga_wire::{Caller, Position, Request, Role, ServerName, StreamId, UnitRequest};
 
+use super::backed_up_streams::{BackupOperator, RestoredCluster};
 use super::cluster::{Cluster, Shape, log};
 use super::liveness::check_liveness;
 use super::transactions::kill;
@@ -28,7 +29,7 @@ use super::workload::{NoService, Workload};
 use crate::invariants::ledgers::{self, Booking, LedgerEntries, LedgerHistory};
 use crate::sim::faults::pick;
 use crate::sim::nemesis::{Nemesis, Targets};
-use crate::sim::{Machine, NodeId, Profile, World};
+use crate::sim::{Level, Machine, NodeId, Profile, World};
 
 const LEDGERS: usize = STREAMS_PER_ENTRY_MAX + 2;
 /// The ledgers of all but the wide transactions. They lie in both groups of those.
@@ -44,6 +45,50 @@ const QUIET: Duration = Duration::from_secs(130);
 
 /// Runs the scenario.
 pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
+    play_on(world, profile, LedgerVariant::Plain)
+}
+
+/// Runs it with the backups of `backed_up_streams`. The restored objects must load, and have every
+/// transaction that was acknowledged before their backup began (GC-12, GC-13).
+pub fn play_with_backups(world: World, profile: Profile) -> BoxFuture<'static, ()> {
+    // With packets, all certificates are of one cluster.
+    let variant = match world.level() {
+        Level::Calls => LedgerVariant::Backups,
+        Level::Packets => LedgerVariant::Plain,
+    };
+    play_on(world, profile, variant)
+}
+
+/// Runs it with some transactions of several parts, whose writers crash or pause (WIDE-1, WIDE-2).
+pub fn play_with_large_updates(world: World, profile: Profile) -> BoxFuture<'static, ()> {
+    let profile = Profile {
+        file_bytes: Some(16 << 20),
+        entry_bytes_max: Some(ENTRY_BYTES_MAX as u32),
+        ..profile
+    };
+    play_on(world, profile, LedgerVariant::LargeUpdates)
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum LedgerVariant {
+    Plain,
+    Backups,
+    LargeUpdates,
+}
+
+impl LedgerVariant {
+    /// The parts of transaction `number`, if it has several. Five of them take two appends.
+    fn parts_of(self, number: usize) -> Option<usize> {
+        let parts = match number {
+            3 | 24 | 60 => 2,
+            10 | 40 => 5,
+            _ => return None,
+        };
+        (self == Self::LargeUpdates).then_some(parts)
+    }
+}
+
+fn play_on(world: World, profile: Profile, variant: LedgerVariant) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let profile = Profile {
             lying: false,
@@ -55,13 +100,13 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             Err(why) => return world.violation(format!("the cluster does not start: {why}")),
         };
         let workload = Workload::new(&world, &cluster.layout, false);
-        let history = Arc::default();
+        let history = Arc::<Mutex<LedgerHistory>>::default();
         let folder = match load_all(&admin(&workload, "founder")).await {
             Ok((folder, _)) => folder,
             Err(why) => return world.violation(format!("the ledgers cannot be made: {why}")),
         };
         world.start_faults(profile.network.clone());
-        let clients = add_clients(&workload, &history, folder).await;
+        let clients = add_clients(&workload, &history, folder, variant).await;
         let targets = Targets {
             servers: cluster.servers.clone(),
             clients: clients.clone(),
@@ -76,14 +121,31 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
             clients,
             every,
         ));
-        world.clock().sleep(profile.busy).await;
+        let mut backups = (variant == LedgerVariant::Backups).then(|| {
+            let history = Arc::clone(&history);
+            BackupOperator::new(&workload, move || history.lock().clone())
+        });
+        match &mut backups {
+            Some(backups) => {
+                backups
+                    .repeat_for(profile.busy, &[Role::Reader, Role::Control])
+                    .await;
+            }
+            None => world.clock().sleep(profile.busy).await,
+        }
         workload.stop.store(true, Ordering::Relaxed);
         // A failed task has been reported as a panic.
         let _ = killer.await;
         nemesis.stop().await;
         world.clock().sleep(QUIET).await;
         check_liveness(&Workload::new(&world, &cluster.layout, false), &cluster).await;
-        audit(&workload, &history).await;
+        audit(&workload, &history, variant).await;
+        if let Some(backups) = backups {
+            match backups.restore(&profile).await {
+                Ok(restored) => audit_restored(&world, restored, &history).await,
+                Err(why) => world.violation(why),
+            }
+        }
     })
 }
 
@@ -106,6 +168,7 @@ async fn add_clients(
     workload: &Workload,
     history: &Arc<Mutex<LedgerHistory>>,
     folder: StreamId,
+    variant: LedgerVariant,
 ) -> Vec<NodeId> {
     let mut clients = vec![];
     for (number, role) in (1..).zip([Role::Control, Role::Control, Role::Writer, Role::Writer]) {
@@ -116,8 +179,12 @@ async fn add_clients(
             name: name.parse().expect("a server name"),
             role,
             folder,
+            variant,
+            node: Arc::default(),
         };
+        let node = Arc::clone(&machine.node);
         let client = workload.world.add_server(&name, role, 0, Arc::new(machine));
+        node.get_or_init(|| client);
         if let Err(why) = workload.world.start(client).await {
             workload.world.violation(why);
         }
@@ -126,7 +193,7 @@ async fn add_clients(
     clients
 }
 
-async fn audit(workload: &Workload, history: &Mutex<LedgerHistory>) {
+async fn audit(workload: &Workload, history: &Mutex<LedgerHistory>, variant: LedgerVariant) {
     let world = &workload.world;
     let log = admin(workload, "auditor");
     if let Err(error) = control::reconfigure(&log, "audit", None).await {
@@ -138,11 +205,46 @@ async fn audit(workload: &Workload, history: &Mutex<LedgerHistory>) {
         world.count("stream trimmed by retention");
     }
     let violations = match load_all(&log).await {
-        Ok((_, all)) => ledgers::check(&history.lock(), &all),
+        Ok((_, all)) => {
+            let history = history.lock();
+            for (number, booking) in history.bookings.iter().enumerate() {
+                let took_place = all[booking.ledgers[0]].iter().any(|(it, _)| *it == number);
+                world.count(match booking.is_committed {
+                    _ if variant.parts_of(number).is_none() => continue,
+                    Some(true) => "large update committed",
+                    Some(false) => "large update failed",
+                    None if took_place => "large update unknown, and in effect",
+                    None => "large update unknown, and without effect",
+                });
+            }
+            ledgers::check(&history, &all)
+        }
         Err(why) => vec![format!("I22: the ledgers cannot be loaded: {why}")],
     };
     for violation in violations {
         world.violation(violation);
+    }
+}
+
+async fn audit_restored(
+    world: &World,
+    restored: RestoredCluster<LedgerHistory>,
+    history: &Mutex<LedgerHistory>,
+) {
+    let mut known = restored.known.unwrap_or_default();
+    // Later transactions may be missing, but only as a whole.
+    for later in &history.lock().bookings[known.bookings.len()..] {
+        known.bookings.push(Booking {
+            is_committed: None,
+            ..later.clone()
+        });
+    }
+    let violations = match load_all(&restored.log).await {
+        Ok((_, all)) => ledgers::check(&known, &all),
+        Err(why) => vec![format!("I22: the ledgers cannot be loaded: {why}")],
+    };
+    for violation in violations {
+        world.violation(format!("after the restore: {violation}"));
     }
 }
 
@@ -158,6 +260,15 @@ async fn load_all(log: &Log) -> Result<(StreamId, Vec<LedgerEntries>), OpenError
     Ok((folder, all))
 }
 
+/// Padding that differs between transactions, and between their parts.
+fn large_padding(number: usize, len: usize) -> Bytes {
+    let mut padding = vec![0; len];
+    for (index, chunk) in padding.chunks_mut(64 << 10).enumerate() {
+        chunk.fill((number + index) as u8);
+    }
+    padding.into()
+}
+
 #[derive(Default)]
 struct Ledger(LedgerEntries);
 
@@ -167,7 +278,11 @@ impl Object for Ledger {
     type Update = ((usize, usize), Bytes);
     type Outcome = ();
 
-    fn apply(&mut self, _: Position, (entry, _): Self::Update) {
+    fn apply(&mut self, _: Position, (entry, padding): Self::Update) {
+        assert!(
+            padding.len() <= PADDING.len() || padding == large_padding(entry.0, padding.len()),
+            "WIDE-2: parts are mixed up"
+        );
         self.0.push(entry);
     }
 
@@ -193,6 +308,8 @@ struct LedgerMachine {
     name: ServerName,
     role: Role,
     folder: StreamId,
+    variant: LedgerVariant,
+    node: Arc<OnceLock<NodeId>>,
 }
 
 impl LedgerMachine {
@@ -317,6 +434,22 @@ impl LedgerClient {
         Ok(())
     }
 
+    /// Sometimes crashes or pauses this process once a part has reached a unit.
+    fn interrupt_parts(&self) {
+        let world = self.machine.workload.world.clone();
+        let node = *self.machine.node.get().expect("it is set before the start");
+        let fault = self.random.below(3);
+        let others = self.random.below(4);
+        self.machine.workload.world.watch(async move {
+            world.request(is_part, others).await;
+            match fault {
+                0 if world.has_faults() && world.is_up(node) => world.crash(node),
+                1 if world.has_faults() => world.freeze(node, Duration::from_secs(4)),
+                _ => {}
+            }
+        });
+    }
+
     /// Adds an entry to each of `ledgers`, in a transaction that also reads `checked`.
     async fn book(
         &mut self,
@@ -328,7 +461,7 @@ impl LedgerClient {
             views.push(self.open(*ledger).await?);
         }
         let is_wide = ledgers.len() == LEDGERS;
-        let padding = Bytes::from_static(if is_wide { &[] } else { PADDING });
+        let mut padding = Bytes::from_static(if is_wide { &[] } else { PADDING });
         let number = {
             let bookings = &mut self.machine.history.lock().bookings;
             bookings.push(Booking {
@@ -337,7 +470,14 @@ impl LedgerClient {
             });
             bookings.len() - 1
         };
-        let result = self.objects.transact(|txn| {
+        let mut transaction = self.objects.transaction();
+        if let Some(parts) = self.machine.variant.parts_of(number) {
+            padding = large_padding(number, (parts - 1) * ENTRY_BYTES_MAX / views.len() + 1);
+            // More might fill the disks.
+            transaction = transaction.attempts(2);
+            self.interrupt_parts();
+        }
+        let result = transaction.run(|txn| {
             if let Some(checked) = &checked {
                 txn.read(checked, |_| ())?;
             }
@@ -354,10 +494,20 @@ impl LedgerClient {
                 TransactError::Undecided { .. }
                 | TransactError::Update(UpdateError::Unknown { .. } | UpdateError::Unresolved(_)),
             ) => ("transaction unknown", None),
+            Err(why)
+                if padding.len() > ENTRY_BYTES_MAX
+                    && why.to_string().contains("was interrupted") =>
+            {
+                ("parts abandoned by a replica", Some(false))
+            }
             Err(_) => ("transaction failed", Some(false)),
         };
         self.machine.workload.world.count(event);
         self.machine.history.lock().bookings[number].is_committed = is_committed;
         Ok(())
     }
+}
+
+fn is_part(request: &Request) -> bool {
+    matches!(request, Request::Unit(UnitRequest::Write { slices, .. }) if slices.iter().any(|it| it.payload_bytes() > ENTRY_BYTES_MAX as u64 / 2))
 }

@@ -78,6 +78,8 @@ pub struct Profile {
     pub lying: bool,
     /// Size of the log units' data files; `None` for small ones.
     pub file_bytes: Option<u64>,
+    /// Size of the largest record that log units take; `None` for a small one.
+    pub entry_bytes_max: Option<u32>,
     /// Number of clients.
     pub clients: u64,
     /// Time for which clients send requests.
@@ -136,6 +138,7 @@ impl Profile {
             torn: false,
             lying: false,
             file_bytes: None,
+            entry_bytes_max: None,
             clients: 3,
             busy: Duration::from_secs(10),
         }
@@ -193,6 +196,7 @@ impl Profile {
             torn: flip(random),
             lying: chance(random, 300_000),
             file_bytes: None,
+            entry_bytes_max: None,
             clients: 1 + random.below(5),
             busy: seconds(random, 3, 20),
             set_wall_every: maybe(random, || seconds(random, 1, 10)),
