@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream as Blocking;
 use std::path::{Path, PathBuf};
 
+use futures_util::stream::{self, BoxStream, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -54,7 +55,8 @@ impl From<Outcome<Option<u32>>> for ControlReply {
 
 /// The supervisor's end of the socket.
 pub(super) struct ControlSocket {
-    listener: UnixListener,
+    /// Never ends. Owns the connection whose request is being read.
+    requests: BoxStream<'static, ReceivedRequest>,
 }
 
 /// A request whose sender waits for the answer.
@@ -74,24 +76,34 @@ impl ControlSocket {
             Ok(()) | Err(_) => {}
         }
         let listener = with_short_path(&path, |path| UnixListener::bind(path))?;
-        Ok(Self { listener })
+        let requests = stream::unfold(listener, |listener| async {
+            Some((ReceivedRequest::accept(&listener).await, listener))
+        });
+        Ok(Self {
+            requests: requests.boxed(),
+        })
     }
 
-    pub(super) async fn next(&self) -> ReceivedRequest {
+    /// Waits for a request. Cancelling the wait loses none: the next call continues to read it.
+    pub(super) async fn next(&mut self) -> ReceivedRequest {
+        self.requests.next().await.expect("the stream never ends")
+    }
+}
+
+impl ReceivedRequest {
+    async fn accept(listener: &UnixListener) -> Self {
         loop {
-            let Ok((mut stream, _)) = self.listener.accept().await else {
+            let Ok((mut stream, _)) = listener.accept().await else {
                 continue;
             };
             let mut line = String::new();
             let read = BufReader::new(&mut stream).read_line(&mut line).await;
             if let (Ok(_), Ok(asked)) = (read, serde_json::from_str(&line)) {
-                return ReceivedRequest { asked, stream };
+                return Self { asked, stream };
             }
         }
     }
-}
 
-impl ReceivedRequest {
     /// Ignores a sender that has disconnected.
     pub(super) async fn answer(mut self, answer: &ControlReply) {
         let line = json(answer) + "\n";
@@ -153,4 +165,32 @@ fn with_short_path<T>(path: &Path, act: impl FnOnce(&Path) -> std::io::Result<T>
     let folder = std::fs::File::open(folder).map_err(failed)?;
     let through = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
     act(&through.join(name)).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// The end of a server interrupts the supervisor's wait, as with a restart right after a kill.
+    #[tokio::test]
+    async fn a_request_survives_a_cancelled_wait() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut socket = ControlSocket::open(dir.path()).unwrap();
+        let path = socket_file(dir.path());
+        let mut client = with_short_path(&path, |path| Blocking::connect(path)).unwrap();
+        write!(client, r#"{{"verb":"restart","#).unwrap();
+        // One turn of the runtime reports the connection, and another its bytes.
+        for _ in 0..2 {
+            tokio::task::yield_now().await;
+            assert!(socket.next().now_or_never().is_none());
+        }
+
+        writeln!(client, r#""name":"unit-2","kill":false}}"#).unwrap();
+
+        assert_eq!(socket.next().await.asked.name, "unit-2");
+    }
 }

@@ -90,7 +90,7 @@ impl DevOptions {
         if let Some(backup) = backup {
             supervisor.restore(backup)?;
         }
-        let socket = ControlSocket::open(supervisor.dir())?;
+        let mut socket = ControlSocket::open(supervisor.dir())?;
         let tasks = milonga_host::Tasks::new();
         let mut ending = std::pin::pin!(shutdown.requested(&tasks));
         let is_mirror = tokio::select! {
