@@ -436,7 +436,7 @@ fn open_start(
 ) -> Result<Position, PlanError> {
     let stays_mirror = old.settings.is_mirror() && change.mode != Some(ClusterMode::Primary);
     let ends: Vec<Position> = if stays_mirror {
-        mirrored_ends(old, seals).collect()
+        mirrored_ends(old, seals)
     } else {
         seals.units.values().map(|sealed| sealed.end).collect()
     };
@@ -466,13 +466,14 @@ fn open_start(
 }
 
 /// For each open chain of a mirror, the end of what all its sealed units hold.
-fn mirrored_ends(old: &Layout, seals: &SealAnswers) -> impl Iterator<Item = Position> {
-    old.open_segment().chains.iter().filter_map(|chain| {
+fn mirrored_ends(old: &Layout, seals: &SealAnswers) -> Vec<Position> {
+    let ends = old.open_segment().chains.iter().filter_map(|chain| {
         let sealed = chain.units.iter().filter_map(|unit| seals.units.get(unit));
         let ends = sealed.map(|sealed| sealed.end);
         ends.min()
             .map(|end| end.min(seals.first_gap.unwrap_or(end)))
-    })
+    });
+    ends.collect()
 }
 
 /// The chains of the next open segment (P2).
