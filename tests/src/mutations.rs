@@ -97,6 +97,13 @@ impl Mutation {
         let place = start..start + self.old.len();
         let body = body_around(text, &place)
             .ok_or_else(|| format!("`{}`: `old` lies in no function's body", self.guard))?;
+        let signature = text[..body.start].rsplit("fn ").next().unwrap_or_default();
+        if signature.contains("-> impl ") {
+            return Err(format!(
+                "`{}`: two bodies cannot share an `impl` return type; move the guard into a function of its own",
+                self.guard
+            ));
+        }
         Ok((body, place))
     }
 }
@@ -191,6 +198,14 @@ mod tests {
         assert_eq!(bodies, ["b + 2", "b - 1", "b + 1"]);
         assert!(woven.ends_with("    } }\n\n    fn c() {}\n}\n"), "{woven}");
         assert!(woven.contains("it == \"3\"") && woven.contains("it == \"4\""));
+    }
+
+    /// It would break the build of all mutations, which no ordinary test run makes.
+    #[test]
+    fn an_edit_under_an_opaque_return_type_is_refused() {
+        let text = "fn a() -> impl Fn() {\n    || b()\n}\n";
+        let why = add_mutations(text, &[(0, &mutation("b()", "c()"))]).unwrap_err();
+        assert!(why.contains("`impl` return type"), "{why}");
     }
 
     #[test]

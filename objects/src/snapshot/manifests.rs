@@ -76,10 +76,15 @@ impl ManifestList {
     pub(crate) fn valid(&self) -> impl Iterator<Item = (Position, &SnapshotManifest)> {
         let mut floor = ManifestFloor::default();
         self.starts().filter(move |(position, manifest)| {
-            let is_valid = floor.admits(manifest) && manifest.checked_below >= self.from;
+            let is_valid = floor.admits(manifest) && self.can_judge(manifest);
             floor = floor.raised_to(ManifestFloor::of((*position, manifest)));
             is_valid
         })
+    }
+
+    /// True if the writer of `manifest` has checked it against all manifests before this list.
+    fn can_judge(&self, manifest: &SnapshotManifest) -> bool {
+        manifest.checked_below >= self.from
     }
 
     /// The newest valid manifest.
