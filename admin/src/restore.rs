@@ -123,7 +123,7 @@ impl PendingRestore {
             return Err(RestoreBackupError::SameCluster);
         }
         if control::is_restored(log, saved.identity(), end).await {
-            return Ok(self.finish(log, None, observer).await);
+            return self.finish(log, None, observer).await;
         }
         if self.keeps_all && end > Position::FIRST {
             // This comes first, so that no caretaker reads the restored policy without it.
@@ -131,18 +131,11 @@ impl PendingRestore {
             let policy = RetentionPolicy::of(&Objects::new(log));
             let record = policy.record(&RetentionUpdate::KeepAll)?;
             log.append_batch(&[record], &[policy.stream()]).await?;
-            let cursors = Cursors::of(policy.objects());
-            let record = cursors.record(&CursorUpdate::MoveIn {
-                name: RESTORE_CURSOR.to_owned(),
-                stream: None,
-                to: Position::FIRST,
-                expect: CursorCondition::Always,
-            })?;
-            log.append_batch(&[record], &[cursors.stream()]).await?;
+            block_trims(policy.objects()).await?;
         }
         let restored =
             control::init_from_backup(log, genesis, saved, end, observer.progress).await?;
-        Ok(self.finish(log, Some(restored), observer).await)
+        self.finish(log, Some(restored), observer).await
     }
 
     /// The steps after the copy. Each may be repeated, also in a cluster that is in use.
@@ -151,14 +144,18 @@ impl PendingRestore {
         log: &Log,
         layout: Option<Arc<DecidedLayout>>,
         observer: &Observer<'_, RestoreNotice>,
-    ) -> RestoredLog {
+    ) -> Result<RestoredLog, RestoreBackupError> {
         let policy = RetentionPolicy::of(&Objects::new(log));
         // A stream that begins above `end` seems to have had records below the trim point.
         match policy.remove_lost().await {
-            Ok(lost) => lost
-                .into_iter()
-                .map(RestoreNotice::MissingObject)
-                .for_each(observer.notice),
+            Ok(lost) => {
+                // That includes the cursors, if the one of the restore is their first.
+                if self.keeps_all && !lost.is_empty() {
+                    block_trims(policy.objects()).await?;
+                }
+                let notices = lost.into_iter().map(RestoreNotice::MissingObject);
+                notices.for_each(observer.notice);
+            }
             Err(why) => observer.notify(RestoreNotice::ObjectsUnchecked(why)),
         }
         remove_mirror_cursors(log, self.end).await;
@@ -166,9 +163,23 @@ impl PendingRestore {
             observer.notify(RestoreNotice::TrimsBlocked);
         }
         let has_limit = policy.read(RetentionState::has_limit).await;
-        RestoredLog {
+        Ok(RestoredLog {
             layout,
             has_retention_limit: has_limit.unwrap_or(false),
-        }
+        })
     }
+}
+
+/// Sets [`RESTORE_CURSOR`] without reading anything, since the log may not be copied yet.
+async fn block_trims(objects: &Objects) -> Result<(), RestoreBackupError> {
+    let cursors = Cursors::of(objects);
+    let record = cursors.record(&CursorUpdate::MoveIn {
+        name: RESTORE_CURSOR.to_owned(),
+        stream: None,
+        to: Position::FIRST,
+        expect: CursorCondition::Always,
+    })?;
+    let log = objects.log();
+    log.append_batch(&[record], &[cursors.stream()]).await?;
+    Ok(())
 }

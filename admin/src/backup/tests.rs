@@ -379,7 +379,20 @@ async fn directories_with_a_trim_point_above_their_end_are_saved_only_on_request
 /// Regression: the caretakers deleted the history that the log was restored for.
 #[tokio::test(start_paused = true)]
 async fn a_restore_keeps_the_histories_of_objects_on_request() {
+    keeps_histories_on_request(SavedCluster::new("").await).await;
+}
+
+/// Regression: the cursor of the restore was the first of its log, so the cursors seemed to have
+/// lost their beginning, and started empty.
+#[tokio::test(start_paused = true)]
+async fn a_restore_keeps_histories_in_a_log_that_was_trimmed_before_its_first_object() {
     let saved = SavedCluster::new("").await;
+    let trimmed = saved.log.append("old").await.unwrap().next();
+    saved.log.trim(trimmed).await.unwrap();
+    keeps_histories_on_request(saved).await;
+}
+
+async fn keeps_histories_on_request(saved: SavedCluster) {
     let map = Map::open(&Objects::new(&saved.log), "m").await.unwrap();
     let first = map.put("k", "1").await.unwrap();
     for _ in 0..12 {
