@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use milonga_client::{Entry, EntryKind, Log, TrimError};
 use milonga_host::BoxFuture;
 use milonga_wire::{Backpointers, Position, Span, StreamId, StreamLink};
@@ -287,7 +287,9 @@ impl RetentionPolicy {
                 }
                 self.objects().losses().snapshot_parts.extend(lost);
             };
-            self.end_removed_below(limit).await?;
+            let unended = self.end_removed_below(limit).await?;
+            let limit = unended.as_ref().map_or(limit, |need| need.from);
+            let held_by = unended.or(held_by);
             let trimmed = self.log().trim(limit).await?;
             self.save_unused(trimmed).await;
             Ok(TrimResult { trimmed, held_by })
@@ -296,17 +298,31 @@ impl RetentionPolicy {
 
     /// GC-11: ends the removed objects that a trim up to `to` may cut into. Call it after the needs
     /// were read, so that an object which is removed in between counts for one of both.
-    async fn end_removed_below(&self, to: Position) -> Result<(), RetentionError> {
+    ///
+    /// Returns the lowest need of those that cannot be ended now, as on a disk without any room.
+    async fn end_removed_below(
+        &self,
+        to: Position,
+    ) -> Result<Option<RequiredRange>, RetentionError> {
         let has_any = |it: &DirectoryState| it.removed().any(|it| it.entry.since < to);
         if self.log().is_mirror() || !self.objects().directory().read(has_any).await? {
-            return Ok(());
+            return Ok(None);
         }
         let survey = self.survey().await?;
         let removed: Vec<_> = survey.removed_below(to).collect();
+        let mut needs = vec![];
         for batch in removed.chunks(CONCURRENCY) {
-            try_join_all(batch.iter().map(|it| self.end_removed(&survey, it))).await?;
+            let ended = join_all(batch.iter().map(|it| self.end_removed(&survey, it))).await;
+            for (object, ended) in batch.iter().zip(ended) {
+                let Err(error) = ended else { continue };
+                tracing::info!(%error, object.name, "a removed object holds the trim back");
+                let kept = object.streams.iter().filter_map(|it| survey.kept(*it));
+                let from = kept.map(|kept| kept.start).fold(to, Position::min);
+                let owner = RangeOwner::Object(object.name.clone());
+                needs.push(RequiredRange::new(owner, from));
+            }
         }
-        Ok(())
+        Ok(needs.into_iter().min_by_key(|need| need.from))
     }
 
     /// R9: reads the snapshots to which a trim up to `to` deletes an alternative. Returns a part

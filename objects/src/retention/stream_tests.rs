@@ -734,6 +734,26 @@ async fn a_manual_trim_keeps_the_outcomes_that_depend_on_a_removed_object() {
     assert_eq!(value(&site.map("written").await, "k").await, 2);
 }
 
+/// 3.8: a trim needs no room. Regression: it failed as a whole for lack of the end record.
+#[tokio::test(start_paused = true)]
+async fn a_trim_goes_up_to_a_removed_object_that_cannot_be_ended() {
+    let site = Site::new();
+    site.append(&[], 3).await;
+    let first = site.map("removed").await.put("k", "1").await.unwrap();
+    site.policy.objects().remove("removed").await.unwrap();
+    site.policy.objects().directory().snapshot().await.unwrap();
+    site.cluster.rule(|_, request| {
+        let is_write = matches!(request, Request::Unit(UnitRequest::Write { .. }));
+        is_write.then_some(Fault::Refuse(milonga_wire::Refusal::DiskFull))
+    });
+
+    let result = site.policy.trim(first.next()).await.unwrap();
+
+    assert_eq!(result.trimmed, first);
+    let owner = result.held_by.map(|it| it.what);
+    assert_eq!(owner, Some(RangeOwner::Object("removed".to_owned())));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_writer_that_never_reads_learns_of_a_removal() {
     let site = Site::new();
