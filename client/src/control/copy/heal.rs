@@ -509,13 +509,19 @@ fn copy_from<'a>(
     held: HeldEntries,
 ) -> BoxFuture<'a, Result<(), ChangeError>> {
     Box::pin(async move {
+        // A source that bulk writers have filled must still fit a disk of the same size. Without
+        // appends nothing can be deleted, so no room would come back.
+        let space = if chain.layout.replica_shortfall() > 0 {
+            SpaceClass::Reserve
+        } else {
+            SpaceClass::Essential
+        };
         let mut throttle = CopyThrottle::new(log, chain);
         let mut step = read_step(chain, stripes, from, &[]).await?;
         while let Some(last) = step.last() {
             let began = log.host().clock.now();
             let after = last.span().end;
-            // A source that bulk writers have filled must still fit a disk of the same size.
-            let written = write_step(chain, unit, &step, held, SpaceClass::Essential);
+            let written = write_step(chain, unit, &step, held, space);
             let (written, next) = join(written, read_step(chain, stripes, after, &step)).await;
             written?;
             step = next?;

@@ -548,6 +548,28 @@ async fn a_heal_leaves_the_reserve_of_its_target_alone() {
     assert!(cluster.slot("s-0", 5).is_some());
 }
 
+/// 3.8: without appends nothing can be deleted, so the room would never come.
+#[tokio::test(start_paused = true)]
+async fn a_heal_may_use_the_reserve_while_appends_have_stopped() {
+    let cluster = Cluster::new(1, 2, 1);
+    let (log, _) = with_spare(&cluster).await;
+    fill_up(&log, 0, 10).await;
+    dead(&cluster, "u-01");
+    fill_up(&log, 10, 11).await;
+    let too_short = LayoutEdit {
+        replicas: Some(3),
+        min_replicas: Some(3),
+        trusts_once: true,
+        ..LayoutEdit::default()
+    };
+    change(&log, &too_short, "a test").await.unwrap();
+    cluster.in_reserve("s-0");
+
+    heal(&log, "a test").await.unwrap();
+
+    assert_eq!(of_closed(&cluster, 0), ["u-00", "s-0"]);
+}
+
 /// 3.8, P12: a move adds no replica, so it does not get the space of essential records either.
 #[tokio::test(start_paused = true)]
 async fn a_move_takes_only_the_space_of_bulk_records() {
