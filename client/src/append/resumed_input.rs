@@ -7,7 +7,7 @@
 //! after the saved append, and their stamps say which records of the input they are: each resume
 //! has a session of its own, in which a request has the number of its first record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -36,6 +36,10 @@ pub enum ResumeError {
     /// The saved append has gaps, so no [`Producer`] made it. [`Log::resume`] finds its outcome.
     #[error("this is not the stamp of an ordered append; resume it without input")]
     Unordered,
+    /// An earlier resume appended records to these streams. All resumes of an input are trimmed
+    /// together, so call again with the same ones.
+    #[error("an earlier resume of this input went to other streams; name the same ones again")]
+    OtherStreams(Vec<StreamId>),
 }
 
 /// An interrupted input, and the records of it that are in the log. Records are numbered from 0;
@@ -78,7 +82,7 @@ impl Log {
                     RecordOutcome::Unknown => return Err(ResumeError::RecordUnknown(record)),
                 }
             }
-            find_resumed(self, saved, &mut found).await?;
+            find_resumed(self, saved, streams, &mut found).await?;
             Ok(ResumedInput {
                 doubtful,
                 producer: self.producer(&[streams, &[saved.resume_stream()]].concat()),
@@ -94,9 +98,11 @@ impl Log {
 async fn find_resumed(
     log: &Log,
     saved: &SavedAppend,
+    wanted: &[StreamId],
     found: &mut RecordPositions,
 ) -> Result<(), ResumeError> {
     let stream = saved.resume_stream();
+    let wanted = BTreeSet::from_iter(wanted.iter().copied());
     let end = log.end_of(&[stream]).await?;
     // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
     let lowest = lowest_issued_after(log, saved, end.term).await;
@@ -106,7 +112,12 @@ async fn find_resumed(
     while let Some(entries) = reader.next().await? {
         for entry in entries {
             match entry.kind {
-                EntryKind::Data { stamp, .. } => {
+                EntryKind::Data { stamp, streams, .. } => {
+                    let all = streams.iter().map(|link| link.stream);
+                    let earlier = BTreeSet::from_iter(all.filter(|it| *it != stream));
+                    if earlier != wanted {
+                        return Err(ResumeError::OtherStreams(Vec::from_iter(earlier)));
+                    }
                     log.await_replicas(entry.position).await?;
                     let record = stamp.request.saturating_add(stamp.record.into());
                     found.insert(record, entry.position);
@@ -228,5 +239,36 @@ impl RecordPositions {
         let (first, span) = self.0.range(..=record).next_back()?;
         let offset = record - first;
         (offset < span.len()).then(|| span.start.plus(offset))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_wire::Role;
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    /// 4.6: the records of all resumes are trimmed with the streams of the first.
+    #[tokio::test(start_paused = true)]
+    async fn a_resume_into_other_streams_than_the_one_before_is_refused() {
+        let cluster = Cluster::new(1, 1, 1);
+        let log = cluster.client(Role::Writer);
+        let [a, b] = ["a", "b"].map(StreamId::of_name);
+        let saved = SavedAppend {
+            session: log.session(),
+            request: 1,
+            first: 0,
+            placed: vec![],
+            before: 0,
+        };
+        let streams = [a, b, saved.resume_stream()];
+        log.append_batch(&["x".into()], &streams).await.unwrap();
+
+        assert!(log.resume_input(&saved, &[b, a]).await.is_ok());
+        for other in [&[a][..], &[]] {
+            let refused = log.resume_input(&saved, other).await.err().unwrap();
+            assert!(refused.to_string().contains("other streams"), "{refused}");
+        }
     }
 }

@@ -315,7 +315,11 @@ async fn find_outcomes(log: &Log, stamp: &SavedAppend) -> Result<Vec<ResumedReco
         return Ok(records);
     }
     // A resume with input may have appended the others since.
-    match log.resume_input(stamp, &[]).await {
+    let mut found = log.resume_input(stamp, &[]).await;
+    if let Err(ResumeError::OtherStreams(streams)) = found {
+        found = log.resume_input(stamp, &streams).await;
+    }
+    match found {
         Ok(input) => Ok(doubtful_records(&input)),
         Err(ResumeError::Unordered) => Ok(records),
         Err(error) => Err(error),
@@ -332,7 +336,7 @@ fn doubtful_records(input: &ResumedInput) -> Vec<ResumedRecord> {
 fn resume_failure(error: ResumeError, stamp: &SavedAppend) -> Failure {
     match error {
         ResumeError::Unavailable(why) => why.into(),
-        ResumeError::Unordered => Failure::usage(error.to_string()),
+        ResumeError::Unordered | ResumeError::OtherStreams(_) => Failure::usage(error.to_string()),
         ResumeError::RecordUnknown(_) | ResumeError::ResumeUnknown(_) => Failure::new(
             FailureKind::Unknown,
             format!("{error}; the stamp is {stamp}"),
