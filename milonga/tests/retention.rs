@@ -358,4 +358,8 @@ fn a_follower_does_not_take_the_cursor_of_another_stream() {
     follow(&["--stream", "a"]).done();
     dev.run(&["stream", "delete", "a"]).done();
     dev.run(&["stream", "show", "a"]).refused(5, &["no stream"]);
+
+    dev.run(&["cursor", "delete", "c"]).done();
+    dev.run(&["cursor", "set", "c", "0"]).done();
+    follow(&["--stream", "b"]).refused(4, &["belongs to the whole log"]);
 }

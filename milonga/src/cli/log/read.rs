@@ -382,11 +382,14 @@ impl ExclusiveCursor {
         let cursors = Cursors::of(&Objects::new(log));
         let found = cursors.get(&name).await?;
         // Its consumer would skip records, and its stream could be trimmed.
-        if let Some(kept) = cursors.read_stale(|all| all.stream_of(&name))
-            && stream != Some(kept)
-        {
+        let kept = cursors.read_stale(|all| all.stream_of(&name));
+        if found.is_some() && stream != kept {
+            let (owner, flag) = match kept {
+                Some(kept) => (format!("the stream {kept}"), "with"),
+                None => ("the whole log".to_owned(), "without"),
+            };
             return Err(Failure::conflict(format!(
-                "the cursor `{name}` belongs to the stream {kept}; nothing was changed; follow that with `--stream`, or use another cursor"
+                "the cursor `{name}` belongs to {owner}; nothing was changed; follow that {flag} `--stream`, or use another cursor"
             )));
         }
         let mut cursor = Self {
