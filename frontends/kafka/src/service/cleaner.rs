@@ -10,7 +10,7 @@ use milonga_objects::{Object, PlayError};
 use milonga_wire::Position;
 
 use crate::protocol::error::KafkaError;
-use crate::service::compactor::{Compactor, give_up_lost};
+use crate::service::compactor::{Compactor, CopyRound, PlannedCopies, give_up_lost};
 use crate::service::feeds::Feeds;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
@@ -203,13 +203,26 @@ impl Cleaner {
         if self.namespace.read(|_| ()).await.is_err() {
             return;
         }
+        let mut round = CopyRound::default();
+        let mut joined = vec![];
         for (number, partition) in self.partitions.list() {
-            if self.partitions.leads(number, &partition)
-                && let Err(error) = self.compact_partition(&partition, now_ms).await
-                && error != KafkaError::UnknownTopic
-            {
-                let topic = &partition.topic;
-                tracing::warn!(?error, topic, number, "compaction failed; retrying later");
+            if !self.partitions.leads(number, &partition) {
+                continue;
+            }
+            match self.compact_partition(&partition, now_ms, &mut round).await {
+                Ok(planned) => joined.extend(planned.map(|it| (number, partition, it))),
+                Err(error) => report_failed_compaction(&partition, number, error),
+            }
+        }
+        for (number, partition, planned) in joined {
+            let copied = async {
+                let _cleanup = partition.cleanup.lock().await;
+                let rules = self.read_settings(&partition, settings::compaction_rules)?;
+                let now_ms = now_ms.cast_signed();
+                round.copy(&partition, &planned, rules, now_ms).await
+            };
+            if let Err(error) = Box::pin(copied).await {
+                report_failed_compaction(&partition, number, error);
             }
         }
     }
@@ -218,13 +231,15 @@ impl Cleaner {
         &self,
         partition: &PartitionHandle,
         now_ms: u64,
-    ) -> Result<(), KafkaError> {
+        round: &mut CopyRound,
+    ) -> Result<Option<PlannedCopies>, KafkaError> {
         let _cleanup = partition.cleanup.lock().await;
         give_up_lost(partition).await?;
         let rules = self.read_settings(partition, settings::compaction_rules)?;
         let front_ends = self.namespace.read_stale(|it| it.brokers().count());
-        self.compactor
-            .compact(partition, rules, now_ms.cast_signed(), front_ends)
+        let planned = self
+            .compactor
+            .compact(partition, rules, now_ms.cast_signed(), front_ends, round)
             .await?;
         while let Some(page) = partition
             .look_up(|it, loaded| it.index().merged_page(loaded))
@@ -233,7 +248,7 @@ impl Cleaner {
         {
             partition.update(&merge).await?;
         }
-        Ok(())
+        Ok(planned)
     }
 
     /// The defaults must not stand in for the settings of a topic that this copy lacks.
@@ -283,5 +298,13 @@ impl Cleaner {
             transactions.update(&forget).await?.1?;
         }
         Ok(())
+    }
+}
+
+fn report_failed_compaction(partition: &PartitionHandle, number: i32, error: KafkaError) {
+    // Its topic may have been deleted meanwhile.
+    if error != KafkaError::UnknownTopic {
+        let topic = &partition.topic;
+        tracing::warn!(?error, topic, number, "compaction failed; retrying later");
     }
 }

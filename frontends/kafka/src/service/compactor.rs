@@ -40,40 +40,80 @@ pub(crate) struct Compactor {
     budget: Mutex<CopyBudget>,
 }
 
+/// One round on a full disk: see `state/copy_budget.rs`. All partitions of a front end join it.
+#[derive(Default)]
+pub(crate) struct CopyRound {
+    /// The share of the round, and the lowest batches of all its partitions that fit into that.
+    window: Option<CopyWindow>,
+}
+
+/// The part of one partition in a [`CopyRound`].
+pub(crate) struct PlannedCopies {
+    /// Copies from this position on would free nothing, or do not fit.
+    end: Position,
+    /// The lowest batch that a compaction can make smaller.
+    first_postponed: Option<Position>,
+}
+
+impl CopyRound {
+    /// Makes the copies of a partition, once all others have joined.
+    pub(crate) async fn copy(
+        &self,
+        partition: &PartitionHandle,
+        planned: &PlannedCopies,
+        rules: Option<CompactionRules>,
+        now_ms: i64,
+    ) -> Result<(), KafkaError> {
+        let window = self.window.as_ref();
+        let end = window.map_or(Position::FIRST, |it| it.end.min(planned.end));
+        let oldest = partition.view.read_stale(Partition::refers_to);
+        if oldest.is_none_or(|oldest| oldest >= end) {
+            return Ok(());
+        }
+        if planned.first_postponed.is_some_and(|first| first < end)
+            && let Some(due) = due_compaction(partition, rules, now_ms).await?
+        {
+            compact_pages(partition, due, Some(end)).await?;
+        }
+        relocate(partition, end, true).await?;
+        let saved = partition.view.snapshot_to_free().await;
+        saved.map(drop).map_err(|_| KafkaError::NotWritten)
+    }
+}
+
 impl Compactor {
     /// Removes records with newer ones of the same key, and copies the batches that keep their
-    /// garbage in the stream, as far as either is due.
+    /// garbage in the stream, as far as either is due. On a full disk the partition joins `round`
+    /// instead of making copies, and its part is returned.
     pub(crate) async fn compact(
         &self,
         partition: &PartitionHandle,
         rules: Option<CompactionRules>,
         now_ms: i64,
         front_ends: usize,
-    ) -> Result<(), KafkaError> {
-        let due = partition.look_up(|it, loaded| {
-            rules.map_or(Ok(None), |rules| it.due_compaction(rules, now_ms, loaded))
-        });
-        let due = due.await?;
+        round: &mut CopyRound,
+    ) -> Result<Option<PlannedCopies>, KafkaError> {
+        let due = due_compaction(partition, rules, now_ms).await?;
         if due.is_none() && due_relocation(partition, FULL_DISK_COST_MAX).is_none() {
-            return Ok(());
+            return Ok(None);
         }
         if !partition.view.log().has_full_unit().await {
             let result = compact_whole(partition, due).await;
             if result != Err(KafkaError::DiskFull) {
                 *self.budget.lock() = CopyBudget::default();
-                return result;
+                return result.map(|()| None);
             }
         }
-        Box::pin(self.free_beginning(partition, due, front_ends)).await
+        Box::pin(self.join_round(partition, due, front_ends, round)).await
     }
 
-    /// One round on a full disk: see `state/copy_budget.rs`.
-    async fn free_beginning(
+    async fn join_round(
         &self,
         partition: &PartitionHandle,
         due: Option<DueCompaction>,
         front_ends: usize,
-    ) -> Result<(), KafkaError> {
+        round: &mut CopyRound,
+    ) -> Result<Option<PlannedCopies>, KafkaError> {
         partition.write_pages(1).await?;
         let postponed = match due {
             Some(due) => compact_pages(partition, due, Some(Position::FIRST)).await?,
@@ -83,19 +123,25 @@ impl Compactor {
             .end
             .max(due_relocation(partition, FULL_DISK_COST_MAX))
         else {
-            return Ok(());
+            return Ok(None);
         };
-        let share = self.measure_share(partition.view.log(), front_ends).await?;
-        let window = find_window(partition, end, share, &postponed).await?;
-        if window.is_empty() {
+        let shared = if let Some(shared) = &mut round.window {
+            shared
+        } else {
+            let share = self.measure_share(partition.view.log(), front_ends).await?;
+            let all = CopyWindow::new(Position(u64::MAX), share);
+            round.window.insert(all)
+        };
+        // By itself first, so that a batch which exceeds the share stops no other partition.
+        let own = find_window(partition, end, shared.bytes_max, &postponed).await?;
+        if own.is_empty() {
             return Err(KafkaError::DiskFull);
         }
-        if let Some(due) = due.filter(|_| postponed.has_below(window.end)) {
-            compact_pages(partition, due, Some(window.end)).await?;
-        }
-        relocate(partition, window.end, true).await?;
-        let saved = partition.view.snapshot_to_free().await;
-        saved.map(drop).map_err(|_| KafkaError::NotWritten)
+        shared.include(&own);
+        Ok(Some(PlannedCopies {
+            end: own.end,
+            first_postponed: postponed.first(),
+        }))
     }
 
     async fn measure_share(&self, log: &Log, front_ends: usize) -> Result<u64, PlayError> {
@@ -113,6 +159,17 @@ impl Compactor {
         let is_full = answers.iter().any(|it| it.refused_space.is_some());
         Ok(self.budget.lock().share(free_bytes, is_full, front_ends))
     }
+}
+
+async fn due_compaction(
+    partition: &PartitionHandle,
+    rules: Option<CompactionRules>,
+    now_ms: i64,
+) -> Result<Option<DueCompaction>, KafkaError> {
+    let due = partition.look_up(|it, loaded| {
+        rules.map_or(Ok(None), |rules| it.due_compaction(rules, now_ms, loaded))
+    });
+    due.await
 }
 
 fn due_relocation(partition: &PartitionHandle, cost_max: u64) -> Option<Position> {

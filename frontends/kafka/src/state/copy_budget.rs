@@ -2,7 +2,8 @@
 //!
 //! Such copies take the room of offsets and heartbeats, and a stream is freed only from its
 //! beginning. So a round copies the batches at the lowest positions, as far as its share reaches.
-//! The trim behind them returns that share, and the garbage between them.
+//! The trim behind them returns that share, and the garbage between them. Units free whole files,
+//! each with batches of many partitions, so a round takes all partitions to the same position.
 
 use std::collections::BTreeMap;
 
@@ -57,8 +58,8 @@ impl PostponedBatches {
         }
     }
 
-    pub(crate) fn has_below(&self, end: Position) -> bool {
-        self.sizes.keys().next().is_some_and(|it| it.position < end)
+    pub(crate) fn first(&self) -> Option<Position> {
+        self.sizes.keys().next().map(|it| it.position)
     }
 
     /// The bytes of a batch once it is compacted.
@@ -67,11 +68,11 @@ impl PostponedBatches {
     }
 }
 
-/// The beginning of a stream whose copies fit a share.
+/// The beginning of one or more streams whose copies fit a share.
 pub(crate) struct CopyWindow {
     sizes: BTreeMap<Position, u64>,
     bytes: u64,
-    bytes_max: u64,
+    pub(crate) bytes_max: u64,
     /// The batches below this position fit.
     pub(crate) end: Position,
 }
@@ -88,10 +89,20 @@ impl CopyWindow {
 
     /// Adds a batch, in any order, and lowers the end as far as necessary.
     pub(crate) fn add(&mut self, position: Position, bytes: u32) {
+        self.add_copies(position, u64::from(bytes) + COPY_OVERHEAD_BYTES);
+    }
+
+    /// Adds the batches of another stream.
+    pub(crate) fn include(&mut self, other: &Self) {
+        for (position, bytes) in &other.sizes {
+            self.add_copies(*position, *bytes);
+        }
+    }
+
+    fn add_copies(&mut self, position: Position, bytes: u64) {
         if position >= self.end {
             return;
         }
-        let bytes = u64::from(bytes) + COPY_OVERHEAD_BYTES;
         *self.sizes.entry(position).or_default() += bytes;
         self.bytes += bytes;
         while (self.bytes > self.bytes_max || self.sizes.len() > BATCHES_MAX)

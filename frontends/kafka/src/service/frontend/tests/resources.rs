@@ -499,6 +499,37 @@ async fn a_compacted_topic_frees_a_full_disk_within_a_quarter_of_its_room() {
     );
 }
 
+/// Units free files, and each file has batches of all partitions. Regression: every partition took
+/// half of what was left, so the first ones ran far ahead, and no file became worth collecting.
+#[tokio::test(start_paused = true)]
+async fn the_partitions_of_a_full_disk_are_compacted_up_to_one_position() {
+    const PARTITIONS: i32 = 12;
+    let cluster = Cluster::new(1, 1, 64, 1);
+    let front = front_end(&cluster, 1).await;
+    create_with(&front, "t", PARTITIONS, COMPACT).await;
+    for key in 0..20 {
+        for number in 0..PARTITIONS {
+            let dead = sized("hot", 3_000);
+            fill(&front, "t", number, vec![sized(key, 1_000), dead]).await;
+        }
+    }
+    let oldest_batches = || {
+        let all = front.partitions().list().into_iter();
+        Vec::from_iter(all.map(|(_, it)| it.view.read_stale(Partition::refers_to).unwrap()))
+    };
+    let before = oldest_batches();
+    let end = front.namespace().log().end().await.unwrap().counter;
+
+    cluster.refuse_bulk_with("u-00", 400_000);
+    front.cleaner().clean_up_at(0).await.unwrap();
+
+    let after = oldest_batches();
+    assert!(after.iter().min() > before.iter().max(), "{after:?}");
+    assert!(after.iter().all(|oldest| *oldest < end), "{after:?}");
+    let spread = |all: &[Position]| all.iter().max().unwrap().since(*all.iter().min().unwrap());
+    assert!(spread(&after) <= 2 * spread(&before), "{after:?}");
+}
+
 /// One is copied, one removed, one stays above a record of the log, and one falls below it.
 #[tokio::test(start_paused = true)]
 async fn batches_of_several_records_are_compacted_and_freed() {
