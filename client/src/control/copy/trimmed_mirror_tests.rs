@@ -244,9 +244,12 @@ async fn a_mirror_copies_into_its_reserve() {
     let pair = MirroredLog::new(Cluster::parallel(1), "ssk").await;
     pair.mirrored.in_reserve("u-01");
 
+    // The copier learns of the full disk from its first write.
+    pair.copy_all().await.unwrap();
+    append(&pair.source, "k").await;
     pair.copy_all().await.unwrap();
 
-    assert_eq!(content(&pair.mirrored, "u-01", 3).await, "ssk");
+    assert_eq!(content(&pair.mirrored, "u-01", 4).await, "sskk");
 }
 
 /// A comparison that fails ends the mirror's process.

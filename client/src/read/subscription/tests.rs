@@ -318,7 +318,8 @@ async fn a_follower_is_told_of_listed_records_that_were_trimmed() {
     log.append_batch(&vec!["a".into(); 9], &[A]).await.unwrap();
     log.trim(Position(8)).await.unwrap();
 
-    assert_eq!(follower.next().await.unwrap().kind, EntryKind::Trimmed);
+    let first = log.host().clock.within(60 * SECOND, follower.next()).await;
+    assert_eq!(first.unwrap().unwrap().kind, EntryKind::Trimmed);
     assert_eq!(follower.next().await.unwrap().position, Position(8));
 }
 

@@ -353,6 +353,8 @@ async fn holes_in_the_stream_of_a_map_do_not_stop_it() {
 
     assert_eq!(other.get(b"k").await.unwrap(), found("b", 4));
     assert_eq!(other.played(), Position(7));
+    map.put("k", "c").await.unwrap();
+    assert_eq!(other.get(b"k").await.unwrap(), found("c", 7));
 }
 
 /// O5: a lost sequencer forgets positions issued in vain, and its successor issues them again.

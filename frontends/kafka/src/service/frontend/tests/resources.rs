@@ -525,7 +525,7 @@ async fn the_partitions_of_a_full_disk_are_compacted_up_to_one_position() {
 
     let after = oldest_batches();
     assert!(after.iter().min() > before.iter().max(), "{after:?}");
-    assert!(after.iter().all(|oldest| *oldest < end), "{after:?}");
+    assert!(after.iter().all(|it| it.0 < end.0 / 2), "{after:?}");
     let spread = |all: &[Position]| all.iter().max().unwrap().since(*all.iter().min().unwrap());
     assert!(spread(&after) <= 2 * spread(&before), "{after:?}");
 }
