@@ -351,7 +351,7 @@ fn a_follower_does_not_take_the_cursor_of_another_stream() {
     let follow = |flags: &[&str]| dev.run(&[&follow[..], flags].concat());
 
     follow(&["--stream", "b"]).refused(4, &["belongs to the stream"]);
-    follow(&[]).refused(4, &["belongs to the stream"]);
+    follow(&[]).refused(4, &["belongs to the stream a;"]);
 
     dev.run(&["stream", "delete", "a"])
         .refused(4, &["cursor c"]);

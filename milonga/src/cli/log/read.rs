@@ -385,7 +385,12 @@ impl ExclusiveCursor {
         let kept = cursors.read_stale(|all| all.stream_of(&name));
         if found.is_some() && stream != kept {
             let (owner, flag) = match kept {
-                Some(kept) => (format!("the stream {kept}"), "with"),
+                Some(kept) => {
+                    let name = control::stream_names(log).await.remove(&kept);
+                    let name =
+                        name.map_or_else(|| kept.to_string(), |it| one_line(&it).into_owned());
+                    (format!("the stream {name}"), "with")
+                }
                 None => ("the whole log".to_owned(), "without"),
             };
             return Err(Failure::conflict(format!(
