@@ -102,7 +102,7 @@ async fn find_resumed(
     found: &mut RecordPositions,
 ) -> Result<(), ResumeError> {
     let stream = saved.resume_stream();
-    let wanted = BTreeSet::from_iter(wanted.iter().copied());
+    let wanted: BTreeSet<StreamId> = wanted.iter().copied().collect();
     let end = log.end_of(&[stream]).await?;
     // If the sequencer does not know the stream, each trimmed position in the span is a doubt.
     let lowest = lowest_issued_after(log, saved, end.term).await;
@@ -114,7 +114,7 @@ async fn find_resumed(
             match entry.kind {
                 EntryKind::Data { stamp, streams, .. } => {
                     let all = streams.iter().map(|link| link.stream);
-                    let earlier = BTreeSet::from_iter(all.filter(|it| *it != stream));
+                    let earlier: BTreeSet<StreamId> = all.filter(|it| *it != stream).collect();
                     if earlier != wanted {
                         return Err(ResumeError::OtherStreams(Vec::from_iter(earlier)));
                     }

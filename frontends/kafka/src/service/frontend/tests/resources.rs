@@ -515,7 +515,8 @@ async fn the_partitions_of_a_full_disk_are_compacted_up_to_one_position() {
     }
     let oldest_batches = || {
         let all = front.partitions().list().into_iter();
-        Vec::from_iter(all.map(|(_, it)| it.view.read_stale(Partition::refers_to).unwrap()))
+        all.map(|(_, it)| it.view.read_stale(Partition::refers_to).unwrap())
+            .collect::<Vec<_>>()
     };
     let before = oldest_batches();
     let end = front.namespace().log().end().await.unwrap().counter;
