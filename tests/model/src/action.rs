@@ -62,6 +62,10 @@ pub enum Action {
     Copy,
     /// The copying client learns that its term has ended.
     DropCopy,
+    /// A client seals a removed unit, and compares it with the log.
+    Prove(UnitId),
+    /// The unit drops what was not proved, and continues as this spare.
+    Rewind(UnitId),
     /// A unit executes a proposer's seal.
     Seal(usize, UnitId),
     /// A proposer seals the sequencer.
@@ -120,6 +124,7 @@ impl State {
         self.resolver_actions(rules, actions);
         self.input_actions(rules, actions);
         self.copy_actions(actions);
+        self.rewind_actions(rules, actions);
         self.layout_actions(rules, actions);
         self.fault_actions(rules, actions);
         self.parallel_actions(rules, actions);
@@ -182,6 +187,17 @@ impl State {
                 let joined = layout.open.chain.minus(layout.chain(position));
                 actions.extend(joined.iter().map(|unit| Action::ReadToCopy(position, unit)));
             }
+        }
+    }
+
+    fn rewind_actions(&self, rules: &Rules<'_>, actions: &mut Vec<Action>) {
+        let layout = self.newest();
+        if self.proof.is_some() {
+            let unused = rules.scope.units().minus(layout.known.or(self.rewound));
+            actions.extend(unused.first().map(Action::Rewind));
+        } else if self.budget.rewinds > 0 {
+            let removed = layout.known.minus(layout.listed());
+            actions.extend(removed.iter().map(Action::Prove));
         }
     }
 
@@ -291,6 +307,8 @@ impl State {
                 self.copy = None;
                 Some(())
             }
+            Action::Prove(unit) => self.prove(rules, unit),
+            Action::Rewind(spare) => self.rewind(rules, spare),
             Action::Seal(proposer, unit) => self.seal(rules, proposer, unit),
             Action::SealSequencer(proposer) => self.seal_sequencer(rules, proposer),
             Action::LateSeal(unit) => self.late_seal(unit),

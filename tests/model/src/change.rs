@@ -19,7 +19,8 @@ use crate::witness::Event;
 impl State {
     pub(super) fn seal(&mut self, rules: &Rules<'_>, index: usize, unit: UnitId) -> Option<()> {
         let newest = self.newest();
-        let spare = !newest.known.contains(unit);
+        let exists = rules.scope.rewinds == 0 || self.rewound.contains(unit);
+        let spare = exists && !newest.known.contains(unit);
         let back = !rules.guards.hold(Guard::LeaverComesBackEmpty);
         if !(spare || back || newest.listed().contains(unit)) {
             return None;

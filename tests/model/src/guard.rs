@@ -57,8 +57,14 @@ pub enum Guard {
     /// 6.8 A unit does not answer "unwritten" below the position at which it joined. (Not needed
     /// for safety: it is not asked before it is listed.)
     JoinerKnowsSince,
-    /// 6.8 A removed unit returns as a new one, empty.
+    /// 6.8 A removed unit returns as a new one, empty or rewound.
     LeaverComesBackEmpty,
+    /// 6.8b A removed unit is sealed before its entries are compared with the log.
+    ProofFollowsSeal,
+    /// 6.8b It keeps nothing from the start of the first term that opened without it.
+    RewindDropsLaterTerms,
+    /// 6.8b It keeps nothing from the first position at which the log has another kind of entry.
+    ProofComparesKinds,
     /// 6.4 The new start is at or above every trim point.
     StartAboveTrim,
     /// 6.4 The new start is at or above the start before it.
@@ -241,6 +247,9 @@ impl Guard {
         Guard::ListedIsWhole,
         Guard::JoinerKnowsSince,
         Guard::LeaverComesBackEmpty,
+        Guard::ProofFollowsSeal,
+        Guard::RewindDropsLaterTerms,
+        Guard::ProofComparesKinds,
         Guard::StartAboveTrim,
         Guard::StartAbovePrevious,
         Guard::StartAboveCounter,

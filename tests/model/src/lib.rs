@@ -2,7 +2,7 @@
 //!
 //! It covers tokens, writes down a chain, completions, fills, seals, restarted units, layout
 //! changes by competing proposers, the bootstrap of the sequencer, stale tokens, restores, spares
-//! that join, receive copies and are listed, and units that return.
+//! that join, receive copies and are listed, and units that return with their entries.
 //!
 //! It also covers the other kind of writes: appends that reach all units of their chain at
 //! once (`parallel.rs`), and the change from one kind to the other.
@@ -41,6 +41,7 @@ mod replicas;
 mod resolvable;
 mod resolving;
 mod resuming;
+mod rewinding;
 pub mod rollback;
 pub mod rules;
 pub mod scope;

@@ -8,7 +8,7 @@
 //! - M5 No reader learns that an acknowledged position is unwritten.
 //! - M6 Of two entries of a stream, the later one names the earlier one, or says unknown.
 //! - M7 No client ever finds a chain that disagrees with its head.
-//! - M8 The units listed for a position never hold two different entries there.
+//! - M8 The units listed for a position, and rewound ones, never hold two different entries there.
 //! - M9 At least one unit listed for an acknowledged position holds it.
 //! - M10 The newest term can resolve every issued position whose units all answer. Checked for
 //!   parallel writes.
@@ -193,9 +193,11 @@ fn expected(model: &Milonga, state: &State) -> bool {
 
 fn agreement(state: &State) -> bool {
     (0..state.read.len() as Position).all(|position| {
-        let mut held = state
-            .newest()
-            .chain(position)
+        // Any term may list a rewound unit for what it holds, until it is removed in turn.
+        let layout = state.newest();
+        let removed = layout.known.minus(layout.open.chain);
+        let units = layout.chain(position).or(state.rewound.minus(removed));
+        let mut held = units
             .iter()
             .filter_map(|unit| state.unit(unit).cell(position));
         let first = held.next();

@@ -70,6 +70,9 @@ pub struct Scope {
     /// Number of closed positions copied to units that joined later. If there are any, the next
     /// term lists units that hold a closed range.
     pub copies: u8,
+    /// Number of removed units that are rewound. Each continues as one of the spares, and no other
+    /// spare is listed in such a scope.
+    pub rewinds: u8,
     /// Proposers may seal the sequencer, too.
     pub seal_sequencer: bool,
     /// Seals of a decided term may still arrive.
@@ -107,6 +110,7 @@ impl Scope {
             duplicates: 0,
             trims: 0,
             copies: 0,
+            rewinds: 0,
             seal_sequencer: false,
             late_seals: false,
             trust_restarted: false,
@@ -165,6 +169,40 @@ impl Scope {
             terms: 4,
             copies: 1,
             ..Scope::smallest()
+        }
+    }
+
+    /// A unit is removed, its positions are filled or issued again, and it is rewound.
+    pub fn rewind() -> Scope {
+        Scope {
+            spares: 1,
+            writers: vec![vec![Append::Plain], vec![Append::Plain]],
+            resolves: 1,
+            rewinds: 1,
+            ..Scope::smallest()
+        }
+    }
+
+    /// A rewound unit joins its chain, gets what it lacks, and is listed for what it kept.
+    pub fn rewind_and_listing() -> Scope {
+        Scope {
+            positions: 1,
+            terms: 4,
+            writers: vec![vec![Append::Plain]],
+            copies: 1,
+            ..Scope::rewind()
+        }
+    }
+
+    /// A unit of three is rewound, and any one restarts without some of its entries.
+    pub fn rewind_beside_loss() -> Scope {
+        Scope {
+            chain: 3,
+            terms: 3,
+            copies: 0,
+            restarts: 1,
+            losses: 1,
+            ..Scope::rewind_and_listing()
         }
     }
 

@@ -67,6 +67,17 @@ pub struct Budget {
     pub copies: u8,
     /// Writes refused for want of room.
     pub full: u8,
+    /// Rewinds of removed units.
+    pub rewinds: u8,
+}
+
+/// The result of comparing a removed unit with the log.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct Proof {
+    /// The removed unit.
+    pub unit: UnitId,
+    /// It may keep the entries below this position.
+    pub to: Position,
 }
 
 /// A closed position on its way to a unit that joined later.
@@ -101,6 +112,10 @@ pub struct State {
     pub resolver: Option<Resolution>,
     /// The current copy.
     pub copy: Option<Copy>,
+    /// A comparison whose rewind has not happened yet.
+    pub proof: Option<Proof>,
+    /// The spares that stand for rewound units.
+    pub rewound: Bits,
     /// A write whose sender does not wait for it.
     pub in_flight: Option<InFlight>,
     /// Messages sent and answered in each term, if clients resolve and read by the rules of
@@ -148,6 +163,8 @@ impl State {
             input: Vec::new(),
             resolver: None,
             copy: None,
+            proof: None,
+            rewound: Bits::EMPTY,
             in_flight: None,
             traffic: match scope.writes {
                 Writes::Serial => Vec::new(),
@@ -162,6 +179,7 @@ impl State {
                 trims: scope.trims,
                 copies: scope.copies,
                 full: scope.full,
+                rewinds: scope.rewinds,
             },
             read: [None; POSITIONS_MAX],
             acknowledged: vec![None; scope.records()],

@@ -41,6 +41,10 @@ pub enum Event {
     OneLeft,
     /// A position was copied.
     Copied,
+    /// A removed unit kept an entry for its return.
+    RewindKept,
+    /// A removed unit dropped an entry before its return.
+    RewindDropped,
     /// A silent unit stayed listed.
     SilentKept,
     /// A change was refused: there was no complete unit, and not all units of the chain answered.
