@@ -134,6 +134,7 @@ struct UnitCore {
 struct UnitStatus {
     /// Changes with a reset.
     recipient: RequestRecipient,
+    former_identity: Option<Identity>,
     term: Term,
     blank: bool,
     end: Position,
@@ -156,6 +157,7 @@ impl UnitStatus {
         let room = storage.room();
         Self {
             recipient: RequestRecipient::of(unit),
+            former_identity: storage.durable().former_identity,
             term: unit.term(),
             blank: unit.is_blank(),
             end: unit.end(),
@@ -354,7 +356,10 @@ impl Service for UnitService {
                 respond.send(Ok(Reply::Unit(UnitReply::Noted)));
             }
             WireRequest::Unit(request) => {
-                let is_reset = matches!(request, UnitRequest::Reset { .. });
+                let is_reset = matches!(
+                    request,
+                    UnitRequest::Reset { .. } | UnitRequest::Rewind { .. }
+                );
                 let request = DirectRequest {
                     request,
                     trusted: RequiredRole::AtLeastOrServer(Role::Control).allows(caller.role),
@@ -381,6 +386,7 @@ impl UnitService {
     pub fn describe(&self) -> ServerDescription {
         let status = *self.status.lock();
         ServerDescription {
+            former_identity: status.former_identity,
             term: status.term,
             blank: status.blank,
             end: status.end,
@@ -511,8 +517,12 @@ impl UnitService {
                 }
                 respond.send(learnt.map(Reply::Unit));
             }
-            UnitRequest::Reset { of } => {
-                let reset = self.reset(core, recipient, term, of);
+            UnitRequest::Reset { of } | UnitRequest::Rewind { of, .. } => {
+                let kept_below = match request {
+                    UnitRequest::Rewind { to, .. } => Some(to),
+                    _ => None,
+                };
+                let reset = self.reset(core, recipient, term, of, kept_below);
                 // A client that learns of the reset sends its next request to the new identity.
                 *self.status.lock() = UnitStatus::of(core);
                 respond.send(reset.map(Reply::Unit));
@@ -524,14 +534,15 @@ impl UnitService {
         }
     }
 
-    /// Deletes everything and replaces the identity that `of` names by a new one. Waiting commands
-    /// for the old one are refused in their turn (U12).
+    /// Deletes everything, or all from `kept_below` on, and replaces the identity that `of` names
+    /// by a new one. Waiting commands for the old one are refused in their turn (U12).
     fn reset(
         &self,
         core: &mut UnitCore,
         recipient: RequestRecipient,
         term: Term,
         of: Identity,
+        kept_below: Option<Position>,
     ) -> Result<UnitReply, Refusal> {
         let UnitCore { unit, storage } = core;
         recipient.check(unit)?;
@@ -540,12 +551,13 @@ impl UnitService {
         let incarnation = Incarnation(self.random.next());
         let server = &self.config.name;
         let old = unit.identity();
-        let reset = unit.reset(&mut **storage, identity, incarnation);
+        let reset = unit.reset(&mut **storage, kept_below, identity, incarnation);
         match &reset {
             Ok(_) => {
                 self.metrics.set_state(unit);
-                tracing::info!(%server, %old, new = %identity, "the directory was reset and has a new identity");
+                tracing::info!(%server, %old, new = %identity, ?kept_below, "the directory was reset and has a new identity");
             }
+            Err(why) if kept_below.is_some() => tracing::warn!(%server, %why, "the rewind failed"),
             Err(why) => {
                 tracing::error!(%server, %why, "the reset failed; the next start finishes it");
             }

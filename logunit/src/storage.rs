@@ -129,6 +129,19 @@ pub struct DurableState {
     /// The time of the highest record ever held, in milliseconds since 1970; lower records have no
     /// later time. 0 without such a record.
     pub latest_ms: u64,
+    /// The identity before the last rewind, unless the store was reset since.
+    pub former_identity: Option<Identity>,
+}
+
+/// The reason why a store was not rewound.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum RewindError {
+    /// It has damaged records, or has lost some. Only a reset is sure to delete those.
+    #[error("the store has damaged or missing records")]
+    Damaged,
+    /// It has no room for the entries that stay, or its disk has failed.
+    #[error(transparent)]
+    Commit(#[from] CommitError),
 }
 
 /// Space left on the disk.
@@ -324,4 +337,11 @@ pub trait Storage: Send + 'static {
     /// # Errors
     /// [`CommitError::Failed`]: the store must not be used any more.
     fn reset(&mut self, identity: Identity) -> Result<(), CommitError>;
+
+    /// Deletes the records and junk from `to` on, and becomes the store of `identity`. Tombstones,
+    /// trim points and the rest of [`DurableState`] stay. Durable when it returns.
+    ///
+    /// # Errors
+    /// [`RewindError`]. Some of those entries may be deleted all the same, also after a crash.
+    fn rewind(&mut self, to: Position, identity: Identity) -> Result<(), RewindError>;
 }

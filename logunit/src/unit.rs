@@ -35,8 +35,8 @@
 //!   or earlier.
 //! - U11 A full disk refuses deciding writes class by class, following ones with the last class,
 //!   then fills. Reads, trims and seals continue.
-//! - U12 A reset replaces the identity that it names, unless a layout of the request's term was
-//!   announced to it. The new identity serves no request for the old one.
+//! - U12 A reset or a rewind replaces the identity that it names, unless a layout of the request's
+//!   term was announced to it. The new identity serves no request for the old one.
 //! - U13 A unit whose store holds less than it once did reports that when it is sealed: files may
 //!   be missing, or the directory may be an older copy. Before the first seal of an incarnation the
 //!   layout servers report the unit's earlier progress.
@@ -68,7 +68,7 @@ use milonga_wire::{
 pub use batch::CommandBatch;
 pub use work::{head_bytes, is_announcement, is_command, stores};
 
-use crate::storage::{CommitError, FreeSpace, Storage, StorageChange};
+use crate::storage::{CommitError, FreeSpace, RewindError, Storage, StorageChange};
 use batch::PendingReply;
 use fences::Fences;
 
@@ -376,8 +376,8 @@ impl Unit {
         Ok(())
     }
 
-    /// Checks that [`UnitRequest::Reset`] of `of` is allowed in
-    /// `term` (U12).
+    /// Checks that [`UnitRequest::Reset`] or [`UnitRequest::Rewind`] of `of` is allowed in `term`
+    /// (U12).
     ///
     /// # Errors
     /// The reason why not.
@@ -397,20 +397,31 @@ impl Unit {
         }
     }
 
-    /// Deletes everything and continues as the new server `identity`. [`Unit::check_reset`] must
-    /// have allowed it.
+    /// Continues as the new server `identity`: empty, or with the entries below `kept_below`.
+    /// [`Unit::check_reset`] must have allowed it.
     ///
     /// # Errors
-    /// [`Refusal::DiskFailed`]: the next start finishes the reset (U9).
+    /// [`Refusal::DiskFailed`]: the next start finishes a reset (U9). [`Refusal::Damaged`] or
+    /// [`Refusal::DiskFull`] if the entries cannot be kept.
     pub fn reset(
         &mut self,
         storage: &mut dyn Storage,
+        kept_below: Option<Position>,
         identity: Identity,
         incarnation: Incarnation,
     ) -> Result<UnitReply, Refusal> {
-        if let Err(error) = storage.reset(identity) {
+        let done = match kept_below {
+            Some(to) => storage.rewind(to, identity),
+            None => storage.reset(identity).map_err(RewindError::Commit),
+        };
+        if let Err(error) = done {
+            // It may lack entries now.
             self.state.member_from = None;
-            return Err(self.refuse(error));
+            self.watermarks.clear();
+            return Err(match error {
+                RewindError::Damaged => Refusal::Damaged,
+                RewindError::Commit(error) => self.refuse(error),
+            });
         }
         debug_assert_eq!(storage.identity(), identity, "U12");
         *self = Self::new(storage, incarnation, self.entry_bytes_max);
@@ -534,7 +545,9 @@ impl Unit {
             | UnitRequest::StreamPositions { .. }
             | UnitRequest::Lacking { .. }
             | UnitRequest::Missing { .. }
+            | UnitRequest::Outline { .. }
             | UnitRequest::Reset { .. }
+            | UnitRequest::Rewind { .. }
             | UnitRequest::StreamTrims { .. }
             | UnitRequest::StreamUsage { .. }
             | UnitRequest::StreamBytes { .. }

@@ -8,5 +8,6 @@
 mod collection;
 mod common;
 mod damage;
+mod rewind;
 mod store;
 mod store_model;

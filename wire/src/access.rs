@@ -114,7 +114,9 @@ impl RequiredRole {
                 | UnitRequest::Announce { .. }
                 | UnitRequest::Trim { .. }
                 | UnitRequest::Lacking { .. }
+                | UnitRequest::Outline { .. }
                 | UnitRequest::Reset { .. }
+                | UnitRequest::Rewind { .. }
                 | UnitRequest::TrimStreams { .. }
                 | UnitRequest::LearnTrims { .. }
                 | UnitRequest::CopyTombstones { .. }

@@ -90,6 +90,8 @@ pub struct ServerDescription {
     pub name: ServerName,
     /// Its identity.
     pub identity: Identity,
+    /// The identity that it had before, if it has kept records of that one (log unit).
+    pub former_identity: Option<Identity>,
     /// Its incarnation.
     pub incarnation: Incarnation,
     /// Its term.
@@ -145,6 +147,7 @@ impl ServerDescription {
             kind,
             name,
             identity,
+            former_identity: None,
             incarnation,
             term: Term::GENESIS,
             blank: true,

@@ -234,7 +234,7 @@ pub enum TermCause {
     /// A cause on which no decision depends, such as a failure or an operator's request.
     #[default]
     Other,
-    /// This unit answered again, and was emptied and listed. If it is soon removed again, it has to
+    /// This unit answered again, and was listed anew. If it is soon removed again, it has to
     /// wait longer for its next return.
     UnitReturned(ServerName),
     /// Trimmed segments were dropped, so their positions may have moved to other units.
@@ -284,8 +284,8 @@ pub struct Layout {
     pub lost: Vec<Span>,
     /// The parts of `lost` that no admin gave up: every unit that had held them lost them.
     pub found_lost: Vec<Span>,
-    /// Units removed because they did not answer. They may come back, empty, and get no other
-    /// requests.
+    /// Units removed because they did not answer. They may come back under a new identity, and
+    /// get no other requests.
     pub removed: Vec<ServerEntry>,
     /// The cluster's settings.
     pub settings: ClusterSettings,

@@ -46,8 +46,8 @@ pub use message::subscription::{
     AnswerTiming, MovesRequest, RecentPositions, StreamMoves, SubscriptionChange, SubscriptionId,
 };
 pub use message::unit::{
-    ConfirmedEnd, FillOutcome, FillRequest, ReadAnswer, SealReply, UnitReply, UnitRequest,
-    WriteKind, WriteOutcome,
+    ConfirmedEnd, FillOutcome, FillRequest, HeldKind, ReadAnswer, SealReply, UnitReply,
+    UnitRequest, WriteKind, WriteOutcome,
 };
 pub use message::{
     Reply, ReplyHead, Request, RequestHead, RequestTarget, TraceableRequest, TracedRequest,

@@ -131,6 +131,7 @@ struct DescriptionV1 {
     kind: ServerKind,
     name: ServerName,
     identity: Identity,
+    former_identity: Option<Identity>,
     incarnation: Incarnation,
     term: Term,
     blank: bool,

@@ -109,6 +109,7 @@ impl RetryAction {
                 | Refusal::NotListed
                 | Refusal::AlreadyInitialised
                 | Refusal::InUse { .. }
+                | Refusal::Damaged
                 | Refusal::TooManyStreams { .. }
                 | Refusal::OtherStream { .. }
                 | Refusal::Mirror => Self::GiveUp,

@@ -33,7 +33,10 @@ impl RefusalClass {
             | Refusal::TooFewReplicas { .. }
             | Refusal::Fenced { .. }
             | Refusal::Behind { .. } => Self::Temporary,
-            Refusal::AlreadyInitialised | Refusal::InUse { .. } | Refusal::Mirror => Self::Conflict,
+            Refusal::AlreadyInitialised
+            | Refusal::InUse { .. }
+            | Refusal::Damaged
+            | Refusal::Mirror => Self::Conflict,
             Refusal::WrongCluster { .. }
             | Refusal::WrongServer { .. }
             | Refusal::WrongRole { .. }

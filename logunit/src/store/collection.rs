@@ -76,6 +76,8 @@ struct CollectionJob {
     from: Position,
     /// `None` if no survivor is expected.
     target: Option<SurvivorFile>,
+    /// In a rewind, no entry survives from this position on.
+    cut: Option<Position>,
 }
 
 impl UnitStore {
@@ -117,6 +119,36 @@ impl UnitStore {
         }
         self.collection.status.is_busy = has_more || has_swept;
         Ok(has_more || has_swept)
+    }
+
+    /// Ends the job in progress without a result, and finishes a checkpoint: no file may retire
+    /// while one is made.
+    pub(super) fn abandon_job(&mut self) -> io::Result<()> {
+        while self.continue_checkpoint()? {}
+        let target = self.collection.job.take().and_then(|job| job.target);
+        target.map_or(Ok(()), |target| self.discard(target))
+    }
+
+    /// Retires file `number` now, and keeps only its entries below `cut`. False if the disk has no
+    /// room for those, or one is damaged.
+    pub(super) fn collect_below(&mut self, number: u64, cut: Position) -> io::Result<bool> {
+        let Some(file) = self.index.file(number) else {
+            return Ok(true);
+        };
+        let junk = self.index.junk_of(file, Position::FIRST).count() as u64;
+        let rank = file.rank;
+        let Some(spare) = self.take_space(PAGE + moved_bytes_max(file, junk))? else {
+            return Ok(false);
+        };
+        let key = self.new_key().with_rank(rank);
+        self.collection.job = Some(CollectionJob {
+            sources: vec![number],
+            target: Some(SurvivorFile::new(spare, key, self.state)),
+            cut: Some(cut),
+            ..CollectionJob::default()
+        });
+        while self.continue_job()? {}
+        Ok(self.index.file(number).is_none())
     }
 
     fn pressure(&self) -> SpacePressure {
@@ -294,7 +326,10 @@ impl UnitStore {
         let mut batch = vec![];
         let mut work = 0;
         job.from = job.from.max(self.state.trimmed);
-        while let Some(position) = self.index.file(number)?.slots.first_from(job.from) {
+        let kept = Span::new(Position::FIRST, job.cut.unwrap_or(Position(u64::MAX)));
+        while let Some(position) = self.index.file(number)?.slots.first_from(job.from)
+            && kept.contains(position)
+        {
             if work >= STEP_WORK {
                 return Some(batch);
             }
@@ -314,6 +349,8 @@ impl UnitStore {
         let junk: Vec<_> = self
             .index
             .junk_of(self.index.file(number)?, Position::FIRST)
+            .map(|(span, term)| (span.intersect(kept), term))
+            .filter(|(span, _)| !span.is_empty())
             .collect();
         let junk_border = self.junk_border();
         for (span, term) in junk {

@@ -4,9 +4,9 @@ use std::io;
 
 use milonga_host::disk::replace_file;
 use milonga_host::{Disk, Random};
-use milonga_wire::{ClusterId, Identity, ServerName, UnreadableFormat};
+use milonga_wire::{ClusterId, Identity, Position, ServerName, UnreadableFormat};
 
-use super::format::{FORMAT_VERSION, Owner, PAGE, array, u32_at};
+use super::format::{FORMAT_VERSION, Owner, PAGE, array, u32_at, u64_at};
 use super::scan::read;
 
 pub(super) const IDENTITY: &str = "identity";
@@ -28,6 +28,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// Offset of the identity file's checksum.
 const SUM_AT: usize = PAGE as usize - 4;
+/// Offset of the identity file's flag for a [`LastRewind`], which follows it.
+const REWIND_AT: usize = 511;
 const MAGIC: [u8; 16] = *b"milonga log unit";
 /// First bytes of the identity files of all kinds of servers.
 const PROGRAM: &[u8] = b"milonga";
@@ -161,11 +163,31 @@ impl FileName {
 /// Content of an identity file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct DirectoryOwner {
+    /// The owner that formatted the directory, and that all its files name.
     pub(super) owner: Owner,
     pub(super) name: String,
+    pub(super) rewind: Option<LastRewind>,
+}
+
+/// The last rewind of a directory since it was formatted.
+#[derive(Copy, Clone, Debug, Eq, PartialEq)]
+pub(super) struct LastRewind {
+    /// The server's identity since then.
+    pub(super) identity: Identity,
+    /// Its identity before.
+    pub(super) former: Identity,
+    /// The first position whose entry was deleted.
+    pub(super) to: Position,
+    /// The newest data file at that time. All of a lower rank end at or below `to` (FILE-12).
+    pub(super) newest: u64,
 }
 
 impl DirectoryOwner {
+    /// The server's present identity.
+    pub(super) fn identity(&self) -> Identity {
+        self.rewind.map_or(self.owner.identity, |it| it.identity)
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE as usize];
         page[0..16].copy_from_slice(&MAGIC);
@@ -175,6 +197,12 @@ impl DirectoryOwner {
         let name = self.name.as_bytes();
         page[64] = name.len() as u8;
         page[65..65 + name.len()].copy_from_slice(name);
+        if let Some(rewind) = self.rewind {
+            let to = rewind.to.0.to_le_bytes();
+            let newest = rewind.newest.to_le_bytes();
+            let bytes = [&[1][..], &rewind.identity.0, &rewind.former.0, &to, &newest].concat();
+            page[REWIND_AT..][..bytes.len()].copy_from_slice(&bytes);
+        }
         let sum = crc32fast::hash(&page[..SUM_AT]);
         page[SUM_AT..].copy_from_slice(&sum.to_le_bytes());
         page
@@ -203,6 +231,12 @@ impl DirectoryOwner {
                 identity: Identity(array(page, 48)),
             },
             name: String::from_utf8(name).map_err(|_| OpenError::DamagedIdentity)?,
+            rewind: (page[REWIND_AT] != 0).then(|| LastRewind {
+                identity: Identity(array(page, REWIND_AT + 1)),
+                former: Identity(array(page, REWIND_AT + 17)),
+                to: Position(u64_at(page, REWIND_AT + 33)),
+                newest: u64_at(page, REWIND_AT + 41),
+            }),
         })
     }
 }
@@ -237,14 +271,14 @@ pub(super) fn open_read_only(disk: &dyn Disk) -> Result<(DirectoryOwner, Vec<Str
     Ok((owned, names))
 }
 
-/// The identity of `cluster`'s server `name` in this directory. An empty directory is formatted.
+/// The owner of this directory, who must be `cluster`'s server `name`. An empty directory is formatted.
 pub(super) fn identify(
     disk: &dyn Disk,
     names: &[String],
     cluster: ClusterId,
     name: &ServerName,
     random: &Random,
-) -> Result<Identity, OpenError> {
+) -> Result<DirectoryOwner, OpenError> {
     let Some(found) = owner(disk, names)? else {
         return format(disk, cluster, name, random);
     };
@@ -269,17 +303,22 @@ fn format(
     cluster: ClusterId,
     name: &ServerName,
     random: &Random,
-) -> Result<Identity, OpenError> {
+) -> Result<DirectoryOwner, OpenError> {
     let owned = DirectoryOwner {
         owner: Owner {
             cluster,
             identity: Identity(random.id()),
         },
         name: name.as_str().to_owned(),
+        rewind: None,
     };
+    write_owner(disk, &owned).map_err(OpenError::io("format the directory"))?;
+    Ok(owned)
+}
+
+/// Replaces the identity file, durably and in one step.
+pub(super) fn write_owner(disk: &dyn Disk, owned: &DirectoryOwner) -> io::Result<()> {
     replace_file(disk, (IDENTITY_NEW, IDENTITY), &owned.encode())
-        .map_err(OpenError::io("format the directory"))?;
-    Ok(owned.owner.identity)
 }
 
 /// Empties the directory and makes `owned` its owner.
@@ -303,7 +342,7 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
         disk.remove(name)?;
     }
     disk.sync_names()?;
-    replace_file(disk, (IDENTITY_NEW, IDENTITY), &owned.encode())?;
+    write_owner(disk, owned)?;
     disk.remove(RESET)?;
     disk.sync_names()
 }
@@ -314,13 +353,14 @@ fn finish_reset(
     names: &[String],
     mut owned: DirectoryOwner,
     random: &Random,
-) -> Result<Identity, OpenError> {
+) -> Result<DirectoryOwner, OpenError> {
     if !names.iter().any(|name| name == RESET) {
-        return Ok(owned.owner.identity);
+        return Ok(owned);
     }
     owned.owner.identity = Identity(random.id());
+    owned.rewind = None;
     reset(disk, names, &owned).map_err(OpenError::io("finish emptying the directory"))?;
-    Ok(owned.owner.identity)
+    Ok(owned)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::OpenError;
 use super::checkpoint;
-use super::directory::{self, FileName};
+use super::directory::{self, DirectoryOwner, FileName};
 use super::file::{DataFile, FooterState};
 use super::footer::FileSummary;
 use super::format::{
@@ -167,8 +167,8 @@ impl<'a> Inspection<'a> {
             report: InspectionReport {
                 format: FORMAT_VERSION,
                 cluster: owned.owner.cluster,
-                identity: owned.owner.identity,
-                name: owned.name,
+                identity: owned.identity(),
+                name: owned.name.clone(),
                 term: Term::GENESIS,
                 trimmed: Position::FIRST,
                 end: Position::FIRST,
@@ -185,7 +185,7 @@ impl<'a> Inspection<'a> {
             newer: None,
             listed: Vec::new(),
         };
-        inspection.files(&names)?;
+        inspection.files(&owned, &names)?;
         Ok(InspectionReport {
             term: inspection.state.term,
             trimmed: inspection.state.trimmed,
@@ -195,7 +195,7 @@ impl<'a> Inspection<'a> {
         })
     }
 
-    fn files(&mut self, names: &[String]) -> Result<(), OpenError> {
+    fn files(&mut self, owned: &DirectoryOwner, names: &[String]) -> Result<(), OpenError> {
         let mut data = BTreeMap::new();
         for name in names {
             match FileName::parse(name) {
@@ -213,7 +213,7 @@ impl<'a> Inspection<'a> {
             self.file(number, name, &file)?;
         }
         self.report.files.reverse();
-        self.streams(names)?;
+        self.streams(owned, names)?;
         self.missing();
         let saved = progress::load(self.disk, self.owner, names)?.batch;
         let newest = self.report.files.iter().rfind(|file| !file.survivors);
@@ -226,9 +226,9 @@ impl<'a> Inspection<'a> {
     }
 
     /// Verifies the checkpoint and the notes after it (FILE-10).
-    fn streams(&mut self, names: &[String]) -> Result<(), OpenError> {
+    fn streams(&mut self, owned: &DirectoryOwner, names: &[String]) -> Result<(), OpenError> {
         let damage = checkpoint::load(self.disk, self.owner, names)?.err();
-        let found = match recovery::recover(self.disk, self.owner, names, AccessMode::ReadOnly) {
+        let found = match recovery::recover(self.disk, owned, names, AccessMode::ReadOnly) {
             // A data file of another format is among the violations already.
             Err(OpenError::Format(_)) => return Ok(()),
             found => found?,

@@ -35,6 +35,7 @@ pub mod inspect;
 mod options;
 mod progress;
 mod recovery;
+mod rewind;
 mod scan;
 mod selection;
 mod slots;
@@ -67,11 +68,12 @@ use milonga_wire::{
 };
 
 use crate::storage::{
-    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, ScrubResult, SlotContent,
-    Storage, StorageChange, StreamChange, TrimPage,
+    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, RewindError, ScrubResult,
+    SlotContent, Storage, StorageChange, StreamChange, TrimPage,
 };
 use checkpoint::{CheckpointFiles, PendingCheckpoint};
 use collection::{Collection, SWEEP_RECORDS};
+use directory::{DirectoryOwner, LastRewind};
 use file::{DataFile, ReadWindow};
 use format::{
     BatchBuffer, ListedFile, Owner, RECORD_HEAD, RecordHead, RecordKind, StoreState, StreamNote,
@@ -88,6 +90,7 @@ pub struct UnitStore {
     disk: Arc<dyn Disk>,
     options: StoreOptions,
     owner: Owner,
+    rewind: Option<LastRewind>,
     random: Random,
     index: Index,
     files: BTreeMap<u64, DataFile>,
@@ -158,10 +161,10 @@ impl UnitStore {
         let list = || disk.list().map_err(OpenError::io("list the directory"));
         let cluster = options.cluster;
         let name = &options.name;
-        let identity = directory::identify(&*disk, &list()?, cluster, name, random)?;
+        let owned = directory::identify(&*disk, &list()?, cluster, name, random)?;
         let names = list()?;
-        let owner = Owner { cluster, identity };
-        let mut found = recovery::recover(&*disk, owner, &names, AccessMode::Write)?;
+        let owner = owned.owner;
+        let mut found = recovery::recover(&*disk, &owned, &names, AccessMode::Write)?;
         let checkpoint_files = CheckpointFiles::open(&*disk, &names, found.uses_copy)
             .map_err(OpenError::io("prepare a file for trimmed streams"))?;
         let space = Space::collect(&*disk, &options, &names, &mut found)
@@ -192,6 +195,7 @@ impl UnitStore {
             disk,
             options,
             owner,
+            rewind: owned.rewind,
             random: random.clone(),
             index: found.index,
             files: found.files,
@@ -231,13 +235,17 @@ impl UnitStore {
     fn set_lacks(&mut self, lacks: bool) -> Result<(), CommitError> {
         self.check()?;
         self.lacks = lacks;
-        progress::save(&*self.disk, self.owner, self.progress()).map_err(|error| {
-            if is_full(&error) {
-                CommitError::Full
-            } else {
-                self.fail(&error)
-            }
-        })
+        progress::save(&*self.disk, self.owner, self.progress())
+            .map_err(|error| self.refuse_or_fail(&error))
+    }
+
+    /// The error of replacing a small file, which a full disk leaves as it was.
+    fn refuse_or_fail(&mut self, error: &io::Error) -> CommitError {
+        if is_full(error) {
+            CommitError::Full
+        } else {
+            self.fail(error)
+        }
     }
 
     fn progress(&self) -> SavedProgress {
@@ -464,15 +472,21 @@ impl UnitStore {
             .disk
             .list()
             .map_err(OpenError::io("list the directory"))?;
-        let owned = directory::DirectoryOwner {
+        let owned = DirectoryOwner {
             owner: Owner {
                 identity,
                 ..self.owner
             },
             name: self.options.name.as_str().to_owned(),
+            rewind: None,
         };
         directory::reset(&*self.disk, &names, &owned)
             .map_err(OpenError::io("empty the directory"))?;
+        self.reopen()
+    }
+
+    /// Reads the directory again, as a start does.
+    fn reopen(&mut self) -> Result<(), OpenError> {
         let disk = Arc::clone(&self.disk);
         let new = Self::open_locked(disk, self.options.clone(), &self.random.clone())?;
         self.is_replaced = true;
@@ -502,7 +516,7 @@ impl Drop for UnitStore {
 
 impl Storage for UnitStore {
     fn identity(&self) -> Identity {
-        self.owner.identity
+        self.rewind.map_or(self.owner.identity, |it| it.identity)
     }
 
     fn durable(&self) -> DurableState {
@@ -531,6 +545,7 @@ impl Storage for UnitStore {
             lacks: self.lacks,
             batch: self.last,
             latest_ms,
+            former_identity: self.rewind.map(|it| it.former),
         }
     }
 
@@ -756,5 +771,9 @@ impl Storage for UnitStore {
     fn reset(&mut self, identity: Identity) -> Result<(), CommitError> {
         self.check()?;
         self.replace(identity).map_err(|error| self.fail(&error))
+    }
+
+    fn rewind(&mut self, to: Position, identity: Identity) -> Result<(), RewindError> {
+        self.rewind_to(to, identity)
     }
 }

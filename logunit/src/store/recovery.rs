@@ -28,7 +28,7 @@ use milonga_host::{Disk, File};
 use milonga_wire::Span;
 
 use super::checkpoint::{self, CheckpointSummary};
-use super::directory::{FileName, OpenError};
+use super::directory::{DirectoryOwner, FileName, OpenError};
 use super::file::{DataFile, FooterState, ReadWindow};
 use super::footer::FileSummary;
 use super::format::{
@@ -94,10 +94,11 @@ pub(super) enum AccessMode {
 /// Reads the data files among `names`.
 pub(super) fn recover(
     disk: &dyn Disk,
-    owner: Owner,
+    owned: &DirectoryOwner,
     names: &[String],
     access: AccessMode,
 ) -> Result<RecoveredDirectory, OpenError> {
+    let owner = owned.owner;
     let numbers: BTreeSet<u64> = names
         .iter()
         .filter_map(|name| match FileName::parse(name) {
@@ -143,6 +144,16 @@ pub(super) fn recover(
     let mut scans = Vec::new();
     for (key, file) in candidates.into_iter().rev() {
         let scanned = contents(&*file, key, before);
+        if let Some(rewind) = owned.rewind
+            && key.rank < rewind.newest
+            && scanned.index.end > rewind.to
+        {
+            tracing::warn!(
+                file = key.number,
+                "a data file from before a rewind is ignored"
+            );
+            continue;
+        }
         if scanned.summary.last > 0 && !key.is_moved() {
             before = before.min(scanned.summary.first);
         }

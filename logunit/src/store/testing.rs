@@ -328,4 +328,10 @@ impl Storage for TestStore {
         inner.check()?;
         inner.store.reset(identity)
     }
+
+    fn rewind(&mut self, to: Position, identity: Identity) -> Result<(), RewindError> {
+        let mut inner = self.0.lock();
+        inner.check()?;
+        inner.store.rewind(to, identity)
+    }
 }

@@ -53,7 +53,7 @@ impl StoreView {
     /// [`OpenError`] if it is in use, or no log unit's directory.
     pub fn open(disk: &dyn Disk) -> Result<Self, OpenError> {
         let (owned, names) = directory::open_read_only(disk)?;
-        let found = recovery::recover(disk, owned.owner, &names, AccessMode::ReadOnly)?;
+        let found = recovery::recover(disk, &owned, &names, AccessMode::ReadOnly)?;
         let before = progress::load(disk, owned.owner, &names)?;
         // The newest file with a batch: no later one lists its end.
         let newest = found.appended().next_back().map(|(_, file)| file);
@@ -62,7 +62,7 @@ impl StoreView {
             lacks: before.shows_loss(&found) || is_cut,
             batch: found.last,
             cluster: owned.owner.cluster,
-            identity: owned.owner.identity,
+            identity: owned.identity(),
             name: owned.name,
             term: found.state.term,
             trimmed: found.state.trimmed,

@@ -4,14 +4,14 @@ use milonga_wire::limits::{
     HEAD_BYTES_MAX, READ_ANSWERS_MAX, READ_BYTES_MAX, SPANS_MAX, STREAM_TAILS_PAGE_MAX,
 };
 use milonga_wire::{
-    Backpointers, EntryHead, Payload, Position, ReadAnswer, Refusal, Span, StreamId, StreamLink,
-    Stripes, Term, UnitReply, UnitRequest,
+    Backpointers, EntryHead, HeldKind, Payload, Position, ReadAnswer, Refusal, Span, StreamId,
+    StreamLink, Stripes, Term, UnitReply, UnitRequest,
 };
 
 use super::batch::PositionContent;
 use super::write::check_spans;
 use super::{Unit, WATERMARKS_MAX, stale};
-use crate::storage::{Storage, TrimPage};
+use crate::storage::{SlotContent, Storage, TrimPage};
 
 /// Space of a read's answers in the head of their frame.
 const ANSWERS_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
@@ -86,6 +86,10 @@ impl Unit {
                 from,
                 count_max,
             } => self.lacking(storage, term, stripes, from, count_max)?,
+            UnitRequest::Outline { span, count_max } => {
+                self.state.check_term(term)?;
+                outline_page(storage, span, count_max)
+            }
             UnitRequest::Missing { spans } => self.missing(storage, term, &spans)?,
             UnitRequest::Write { .. }
             | UnitRequest::Fill(_)
@@ -95,6 +99,7 @@ impl Unit {
             | UnitRequest::Trim { .. }
             | UnitRequest::Probe
             | UnitRequest::Reset { .. }
+            | UnitRequest::Rewind { .. }
             | UnitRequest::TrimStreams { .. }
             | UnitRequest::LearnTrims { .. }
             | UnitRequest::CopyTombstones { .. }
@@ -313,6 +318,29 @@ impl Unit {
         let held = storage.held(from.max(self.state.trimmed), 1);
         held.first().is_none_or(|held| held.start >= start)
     }
+}
+
+/// The first ranges of `rest` in which the unit holds entries.
+fn outline_page(storage: &dyn Storage, mut rest: Span, count_max: u32) -> UnitReply {
+    let count_max = (count_max as usize).clamp(1, SPANS_MAX);
+    let mut held = vec![];
+    for _ in 0..LACKING_STEPS_MAX {
+        if rest.is_empty() || held.len() == count_max {
+            break;
+        }
+        let (content, run) = storage.run(rest);
+        let kind = match content {
+            SlotContent::Data => Some(HeldKind::Records),
+            SlotContent::Junk(term) => Some(HeldKind::Junk(term)),
+            SlotContent::Collected => Some(HeldKind::Collected),
+            SlotContent::Trimmed => Some(HeldKind::Trimmed),
+            SlotContent::Absent | SlotContent::Damaged => None,
+        };
+        held.extend(kind.map(|kind| (run, kind)));
+        rest.start = run.end;
+    }
+    let next = rest.start;
+    UnitReply::Outline { held, next }
 }
 
 /// The usage of streams from `from` on: at least one, and no more once `is_late` returns true.

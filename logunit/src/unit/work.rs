@@ -26,7 +26,9 @@ pub fn is_command(request: &UnitRequest) -> bool {
         | UnitRequest::StreamPositions { .. }
         | UnitRequest::Lacking { .. }
         | UnitRequest::Missing { .. }
+        | UnitRequest::Outline { .. }
         | UnitRequest::Reset { .. }
+        | UnitRequest::Rewind { .. }
         | UnitRequest::LearnStreams { .. }
         | UnitRequest::Post { .. }
         | UnitRequest::Place { .. } => false,

@@ -11,8 +11,8 @@ use milonga_host::memory_disk::{DiskOperation, OperationOutcome};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{MemoryDisk, Random};
 use milonga_logunit::storage::{
-    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, ScrubResult, SlotContent,
-    Storage, StorageChange, StreamChange, TrimPage,
+    CollectionStatus, CommitError, DurableState, FreeSpace, ReadError, RewindError, ScrubResult,
+    SlotContent, Storage, StorageChange, StreamChange, TrimPage,
 };
 use milonga_logunit::store::{StoreOptions, UnitStore};
 use milonga_wire::{
@@ -388,5 +388,9 @@ impl Storage for SharedDirectory {
 
     fn reset(&mut self, identity: Identity) -> Result<(), CommitError> {
         self.lock().store.reset(identity)
+    }
+
+    fn rewind(&mut self, to: Position, identity: Identity) -> Result<(), RewindError> {
+        self.lock().store.rewind(to, identity)
     }
 }

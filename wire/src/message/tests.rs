@@ -92,6 +92,14 @@ fn to_a_unit() -> Vec<UnitRequest> {
         UnitRequest::Reset {
             of: Identity([1; 16]),
         },
+        UnitRequest::Outline {
+            span: SPAN,
+            count_max: 5,
+        },
+        UnitRequest::Rewind {
+            of: Identity([1; 16]),
+            to: POSITION,
+        },
         UnitRequest::LearnStreams {
             tails: vec![(stream, Backpointers::Unknown)],
             last: true,

@@ -241,6 +241,22 @@ pub enum UnitRequest {
         /// Positions at which records count.
         stripes: Stripes,
     },
+    /// Lists the ranges in which the unit holds entries, by their kind. Reads no record. Control
+    /// only.
+    Outline {
+        /// Range to describe.
+        span: Span,
+        /// Maximum number of ranges.
+        count_max: u32,
+    },
+    /// Like [`UnitRequest::Reset`], but keeps the entries below `to`, the tombstones and the trim
+    /// points. If the reply is lost, the unit's description names its former identity. Control only.
+    Rewind {
+        /// The server's own identity, which ends.
+        of: Identity,
+        /// The first position whose record or junk is deleted.
+        to: Position,
+    },
 }
 
 impl UnitRequest {
@@ -275,6 +291,8 @@ impl UnitRequest {
             Self::ForgetStreams { .. } => "forget-streams",
             Self::StreamUsage { .. } => "stream-usage",
             Self::StreamBytes { .. } => "stream-bytes",
+            Self::Outline { .. } => "outline",
+            Self::Rewind { .. } => "rewind",
         }
     }
 }
@@ -345,6 +363,19 @@ impl ReadAnswer {
     }
 }
 
+/// The kind of the entries in one range of an outline.
+#[derive(Copy, Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum HeldKind {
+    /// Records that are not known to be damaged.
+    Records,
+    /// Junk that was decided in this term.
+    Junk(Term),
+    /// Tombstones.
+    Collected,
+    /// Positions below the trim point of the log.
+    Trimmed,
+}
+
 /// Reply to a seal: state of the unit when the lower terms ended. Nothing is added to them
 /// afterwards.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -413,7 +444,7 @@ pub enum UnitReply {
         /// Start of the next page; `None` at the end.
         next: Option<Position>,
     },
-    /// Reply to a reset: the new identity of the server. It is blank, and no layout lists it.
+    /// Reply to a reset or a rewind: the new identity of the server, which no layout lists.
     Reset {
         /// Its identity.
         identity: Identity,
@@ -456,4 +487,11 @@ pub enum UnitReply {
     },
     /// Reply to [`UnitRequest::StreamBytes`].
     StreamBytes(u64),
+    /// Reply to [`UnitRequest::Outline`].
+    Outline {
+        /// The ranges, in ascending order. The unit lacks the positions between them.
+        held: Vec<(Span, HeldKind)>,
+        /// Start of the next page: the end of the span after the last one.
+        next: Position,
+    },
 }
