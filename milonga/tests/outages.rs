@@ -184,3 +184,24 @@ async fn commands_that_would_stop_all_appends_are_refused() {
 
     append_patiently(dev, "goes on");
 }
+
+/// 6.8b: the unit is killed under load, and stays away until it has been removed.
+#[tokio::test]
+async fn a_unit_that_was_away_keeps_its_records() {
+    for writes in ["writes=parallel", "writes=chain"] {
+        let field = Field::new(&ONE_CHAIN);
+        let dev = &field.dev;
+        dev.run(&["cluster", "set", writes]).done();
+        append_patiently(dev, "before");
+        let _load = field.load("writer.toml", 4);
+        field.kill("unit-1");
+        append_patiently(dev, "meanwhile");
+
+        tell_all(dev, "restart", &["unit-1"]);
+
+        field.is_well();
+        let layouts = dev.run(&["cluster", "layouts"]).done().out;
+        let returned = "unit-1 answers again, and keeps its records";
+        assert!(layouts.contains(returned), "{layouts}");
+    }
+}

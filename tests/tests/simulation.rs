@@ -113,6 +113,14 @@ fn units_that_are_lost_are_replaced_and_nothing_is_lost_with_them() {
     }
 }
 
+/// REWIND-1, FILE-12; I1 to I14, I21.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn rebooted_units_keep_their_records_and_agree_with_their_chains() {
+    let events = ["unit returned with its records", "struck at a rewind"];
+    hold_and_meet("rebooted_units", 6, &events);
+}
+
 /// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of
 /// later copies.
 #[test]

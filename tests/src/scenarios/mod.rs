@@ -29,6 +29,7 @@ pub mod mirrored;
 pub mod moved_segments;
 mod observed_unit;
 pub mod outages;
+pub mod rebooted_units;
 pub mod records;
 pub mod replaced_sequencer;
 pub mod restarted_sequencer;
@@ -43,13 +44,14 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 27] = [
+pub const ALL: [(&str, Scenario); 28] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
     ("replaced_sequencer", replaced_sequencer::play),
     ("restarted_sequencer", restarted_sequencer::play),
     ("lost_unit", lost_unit::play),
+    ("rebooted_units", rebooted_units::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),

@@ -20,8 +20,9 @@
 //!   for it return as new ones or not at all. If data of the open segment is given up, the
 //!   sequencer's counter or the admin says where it ended: nothing else keeps positions from being
 //!   issued twice.
-//! - P8 A unit that joins the open segment is empty. What it held while its chain continued without
-//!   it proves nothing, and a copy would not replace it.
+//! - P8 A unit that joins the open segment is empty, or was rewound since a layout last listed it
+//!   (REWIND-1). What it held while its chain continued without it may differ from the log, and a
+//!   copy would not replace it.
 //! - P9 No change request removes a unit that answers in favour of units with damaged records: it
 //!   may hold the last good copy.
 //! - P10 Trimmed segments go to the chains of the open segment only if all their units have the
@@ -67,6 +68,9 @@ pub struct LayoutEdit {
     pub replace: BTreeMap<Identity, ServerEntry>,
     /// Units that join the end of a chain of the open segment, with its number.
     pub join: Vec<(usize, ServerEntry)>,
+    /// The one of these that was rewound, and need not be empty (P8). Set it only for the term
+    /// after the one in which it was compared with the log.
+    pub rewound: Option<Identity>,
     /// New chains of the open segment.
     pub chains: Vec<Vec<ServerEntry>>,
     /// Chains that the open segment loses, by number.
@@ -488,7 +492,7 @@ fn open_chains(
         let Some(sealed) = seals.units.get(&unit.identity) else {
             return Err(PlanError::Missing(vec![unit.name.to_string()]));
         };
-        if sealed.end > Position::FIRST {
+        if sealed.end > Position::FIRST && change.rewound != Some(unit.identity) {
             return Err(PlanError::NotEmpty(unit.name.to_string()));
         }
         Ok(unit.identity)

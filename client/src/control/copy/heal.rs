@@ -143,7 +143,8 @@ fn may_take_spares(layout: &Layout) -> bool {
     !layout.spares.is_empty() && has_short_chain(layout)
 }
 
-fn has_short_chain(layout: &Layout) -> bool {
+/// True if an open chain lacks a unit.
+pub(crate) fn has_short_chain(layout: &Layout) -> bool {
     let replicas = usize::from(layout.settings.replicas);
     layout
         .open_segment()

@@ -2,15 +2,18 @@
 //!
 //! Within a cluster, `heal.rs` copies closed segments to new units, and `repair.rs` replaces
 //! damaged records. `reset.rs` empties a removed unit, once `sole_copies.rs` has shown that it
-//! holds no last copy. Between clusters, `backup.rs` restores a log and `mirror.rs` follows one.
+//! holds no last copy; `rewind.rs` lets it keep what `outlines.rs` finds in the log.
+//! Between clusters, `backup.rs` restores a log and `mirror.rs` follows one.
 //! `source.rs` reads a log for both. `moved_segments.rs` empties the units of a removed chain.
 
 pub(crate) mod backup;
 pub(crate) mod heal;
 pub(crate) mod mirror;
 pub(crate) mod moved_segments;
+mod outlines;
 pub(crate) mod repair;
 pub(crate) mod reset;
+pub(crate) mod rewind;
 pub(crate) mod sole_copies;
 pub(crate) mod source;
 mod step;
@@ -21,6 +24,8 @@ pub(crate) mod heal_tests;
 pub(crate) mod mirror_tests;
 #[cfg(test)]
 pub(crate) mod reset_tests;
+#[cfg(test)]
+mod rewind_tests;
 #[cfg(test)]
 mod tombstone_tests;
 #[cfg(test)]

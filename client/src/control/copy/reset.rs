@@ -138,7 +138,7 @@ pub(crate) fn reset_unit<'a>(
             return Ok(EmptyUnit { unit, before: None });
         }
         let of = found.identity;
-        if has_new_identity && !is_empty(&found) {
+        if has_new_identity && !is_empty(&found) && found.former_identity != only {
             return Err(ResetError::WrongIdentity(found.name));
         }
         if !give_up && !is_empty(&found) {
@@ -179,7 +179,7 @@ pub(crate) fn reset_unit<'a>(
 }
 
 /// The newest layout, and the unit at `address`, which no layout lists or may come to list.
-async fn find_removed(
+pub(super) async fn find_removed(
     log: &Log,
     address: &Address,
 ) -> Result<(DecidedLayout, ServerDescription), ResetError> {
@@ -202,7 +202,7 @@ async fn find_removed(
 }
 
 /// Checks that the listed units have all records of `unit`.
-async fn check_copies(
+pub(super) async fn check_copies(
     log: &Log,
     layout: &Layout,
     unit: &ServerEntry,

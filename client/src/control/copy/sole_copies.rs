@@ -552,7 +552,10 @@ pub(crate) async fn sound_units(log: &Log, layout: &Layout) -> Vec<Identity> {
 }
 
 /// `newest` and the layouts before it, newest first.
-async fn recent_layouts(log: &Log, newest: &Layout) -> Result<Vec<Layout>, Interruption> {
+pub(super) async fn recent_layouts(
+    log: &Log,
+    newest: &Layout,
+) -> Result<Vec<Layout>, Interruption> {
     let terms = newest.term.0.saturating_sub(TERMS)..newest.term.0;
     let past = terms.map(|term| log.shared.layouts.decided_at(Term(term)));
     let mut history = vec![newest.clone()];

@@ -1,12 +1,14 @@
 //! Background maintenance of a cluster that is not fully replicated.
 //!
 //! Spares join chains and get copies (`heal.rs`). A unit that was removed because it did not answer
-//! returns once it has answered for a while. It is reset first, so that it holds nothing that was
-//! decided otherwise since (H7, H14), and returns as a spare; unless it holds records that the log
-//! lacks (`sole_copies.rs`). A flapping link costs one such return in that time
-//! ([`crate::Options::return_after`]) at most. While any data of the cluster is missing, no unit is
-//! emptied automatically: it may hold the last copy.
+//! returns once it has answered for a while, without anything that was decided otherwise since (H7,
+//! H14). If its place is still free, it keeps the rest (`rewind.rs`); otherwise it is reset, and
+//! returns as a spare. It stays out if it holds records that the log lacks (`sole_copies.rs`). A
+//! flapping link costs one such return in that time ([`crate::Options::return_after`]) at most.
+//! While any data of the cluster is missing, no unit is emptied automatically: it may hold the last
+//! copy.
 //!
+//! A unit that has restarted takes its free place back without waiting, unless it keeps failing.
 //! While a chain is below `min-replicas`, as many units as appends need return without waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +19,9 @@ use milonga_wire::{Identity, Layout, ServerEntry, ServerKind, Span, Term, TermCa
 
 use crate::control::change::drive;
 use crate::control::change::plan::LayoutEdit;
-use crate::control::copy::heal::{CopyScope, heal_scope, needs_healing};
+use crate::control::copy::heal::{CopyScope, has_short_chain, heal_scope, needs_healing};
 use crate::control::copy::reset::{ResetError, reset_unit};
+use crate::control::copy::rewind::{ReturnError, rewind_and_list};
 use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
 use crate::log::Log;
@@ -54,7 +57,68 @@ pub(crate) async fn maintain(log: &Log) {
         biased;
         () = heal_and_return(log) => {}
         () = refill_stopped_chains(log) => {}
+        () = Box::pin(return_restarted(log)) => {}
     }
+}
+
+/// Gives removed units their places back as soon as they have restarted. Never ends.
+async fn return_restarted(log: &Log) {
+    // Units that were tried, and are left to the ordinary return.
+    let mut waiting = BTreeSet::new();
+    loop {
+        log.pause(PAUSE_MIN).await;
+        let Some(known) = log.shared.layouts.known() else {
+            continue;
+        };
+        let layout = &known.layout;
+        waiting.retain(|unit| layout.removed.iter().any(|it| it.identity == *unit));
+        if !has_short_chain(layout) {
+            continue;
+        }
+        let untried = layout.removed.iter();
+        let untried = untried.filter(|unit| !waiting.contains(&unit.identity));
+        let restarted = join_all(untried.map(|unit| async move {
+            let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
+            (now.incarnation != unit.incarnation).then_some(unit)
+        }));
+        for unit in restarted.await.into_iter().flatten() {
+            let began = log.host().clock.now();
+            match return_at_once(log, layout, unit).await {
+                Ok(true) => {}
+                Ok(false) | Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => {
+                    waiting.insert(unit.identity);
+                }
+                Err(error) => {
+                    tracing::info!(%error, unit = %unit.name, "a restarted unit cannot return yet");
+                    log.pause(PAUSE_MIN + log.host().clock.now().since(began))
+                        .await;
+                }
+            }
+        }
+    }
+}
+
+/// Takes a restarted unit back, and copies what it has missed. False if it has to wait like others.
+async fn return_at_once(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerEntry,
+) -> Result<bool, ReturnError> {
+    if count_flaps(log, layout, unit).await > 0
+        || describe_writable(log, unit, layout.term).await.is_none()
+        || may_hold_missed_data(log, layout, unit).await
+    {
+        return Ok(false);
+    }
+    let Some(decided) = Box::pin(rewind_and_list(log, unit)).await? else {
+        return Ok(false);
+    };
+    // Other clients wait to see whether this one copies.
+    if decided.layout.origin.by == log.caller().name.as_str() {
+        let why = format!("{} has copied what it missed", unit.name);
+        heal_scope(log, &why, CopyScope::All).await?;
+    }
+    Ok(true)
 }
 
 /// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
@@ -154,9 +218,9 @@ async fn return_removed(log: &Log, answering_since: &mut BTreeMap<Identity, Mome
         }
         if may_hold_missed_data(log, layout, unit).await {
             tracing::warn!(unit = %unit.name, "a removed unit is not emptied while the cluster misses data that it may hold");
-        } else if let Err(error) = reset_and_list(log, unit).await {
+        } else if let Err(error) = return_unit(log, unit).await {
             tracing::info!(%error, unit = %unit.name, "a removed unit cannot return yet");
-            if let Some(ResetError::HasSoleCopies { .. }) = error.downcast_ref() {
+            if let ReturnError::Reset(ResetError::HasSoleCopies(..)) = error {
                 // The comparison with the log is expensive, and not repeated at once.
                 answering_since.insert(unit.identity, log.host().clock.now());
             }
@@ -171,7 +235,8 @@ async fn removed_that_answer<'a>(log: &Log, layout: &'a Layout) -> Vec<&'a Serve
     let answers = join_all(layout.removed.iter().map(|unit| async move {
         describe_soon(log, unit, ServerKind::LogUnit).await?;
         let description = describe_writable(log, unit, layout.term).await?;
-        (description.identity == unit.identity || is_empty(&description)).then_some(unit)
+        let identities = [Some(description.identity), description.former_identity];
+        (identities.contains(&Some(unit.identity)) || is_empty(&description)).then_some(unit)
     }));
     answers.await.into_iter().flatten().collect()
 }
@@ -242,7 +307,7 @@ async fn return_removed_while(log: &Log, needs_more: fn(&Layout) -> bool) -> boo
         if may_hold_missed_data(log, layout, unit).await {
             continue;
         }
-        match reset_and_list(log, unit).await {
+        match return_unit(log, unit).await {
             Ok(()) => any = true,
             Err(error) => tracing::info!(%error, unit = %unit.name, "a removed unit cannot return"),
         }
@@ -267,12 +332,18 @@ async fn may_hold_missed_data(log: &Log, layout: &Layout, unit: &ServerEntry) ->
         || descriptions.contains(&None)
 }
 
-async fn reset_and_list(
-    log: &Log,
-    unit: &ServerEntry,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+/// Lists a removed unit again: with its records if possible, and otherwise empty.
+async fn return_unit(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
+    match Box::pin(rewind_and_list(log, unit)).await? {
+        Some(_) => Ok(()),
+        None => Box::pin(reset_and_list(log, unit)).await,
+    }
+}
+
+async fn reset_and_list(log: &Log, unit: &ServerEntry) -> Result<(), ReturnError> {
     let reset = reset_unit(log, &unit.address, Some(unit.identity), false).await?;
-    let newest = log.shared.layouts.read().await?.decided.layout;
+    let newest = log.shared.layouts.read().await.map_err(ResetError::from)?;
+    let newest = newest.decided.layout;
     let mut waiting = newest.removed.iter().chain(&newest.spares);
     if !waiting.any(|it| it.identity == unit.identity) {
         // Another client has listed it, or an operator has dismissed it.

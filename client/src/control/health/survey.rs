@@ -210,7 +210,7 @@ impl HealthSurvey {
         let returning = all.map(|unit| async move {
             let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
             let needs_reset = if now.identity != unit.identity {
-                is_empty(&now)
+                is_empty(&now) || now.former_identity == Some(unit.identity)
             } else if layout.spares.contains(unit) {
                 !is_empty(&now)
             } else {

@@ -1,0 +1,198 @@
+//! The return of a removed unit with the entries that it can prove (6.8b).
+//!
+//! ```text
+//! seal it ─▶ send it the trim points ─▶ compare it with the log ─▶ rewind it ─▶ list it (one term)
+//! ```
+//! Healing then copies only what it lacks, as if an earlier copy had been interrupted.
+//!
+//! - REWIND-1 A rewound unit holds nothing but entries of the log, dead records, and tombstones of
+//!   those. It has a new identity, so no older copy of its directory can take its place.
+//!
+//! Two things may differ from the log. The positions from the start of the first term without the
+//! unit were issued again, so it keeps none of them. Below, each position was issued once: if both
+//! have a record there, it is the same. But the log may have junk in its place, or may have deleted
+//! its stream. Outlines show that without reading any record (`outlines.rs`).
+//!
+//! Source: Kafka's followers find their cut by leader epoch (KIP-101).
+
+use std::sync::Arc;
+
+use milonga_wire::{
+    Backpointers, DecidedLayout, Identity, Layout, Position, Refusal, ServerEntry, Span,
+    StreamTrim, TermCause, UnitReply, UnitRequest,
+};
+
+use crate::chain::tombstones::send_trims;
+use crate::cluster::calls::{ServerFailure, unexpected};
+use crate::cluster::retry::Interruption;
+use crate::control::change::drive::make_layout;
+use crate::control::change::error::ChangeError;
+use crate::control::change::plan::LayoutEdit;
+use crate::control::change::seal::seal_unit;
+use crate::control::copy::outlines::find_difference;
+use crate::control::copy::reset::{ResetError, check_copies, find_removed};
+use crate::control::copy::sole_copies::{SearchDepth, recent_layouts};
+use crate::control::health::describe::{described_server, is_empty};
+use crate::log::Log;
+use crate::trim::streams::reachable_trims;
+
+/// The reason why a removed unit has not returned. The attempt can be repeated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReturnError {
+    /// It must not lose any record yet, or did not answer.
+    #[error(transparent)]
+    Reset(#[from] ResetError),
+    /// It could not be compared with the log.
+    #[error(transparent)]
+    Compare(#[from] Interruption),
+    /// The term that lists it was not made.
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+}
+
+impl From<ServerFailure> for ReturnError {
+    fn from(failure: ServerFailure) -> Self {
+        Self::Reset(failure.into())
+    }
+}
+
+/// Takes the `removed` unit back into its chain, with its entries. Returns the next layout, which
+/// may be another client's; or `None` if the unit can return only empty.
+pub(crate) async fn rewind_and_list(
+    log: &Log,
+    removed: &ServerEntry,
+) -> Result<Option<Arc<DecidedLayout>>, ReturnError> {
+    let (decided, found) = find_removed(log, &removed.address).await?;
+    let layout = &decided.layout;
+    // Another client may have rewound it, and died.
+    let is_rewound = found.former_identity == Some(removed.identity);
+    let is_same = found.identity == removed.identity;
+    if !layout.removed.contains(removed) || !(is_same || is_rewound) || is_empty(&found) {
+        return Ok(None);
+    }
+    let history = recent_layouts(log, layout).await?;
+    let Some(vacancy) = Vacancy::find(&history, removed.identity) else {
+        return Ok(None);
+    };
+    let mut unit = described_server(&found, &removed.address);
+    if is_same {
+        check_copies(log, layout, &unit, SearchDepth::Return).await?;
+    }
+    // A client that was about to list it may have sealed it for the next term.
+    let term = layout.term.max(found.term);
+    // Writers of its last term could still add to what is compared.
+    let (sealed, is_damaged) = seal_unit(log, &unit, term).await?;
+    if is_damaged || !sealed.synced {
+        return Ok(None);
+    }
+    unit.incarnation = sealed.incarnation;
+    send_trims(
+        &log.calls,
+        &unit,
+        term,
+        &trims_below(log, layout, vacancy.left_at).await,
+    )
+    .await?;
+    let kept = Span::new(Position::FIRST, vacancy.left_at);
+    let differs_at = find_difference(log, layout, (&unit, term), kept).await?;
+    if is_same {
+        if differs_at.is_some() {
+            // A listed unit that has just found damage looks the same, and may need this copy.
+            check_copies(log, layout, &unit, SearchDepth::Return).await?;
+        }
+        let to = differs_at.unwrap_or(kept.end);
+        let Some(rewound) = rewind(log, layout, &unit, to).await? else {
+            return Ok(None);
+        };
+        tracing::info!(unit = %unit.name, below = %to, "a removed unit keeps its records");
+        unit = rewound;
+    } else if differs_at.is_some() {
+        return Ok(None);
+    }
+    let edit = LayoutEdit {
+        rewound: Some(unit.identity),
+        join: vec![(vacancy.chain, unit)],
+        cause: TermCause::UnitReturned(removed.name.clone()),
+        ..LayoutEdit::default()
+    };
+    let why = format!("{} answers again, and keeps its records", removed.name);
+    Ok(Some(make_layout(log, layout.term, &edit, &why).await?))
+}
+
+/// The trim points of the log, but none above `limit`: a record that the unit has there may be
+/// dead, while the log has a live one at its position. Its tombstone would outlast the rewind.
+async fn trims_below(
+    log: &Log,
+    layout: &Layout,
+    limit: Position,
+) -> Vec<(StreamTrim, Backpointers)> {
+    let trims = reachable_trims(log, layout).await;
+    let below = trims.points().map(|StreamTrim { stream, to }| {
+        let to = to.min(limit);
+        (StreamTrim { stream, to }, Backpointers::Known(vec![]))
+    });
+    below.collect()
+}
+
+/// The unit under its new identity; `None` if it cannot keep its entries.
+async fn rewind(
+    log: &Log,
+    layout: &Layout,
+    unit: &ServerEntry,
+    to: Position,
+) -> Result<Option<ServerEntry>, ServerFailure> {
+    let of = unit.identity;
+    let request = UnitRequest::Rewind { of, to };
+    match log.calls.unit(unit, layout.term, request).await {
+        Ok(UnitReply::Reset {
+            identity,
+            incarnation,
+        }) => Ok(Some(ServerEntry {
+            identity,
+            incarnation,
+            ..unit.clone()
+        })),
+        Ok(_) => Err(unexpected(&unit.name)),
+        Err(ServerFailure::Refused(_, Refusal::Damaged | Refusal::DiskFull)) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The place that a removed unit has left in a chain, and that no other has taken.
+#[derive(Debug, Eq, PartialEq)]
+struct Vacancy {
+    /// The number of the chain in the newest open segment.
+    chain: usize,
+    /// The start of the first term without the unit.
+    left_at: Position,
+}
+
+impl Vacancy {
+    /// Looks for the place of `unit` in `history`, which begins with the newest layout.
+    fn find(history: &[Layout], unit: Identity) -> Option<Self> {
+        let (age, former) = history.iter().enumerate().find_map(|(age, layout)| {
+            let mut chains = layout.open_segment().chains.iter();
+            Some((age, chains.find(|it| it.units.contains(&unit))?))
+        })?;
+        let next = &history[age.checked_sub(1)?];
+        // A unit that stayed for closed segments got later trim points, and may have tombstones at
+        // positions that were issued again. A mirror's terms may start below what its units hold.
+        let was_mirror = history[..=age].iter().any(|it| it.settings.is_mirror());
+        if next.unit(unit).is_some() || was_mirror {
+            return None;
+        }
+        let newest = &history[0];
+        let name_of = |layout: &Layout, unit: &Identity| Some(layout.unit(*unit)?.name.clone());
+        // By name, since the others may have returned under new identities themselves.
+        let peers = former.units.iter().map(|it| name_of(&history[age], it));
+        let peers: Vec<_> = peers.flatten().collect();
+        let chain = newest.open_segment().chains.iter().position(|chain| {
+            chain.units.len() < usize::from(newest.settings.replicas)
+                && newest.units_of(chain).any(|it| peers.contains(&it.name))
+        })?;
+        Some(Self {
+            chain,
+            left_at: next.open_segment().start,
+        })
+    }
+}

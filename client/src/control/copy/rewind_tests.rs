@@ -1,0 +1,271 @@
+//! Removed units that return with their records (6.8b).
+
+use std::time::Duration;
+
+use milonga_wire::{Position, Request, Role, ServerEntry, UnitRequest, WriteKind};
+
+use super::rewind::rewind_and_list;
+use super::tombstone_tests::{SHORT, append, content, delete_and_forget, short_to};
+use crate::cluster::options::Options;
+use crate::control::copy::heal::is_fully_replicated;
+use crate::control::health::maintenance::maintain;
+use crate::control::request::tests::maintain_for_a_while;
+use crate::control::tests::{dead, fill_up, numbers, open, records, with_spare};
+use crate::control::{heal, reconfigure};
+use crate::log::Log;
+use crate::testing::{Cluster, Fault, Gate, Slot, once};
+use crate::verify::{VerifyOptions, verify};
+
+/// The head of its chain, which stores each record first.
+const UNIT: &str = "u-00";
+
+/// Has [`UNIT`] removed, and returns its entry. It stays down.
+async fn remove(cluster: &Cluster, log: &Log) -> ServerEntry {
+    dead(cluster, UNIT);
+    reconfigure(log, "a test", None).await.unwrap();
+    cluster.layout().removed[0].clone()
+}
+
+fn start_again(cluster: &Cluster) {
+    cluster.heal();
+    cluster.restart_unit(UNIT);
+    cluster.forget();
+}
+
+/// Runs the maintenance for much less than `return_after`.
+async fn maintain_briefly(log: &Log) {
+    let clock = &log.host().clock;
+    let _ = clock.within(Duration::from_secs(2), maintain(log)).await;
+}
+
+/// The positions that were copied to [`UNIT`] since its start.
+fn copied(cluster: &Cluster) -> Vec<u64> {
+    let mut positions = vec![];
+    cluster.count(|seen| {
+        if let Request::Unit(UnitRequest::Write { kind, slices }) = &seen.request
+            && (seen.server.as_str(), *kind) == (UNIT, WriteKind::Copy)
+        {
+            let spans = slices.iter().map(milonga_wire::BatchSlice::span);
+            positions.extend(spans.flat_map(|span| span.start.0..span.end.0));
+        }
+        false
+    });
+    positions
+}
+
+async fn is_back_and_agrees(cluster: &Cluster, log: &Log) {
+    assert!(is_fully_replicated(&cluster.layout()));
+    let verified = verify(log, &VerifyOptions::default(), &|_, _| {}).await;
+    assert_eq!(verified.unwrap().violations, []);
+}
+
+/// A writer dies after it has reached only [`UNIT`].
+async fn write_half(cluster: &Cluster) {
+    let gate = Gate::new();
+    cluster.rule(once("u-01", "write", Fault::Hold(gate.clone())));
+    let writer = cluster.client(Role::Writer);
+    let half = tokio::spawn(async move { writer.append_to("half", &[SHORT]).await });
+    gate.arrived().await;
+    half.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_unit_returns_at_once_and_copies_only_what_it_missed() {
+    for (cluster, missed) in [
+        (Cluster::new(1, 3, 1), vec![20, 21, 22, 23]),
+        (Cluster::parallel(3), vec![20, 21, 22, 23]),
+        (Cluster::new(2, 3, 2), vec![20, 21]),
+    ] {
+        let log = cluster.client(Role::Control);
+        fill_up(&log, 0, 20).await;
+        let removed = remove(&cluster, &log).await;
+        fill_up(&log, 20, 24).await;
+        start_again(&cluster);
+
+        maintain_briefly(&log).await;
+
+        assert_eq!(copied(&cluster), missed);
+        assert_eq!(cluster.seen(UNIT, "read"), 0);
+        assert_eq!(cluster.layout().unit(removed.identity), None);
+        is_back_and_agrees(&cluster, &log).await;
+        assert_eq!(records(&log).await, numbers(24));
+    }
+}
+
+/// H7: both have a record there, so only the start of the next term tells them apart. The unit's is
+/// dead by then, and must not leave a tombstone either.
+#[tokio::test(start_paused = true)]
+async fn a_unit_keeps_no_record_whose_position_was_issued_again() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    append(&log, "kk").await;
+    write_half(&cluster).await;
+    cluster.restart_sequencer(cluster.layout().sequencer.name.as_str());
+    remove(&cluster, &log).await;
+    append(&log, "ks").await;
+    log.trim_streams(&short_to(4)).await.unwrap();
+    assert_eq!(content(&cluster, "u-01", 4).await, "kkkx");
+    start_again(&cluster);
+
+    maintain_briefly(&log).await;
+
+    assert_eq!(copied(&cluster), [2]);
+    assert_eq!(content(&cluster, UNIT, 4).await, "kkkx");
+    is_back_and_agrees(&cluster, &log).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_keeps_no_record_whose_position_was_filled() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    append(&log, "kk").await;
+    write_half(&cluster).await;
+    append(&log, "k").await;
+    remove(&cluster, &log).await;
+    assert_eq!(records(&log).await.len(), 3);
+    start_again(&cluster);
+
+    maintain_briefly(&log).await;
+
+    assert_eq!(copied(&cluster), [3]);
+    assert!(matches!(cluster.slot(UNIT, 2), Some(Slot::Junk(_))));
+    is_back_and_agrees(&cluster, &log).await;
+}
+
+/// The unit was only cut off, and still serves its last term.
+#[tokio::test(start_paused = true)]
+async fn a_late_write_does_not_slip_in_between_the_comparison_and_the_rewind() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    append(&log, "k").await;
+    let late = Gate::new();
+    cluster.rule(once(UNIT, "write", Fault::Hold(late.clone())));
+    let patient = Options {
+        call: Duration::from_secs(600),
+        deadline: Duration::from_secs(600),
+        ..Options::default()
+    };
+    let writer = cluster.client_with(Role::Writer, patient);
+    let writer = tokio::spawn(async move { writer.append_to("late", &[SHORT]).await });
+    late.arrived().await;
+    append(&log, "k").await;
+    let removed = remove(&cluster, &log).await;
+    assert_eq!(log.read(Position(1)).await.unwrap().payload(), None);
+    cluster.heal();
+    let rewind = Gate::new();
+    cluster.rule(once(UNIT, "rewind", Fault::Hold(rewind.clone())));
+
+    let (returned, ()) = tokio::join!(biased; rewind_and_list(&log, &removed), async {
+        rewind.arrived().await;
+        late.open();
+        assert!(writer.await.unwrap().unwrap() > Position(1));
+        rewind.open();
+    });
+
+    assert!(returned.unwrap().is_some());
+    assert_eq!(cluster.slot(UNIT, 1), None);
+}
+
+/// GC-10: no unit has the trim point any more, so the records would come back to life.
+#[tokio::test(start_paused = true)]
+async fn a_unit_keeps_no_record_of_a_stream_that_was_deleted_and_forgotten() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    append(&log, "kksk").await;
+    remove(&cluster, &log).await;
+    delete_and_forget(&log, 3).await;
+    start_again(&cluster);
+
+    maintain_briefly(&log).await;
+
+    assert_eq!(copied(&cluster), [3]);
+    assert_eq!(content(&cluster, UNIT, 4).await, "kkxk");
+}
+
+/// Retention goes on while a unit is away.
+#[tokio::test(start_paused = true)]
+async fn records_that_have_died_meanwhile_are_neither_read_nor_a_reason_to_copy() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    append(&log, "skssk").await;
+    remove(&cluster, &log).await;
+    append(&log, "k").await;
+    log.trim_streams(&short_to(6)).await.unwrap();
+    start_again(&cluster);
+
+    maintain_briefly(&log).await;
+
+    assert_eq!(copied(&cluster), [5]);
+    assert_eq!(cluster.seen(UNIT, "read"), 0);
+    assert_eq!(content(&cluster, UNIT, 6).await, "xkxkk");
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_client_finishes_a_return_whose_rewind_was_not_answered() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 5).await;
+    let removed = remove(&cluster, &log).await;
+    fill_up(&log, 5, 6).await;
+    start_again(&cluster);
+    cluster.rule(once(UNIT, "rewind", Fault::LoseReply));
+    rewind_and_list(&log, &removed).await.unwrap_err();
+    // Nothing seals the unit for a term that does not list it.
+    cluster.next_term().await;
+
+    maintain_briefly(&cluster.client(Role::Control)).await;
+
+    assert_eq!(cluster.seen(UNIT, "rewind"), 1);
+    assert_eq!(copied(&cluster), [5]);
+    is_back_and_agrees(&cluster, &log).await;
+}
+
+/// It would keep records that it is never listed for.
+#[tokio::test(start_paused = true)]
+async fn a_unit_whose_place_was_taken_returns_as_an_empty_spare() {
+    let cluster = Cluster::new(1, 3, 1);
+    let (log, _) = with_spare(&cluster).await;
+    fill_up(&log, 0, 5).await;
+    remove(&cluster, &log).await;
+    heal(&log, "a test").await.unwrap();
+    start_again(&cluster);
+
+    maintain_for_a_while(&log).await;
+
+    assert_eq!(cluster.layout().spares[0].name.as_str(), UNIT);
+    assert_eq!(cluster.slot(UNIT, 0), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_unit_with_a_damaged_record_copies_everything() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 3).await;
+    remove(&cluster, &log).await;
+    start_again(&cluster);
+    cluster.damage(UNIT, 1);
+
+    maintain_for_a_while(&log).await;
+
+    assert_eq!(copied(&cluster), [0, 1, 2]);
+    is_back_and_agrees(&cluster, &log).await;
+}
+
+/// Each failure pauses appends, so a unit that crashes again and again must not return each time.
+#[tokio::test(start_paused = true)]
+async fn a_unit_that_fails_again_soon_waits_for_its_next_return() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 3).await;
+    for units in [3, 2] {
+        remove(&cluster, &log).await;
+        start_again(&cluster);
+        maintain_briefly(&log).await;
+        assert_eq!(open(&cluster).len(), units);
+    }
+
+    maintain_for_a_while(&log).await;
+
+    assert_eq!(copied(&cluster), [0_u64; 0]);
+    is_back_and_agrees(&cluster, &log).await;
+}
