@@ -6,7 +6,7 @@ use milonga_host::disk::replace_file;
 use milonga_host::{Disk, Random};
 use milonga_wire::{ClusterId, Identity, Position, ServerName, UnreadableFormat};
 
-use super::format::{FORMAT_VERSION, Owner, PAGE, array, u32_at, u64_at};
+use super::format::{FORMAT_VERSION, Owner, PAGE, array, u32_at};
 use super::scan::read;
 
 pub(super) const IDENTITY: &str = "identity";
@@ -28,8 +28,6 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// Offset of the identity file's checksum.
 const SUM_AT: usize = PAGE as usize - 4;
-/// Offset of the identity file's flag for a [`LastRewind`], which follows it.
-const REWIND_AT: usize = 511;
 const MAGIC: [u8; 16] = *b"milonga log unit";
 /// First bytes of the identity files of all kinds of servers.
 const PROGRAM: &[u8] = b"milonga";
@@ -131,6 +129,7 @@ pub(super) fn is_known(name: &str) -> bool {
         LOST_AND_FOUND,
     ]
     .contains(&name)
+        || LastRewind::parse(name).is_some()
 }
 
 /// Data files, and spare files for later data.
@@ -169,7 +168,8 @@ pub(super) struct DirectoryOwner {
     pub(super) rewind: Option<LastRewind>,
 }
 
-/// The last rewind of a directory since it was formatted.
+/// The last rewind of a directory since it was formatted. It is stored as the name of a file, which
+/// a crash cannot tear, even on a disk that lies about its syncs.
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub(super) struct LastRewind {
     /// The server's identity since then.
@@ -180,6 +180,38 @@ pub(super) struct LastRewind {
     pub(super) to: Position,
     /// The newest data file at that time. All of a lower rank end at or below `to` (FILE-12).
     pub(super) newest: u64,
+}
+
+impl LastRewind {
+    fn file_name(self) -> String {
+        let Self {
+            identity,
+            former,
+            to,
+            newest,
+        } = self;
+        format!("{identity}.{former}.{}.{newest}.rewind", to.0)
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let mut parts = name.split('.');
+        let parsed = Self {
+            identity: parts.next()?.parse().ok()?,
+            former: parts.next()?.parse().ok()?,
+            to: Position(parts.next()?.parse().ok()?),
+            newest: parts.next()?.parse().ok()?,
+        };
+        (parsed.file_name() == name).then_some(parsed)
+    }
+
+    /// Records this rewind in place of the `earlier` one, durably and in one step.
+    pub(super) fn save(self, disk: &dyn Disk, earlier: Option<Self>) -> io::Result<()> {
+        match earlier {
+            Some(earlier) => disk.rename(&earlier.file_name(), &self.file_name())?,
+            None => drop(disk.create(&self.file_name(), PAGE)?),
+        }
+        disk.sync_names()
+    }
 }
 
 impl DirectoryOwner {
@@ -197,12 +229,6 @@ impl DirectoryOwner {
         let name = self.name.as_bytes();
         page[64] = name.len() as u8;
         page[65..65 + name.len()].copy_from_slice(name);
-        if let Some(rewind) = self.rewind {
-            let to = rewind.to.0.to_le_bytes();
-            let newest = rewind.newest.to_le_bytes();
-            let bytes = [&[1][..], &rewind.identity.0, &rewind.former.0, &to, &newest].concat();
-            page[REWIND_AT..][..bytes.len()].copy_from_slice(&bytes);
-        }
         let sum = crc32fast::hash(&page[..SUM_AT]);
         page[SUM_AT..].copy_from_slice(&sum.to_le_bytes());
         page
@@ -231,12 +257,7 @@ impl DirectoryOwner {
                 identity: Identity(array(page, 48)),
             },
             name: String::from_utf8(name).map_err(|_| OpenError::DamagedIdentity)?,
-            rewind: (page[REWIND_AT] != 0).then(|| LastRewind {
-                identity: Identity(array(page, REWIND_AT + 1)),
-                former: Identity(array(page, REWIND_AT + 17)),
-                to: Position(u64_at(page, REWIND_AT + 33)),
-                newest: u64_at(page, REWIND_AT + 41),
-            }),
+            rewind: None,
         })
     }
 }
@@ -252,7 +273,10 @@ pub(super) fn owner(
             .map_err(OpenError::io("open the identity file"))?;
         let page = read(&*file, 0, file.size().min(PAGE) as usize)
             .map_err(OpenError::io("read the identity file"))?;
-        return DirectoryOwner::decode(&page).map(Some);
+        return Ok(Some(DirectoryOwner {
+            rewind: names.iter().find_map(|name| LastRewind::parse(name)),
+            ..DirectoryOwner::decode(&page)?
+        }));
     }
     let foreign = names
         .iter()
@@ -271,7 +295,8 @@ pub(super) fn open_read_only(disk: &dyn Disk) -> Result<(DirectoryOwner, Vec<Str
     Ok((owned, names))
 }
 
-/// The owner of this directory, who must be `cluster`'s server `name`. An empty directory is formatted.
+/// The owner of this directory, who must be `cluster`'s server `name`. An empty directory is
+/// formatted.
 pub(super) fn identify(
     disk: &dyn Disk,
     names: &[String],
@@ -317,7 +342,7 @@ fn format(
 }
 
 /// Replaces the identity file, durably and in one step.
-pub(super) fn write_owner(disk: &dyn Disk, owned: &DirectoryOwner) -> io::Result<()> {
+fn write_owner(disk: &dyn Disk, owned: &DirectoryOwner) -> io::Result<()> {
     replace_file(disk, (IDENTITY_NEW, IDENTITY), &owned.encode())
 }
 
@@ -336,7 +361,7 @@ pub(super) fn reset(disk: &dyn Disk, names: &[String], owned: &DirectoryOwner) -
     let ours = |name: &&String| {
         let kept =
             [STREAMS, STREAMS_NEW, STREAMS_OLD, PROGRESS, PROGRESS_NEW].contains(&name.as_str());
-        kept || FileName::parse(name).is_some()
+        kept || FileName::parse(name).is_some() || LastRewind::parse(name).is_some()
     };
     for name in names.iter().filter(ours) {
         disk.remove(name)?;

@@ -13,7 +13,7 @@
 use milonga_wire::{Identity, Position};
 
 use super::UnitStore;
-use super::directory::{self, DirectoryOwner, LastRewind};
+use super::directory::LastRewind;
 use crate::storage::{CommitError, RewindError, Storage, StorageChange};
 
 impl UnitStore {
@@ -33,12 +33,9 @@ impl UnitStore {
             to,
             newest: self.newest_file(),
         };
-        let owned = DirectoryOwner {
-            owner: self.owner,
-            name: self.options.name.as_str().to_owned(),
-            rewind: Some(rewind),
-        };
-        directory::write_owner(&*self.disk, &owned).map_err(|error| self.refuse_or_fail(&error))?;
+        let saved = rewind.save(&*self.disk, self.rewind);
+        // The name may exist after an error, and a second one must not join it.
+        saved.map_err(|error| self.fail(&error))?;
         self.rewind = Some(rewind);
         if self.state.end > to {
             // The index cannot take back junk and the tails of streams, also if an earlier attempt
