@@ -234,8 +234,8 @@ pub enum TermCause {
     /// A cause on which no decision depends, such as a failure or an operator's request.
     #[default]
     Other,
-    /// This unit answered again, and was listed anew. If it is soon removed again, it has to
-    /// wait longer for its next return.
+    /// This unit answered again, and was listed once more. If it is soon removed again, it has
+    /// to wait longer for its next return.
     UnitReturned(ServerName),
     /// Trimmed segments were dropped, so their positions may have moved to other units.
     SegmentsTrimmed,

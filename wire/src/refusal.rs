@@ -273,8 +273,8 @@ pub enum Refusal {
         "this cluster is a mirror and takes records of its source only; append there, or stop mirroring with `milonga cluster promote`"
     )]
     Mirror,
-    /// The unit has damaged records, or has lost some, so it cannot be rewound. Its identity has not
-    /// changed.
+    /// The unit has damaged records, or has lost some, so it cannot be rewound. Its identity has
+    /// not changed.
     #[error("the unit has damaged or missing records, so it can return only empty; reset it")]
     Damaged,
 }

@@ -250,7 +250,7 @@ pub enum UnitRequest {
         count_max: u32,
     },
     /// Like [`UnitRequest::Reset`], but keeps the entries below `to`, the tombstones and the trim
-    /// points. If the reply is lost, the unit's description names its former identity. Control only.
+    /// points. If the reply is lost, the description names the former identity. Control only.
     Rewind {
         /// The server's own identity, which ends.
         of: Identity,

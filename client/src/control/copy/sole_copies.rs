@@ -279,7 +279,9 @@ impl SoleCopies {
             while above > span.start && self.missing.len() < limit && !self.has_read_enough() {
                 let start = Position(above.0.saturating_sub(window)).max(span.start);
                 let mut records = self.records(log, Span::new(start, above)).await?;
-                let removal = self.removal.filter(|_| scope == ComparisonScope::Newest);
+                let is_newest = scope == ComparisonScope::Newest;
+                let removal = self.removal.clone().filter(|_| is_newest);
+                let removal = removal.as_ref();
                 records.retain(|at, own| !removal.is_some_and(|it| it.lies_beyond(*at, own.term)));
                 let count = records.len();
                 let mut below_end: Vec<Position> = records.keys().copied().collect();
@@ -568,58 +570,72 @@ pub(super) async fn recent_layouts(
 
 /// The removal of a unit while another unit of its chain kept running. The records of that term
 /// which this witness lacked were never acknowledged, and that stays true when it restarts later.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct WitnessedRemoval {
     /// The last term in which the removed unit took new records.
     term: Term,
     /// The start of the next term, above everything that the witness held.
     end: Position,
-    /// The last term that listed the same incarnation of the witness for those positions.
-    witnessed_until: Term,
+    /// For that term and earlier ones, the last term that listed the same incarnation of a witness
+    /// for their positions. A unit may be removed before an earlier term has been recovered.
+    witnessed_until: BTreeMap<Term, Term>,
 }
 
 impl WitnessedRemoval {
     /// Looks for the removal of `unit` in `history`, which begins with the newest layout.
     fn find(history: &[Layout], unit: Identity) -> Option<Self> {
-        let (age, number) = history.iter().enumerate().find_map(|(age, layout)| {
+        let served = history.iter().enumerate().filter_map(|(age, layout)| {
             let chains = &layout.open_segment().chains;
             Some((age, chains.iter().position(|it| it.units.contains(&unit))?))
-        })?;
-        let then = &history[age];
-        let open = then.open_segment();
-        let later = &history[..age];
-        let last_term_with = |witness: &ServerEntry| {
-            let has_it = |layout: &&Layout| {
-                let chain = layout.segment_of(open.start).chains.get(number);
-                chain.is_some_and(|chain| layout.units_of(chain).any(|it| it == witness))
-            };
-            later
-                .iter()
-                .rev()
-                .take_while(has_it)
-                .map(|it| it.term)
-                .last()
-        };
-        let others = then
-            .units_of(&open.chains[number])
-            .filter(|it| it.identity != unit);
-        // A mirror's next term may start below what its units hold (P1).
-        (!then.settings.is_mirror()).then_some(Self {
-            term: then.term,
-            end: later.last()?.open_segment().start,
-            witnessed_until: others.filter_map(last_term_with).max()?,
+        });
+        let (last, _) = served.clone().next()?;
+        let witnessed = served.filter_map(|(age, number)| {
+            let then = &history[age];
+            let until = last_witnessed_term(then, number, unit, &history[..age])?;
+            // A mirror's next term may start below what its units hold (P1).
+            (!then.settings.is_mirror()).then_some((then.term, until))
+        });
+        let witnessed_until: BTreeMap<Term, Term> = witnessed.collect();
+        let term = history[last].term;
+        witnessed_until.contains_key(&term).then_some(Self {
+            term,
+            end: history[..last].last()?.open_segment().start,
+            witnessed_until,
         })
     }
 
     /// True if a record of `term` at `position` lies above everything that the witness held.
-    fn lies_beyond(self, position: Position, term: Term) -> bool {
+    fn lies_beyond(&self, position: Position, term: Term) -> bool {
         term == self.term && position >= self.end
     }
 
-    /// True if the witness was asked before junk of `filled` took the place of a record of `term`.
-    fn saw_fill(self, term: Term, filled: Term) -> bool {
-        term == self.term && filled <= self.witnessed_until
+    /// True if a witness was asked before junk of `filled` took the place of a record of `term`.
+    fn saw_fill(&self, term: Term, filled: Term) -> bool {
+        Some(&filled) <= self.witnessed_until.get(&term)
     }
+}
+
+/// The last of the `later` terms, newest first, up to which another unit than `unit` of the open
+/// chain `number` of `then` stayed listed for its positions, without a restart.
+fn last_witnessed_term(
+    then: &Layout,
+    number: usize,
+    unit: Identity,
+    later: &[Layout],
+) -> Option<Term> {
+    let open = then.open_segment();
+    let last_term_with = |witness: &ServerEntry| {
+        let has_it = |layout: &&Layout| {
+            let chain = layout.segment_of(open.start).chains.get(number);
+            chain.is_some_and(|chain| layout.units_of(chain).any(|it| it == witness))
+        };
+        let listing = later.iter().rev().take_while(has_it);
+        listing.map(|it| it.term).last()
+    };
+    then.units_of(&open.chains[number])
+        .filter(|it| it.identity != unit)
+        .filter_map(last_term_with)
+        .max()
 }
 
 /// The ends of the last chains of `unit` that have no witness: a sound unit that has run since
