@@ -42,7 +42,14 @@ pub(super) async fn metadata(
         .await;
     let controller_id = controller_of(&brokers);
     if context.is_librdkafka {
-        brokers.extend(services.membership.stopped_brokers());
+        // A new address makes librdkafka close its connection to a machine without power, and send
+        // the requests in flight again. It may hang if the id disappears instead.
+        let running = brokers.get(&controller_id).cloned();
+        for (id, address) in services.membership.stopped_brokers() {
+            brokers
+                .entry(id)
+                .or_insert(running.clone().unwrap_or(address));
+        }
     }
     let names: BTreeSet<String> = match request.topics {
         Some(asked) if !(asked.is_empty() && request.empty_means_all.holds()) => {
