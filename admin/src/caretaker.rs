@@ -4,8 +4,9 @@
 //! It checks the cluster twice a second, and at once when a client suspects a server. It starts a
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
-//! the sequencer to the region of most clients. It exports the cluster's status as metrics. Several
-//! caretakers may act at once: each step is idempotent, and random pauses usually let one be first.
+//! the sequencer to the region of most clients. In a cluster of machines it places the servers. It
+//! exports the cluster's status as metrics. Several caretakers may act at once: each step is
+//! idempotent, and random pauses usually let one be first.
 
 mod placement;
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use metrics::{describe_gauge, gauge};
-use milonga_client::control::{CheckOutcome, ClusterWatchdog, replace_slow_units};
+use milonga_client::control::{CheckOutcome, ClusterWatchdog, place_servers, replace_slow_units};
 use milonga_client::{Log, Options};
 use milonga_host::{BoxFuture, Clock, Credentials, Moment};
 use milonga_layout::{LayoutService, ReceivedReport, ReportList};
@@ -77,7 +78,7 @@ impl Caretaker {
         health: CaretakerHealth,
     ) -> Result<Self, CaretakerRoleError> {
         let role = log.caller().role;
-        if role.is_server() || role < Role::Control {
+        if !role.includes(Role::Control) {
             return Err(CaretakerRoleError(role));
         }
         // Terms are started by the periodic check, not by errors while holes are filled.
@@ -114,6 +115,7 @@ impl Caretaker {
                 biased;
                 () = checks => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(replace_slow_units(log))) => {}
+                () = restart_after_panic(clock, &log, |log| place_servers(log)) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(run_retention(log))) => {}
                 () = restart_after_panic(clock, &log, |log| Box::pin(export_status(log))) => {}
             }

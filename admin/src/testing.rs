@@ -43,6 +43,7 @@ pub(crate) fn layout(
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         origin: LayoutOrigin::default(),
     }

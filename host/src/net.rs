@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures_util::future::maybe_done;
 use milonga_wire::{
-    Address, Caller, ClusterId, Payload, Refusal, Reply, ReplyHead, Request, RequestHead,
-    RequestTarget, ServerEntry, ServerKind, ServerName, Term,
+    Address, Caller, ClusterId, MachineServer, Payload, Refusal, Reply, ReplyHead, Request,
+    RequestHead, RequestTarget, ServerEntry, ServerKind, ServerName, Term,
 };
 use tracing::Span;
 
@@ -245,6 +245,12 @@ pub trait Service: Send + Sync + 'static {
     /// the caller waits for its deadline. Called in the order of the stream (N3), so it must not
     /// block: callers would find the server silent (QUIC-4).
     fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder);
+
+    /// The service behind an address with a path, if this one is a machine that runs `server`.
+    /// Called once for each connection.
+    fn route(&self, _server: MachineServer) -> Option<Arc<dyn Service>> {
+        None
+    }
 }
 
 /// Receives the answers to the requests of a stream.

@@ -4,8 +4,8 @@
 //! - TLS-1 Both ends prove a certificate of the same cluster, signed by an authority that the other
 //!   trusts; there is no other mode.
 //! - TLS-2 A client accepts a server only if its role may serve as the requested kind, and its name
-//!   is the expected one, if there is any. Host names and addresses in certificates are ignored:
-//!   servers may move.
+//!   is the expected one, if there is any, or that of its machine. Host names and addresses in
+//!   certificates are ignored: servers may move.
 //! - TLS-3 No session resumption and no early data: every connection proves its certificates, and
 //!   no request can be replayed.
 //! - TLS-4 New credentials replace the old ones at once for new connections, or not at all.
@@ -436,7 +436,8 @@ impl Credentials {
                 .with_client_cert_resolver(Arc::new(OwnCertificate(self.clone())));
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
-        config.enable_sni = false;
+        // The server name carries the path of the address, as for virtual hosts.
+        config.enable_sni = peer.address.server().is_some();
         config.enable_early_data = false;
         config
     }
@@ -536,7 +537,7 @@ fn check_peer(peer: &Peer, caller: &Caller) -> Result<(), rustls::Error> {
         )));
     }
     match &peer.name {
-        Some(expected) if expected != found => Err(mismatch(format!(
+        Some(expected) if !caller.proves(expected) => Err(mismatch(format!(
             "it names {found}, expected {expected}; another server listens at that address"
         ))),
         Some(_) | None => Ok(()),

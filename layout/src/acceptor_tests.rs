@@ -44,6 +44,7 @@ pub(crate) fn layout(term: u64, change: &str) -> Layout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin {

@@ -74,6 +74,7 @@ pub struct LayoutService {
     writing_since: Mutex<Option<Moment>>,
     /// The last result of [`LayoutService::ready`].
     readiness: Mutex<Result<(), String>>,
+    last_decided: Mutex<Option<Arc<DecidedLayout>>>,
 }
 
 /// An admitted request.
@@ -140,6 +141,7 @@ impl LayoutService {
             tasks: host.tasks.downgrade(),
             server: Weak::clone(server),
             readiness: Mutex::new(state.ready()),
+            last_decided: Mutex::new(state.acceptor.newest().cloned()),
             state: Mutex::new(state),
             progress: Mutex::new(progress),
             stream_names: Mutex::new(found.stream_names),
@@ -186,6 +188,12 @@ impl LayoutService {
     /// The newest decided layout known here.
     pub fn newest(&self) -> Option<Arc<DecidedLayout>> {
         self.state.lock().acceptor.newest().cloned()
+    }
+
+    /// Like [`LayoutService::newest`], but never waits for the disk: a decision that is being
+    /// written is missing.
+    pub fn last_decided(&self) -> Option<Arc<DecidedLayout>> {
+        self.last_decided.lock().clone()
     }
 
     /// Succeeds if the server votes.
@@ -376,6 +384,7 @@ impl LayoutService {
                 self.prober.refuse_all(decided);
             }
             state.acceptor.apply(change);
+            *self.last_decided.lock() = state.acceptor.newest().cloned();
             self.metrics.set_term(&state.acceptor);
         }
         Ok(reply)
@@ -520,6 +529,7 @@ impl LayoutService {
             Request::Describe => Ok(Reply::Described(self.describe().into())),
             Request::Metrics => Ok(Reply::Metrics(BTreeMap::new())),
             Request::Traced(_) => Err(Refusal::wrapped()),
+            Request::Machine(_) => Err(Refusal::wrong_kind("machine")),
             Request::Unit(_) => Err(Refusal::wrong_kind("log unit")),
             Request::Sequencer(_) => Err(Refusal::wrong_kind("sequencer")),
         };

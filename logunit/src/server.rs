@@ -375,6 +375,7 @@ impl Service for UnitService {
             }
             WireRequest::Metrics => respond.send(Ok(Reply::Metrics(self.metrics()))),
             WireRequest::Traced(_) => respond.send(Err(Refusal::wrapped())),
+            WireRequest::Machine(_) => respond.send(Err(Refusal::wrong_kind("machine"))),
             WireRequest::Sequencer(_) => respond.send(Err(Refusal::wrong_kind("sequencer"))),
             WireRequest::Layout(_) => respond.send(Err(Refusal::wrong_kind("layout server"))),
         }

@@ -67,6 +67,7 @@ fn serving() -> PositionCounter {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),

@@ -54,6 +54,7 @@ pub(crate) fn decided(term: u64, start: u64) -> DecidedLayout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),

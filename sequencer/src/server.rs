@@ -285,6 +285,7 @@ impl Service for Sequencer {
                 metrics.insert("streams".to_owned(), streams);
                 return respond.send(Ok(Reply::Metrics(metrics)));
             }
+            Request::Machine(_) => return respond.send(Err(Refusal::wrong_kind("machine"))),
             Request::Unit(_) => return respond.send(Err(Refusal::wrong_kind("log unit"))),
             Request::Layout(_) => return respond.send(Err(Refusal::wrong_kind("layout server"))),
             Request::Traced(_) => return respond.send(Err(Refusal::wrapped())),

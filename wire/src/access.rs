@@ -3,8 +3,9 @@
 //! Pure. The transport has verified the caller's certificate; this module says what it permits.
 
 use crate::{
-    ClusterId, FillRequest, HealthReport, Identity, Incarnation, LayoutRequest, Refusal, Request,
-    RequestHead, Role, SequencerRequest, ServerName, StreamId, UnitRequest, WriteKind,
+    ClusterId, FillRequest, HealthReport, Identity, Incarnation, LayoutRequest, MachineRequest,
+    Refusal, Request, RequestHead, Role, SequencerRequest, ServerName, StreamId, UnitRequest,
+    WriteKind,
 };
 
 /// Client or server that a certificate names.
@@ -33,7 +34,13 @@ impl Caller {
 
     /// Checks whether this client's certificate allows what `role` may do.
     pub fn may(&self, role: Role) -> bool {
-        !self.role.is_server() && self.role >= role
+        self.role.includes(role)
+    }
+
+    /// Checks whether this certificate proves the server `name`: its own, or that of a server of
+    /// the machine that it names.
+    pub fn proves(&self, name: &ServerName) -> bool {
+        self.name == *name || self.role == Role::Machine && name.is_on(&self.name)
     }
 
     /// Checks whether this client may resolve holes and partial writes of others. Readers, and
@@ -75,12 +82,16 @@ impl Caller {
 /// Access that a request requires.
 #[derive(Copy, Clone, Debug, Eq, PartialEq)]
 pub enum RequiredRole {
-    /// Any certificate of the cluster.
+    /// Any member of the cluster.
     Anyone,
     /// A client of at least this role.
     AtLeast(Role),
     /// A client of at least this role, or a server.
     AtLeastOrServer(Role),
+    /// An admin, or a machine, which begins a cluster by itself.
+    AdminOrMachine,
+    /// The holder of a join token.
+    Token,
 }
 
 impl RequiredRole {
@@ -156,7 +167,13 @@ impl RequiredRole {
                 | LayoutRequest::Learn { .. }
                 | LayoutRequest::ProbeSuspect { .. } => Self::AtLeast(Role::Control),
                 LayoutRequest::Lease { .. } => Self::AtLeastOrServer(Role::Control),
-                LayoutRequest::Genesis { .. } => Self::AtLeast(Role::Admin),
+                LayoutRequest::Genesis { .. } => Self::AdminOrMachine,
+            },
+            Request::Machine(request) => match request {
+                MachineRequest::Describe => Self::Anyone,
+                MachineRequest::OpenUnit { .. } => Self::AtLeast(Role::Control),
+                MachineRequest::IssueToken { .. } => Self::AtLeast(Role::Admin),
+                MachineRequest::Join(_) => Self::Token,
             },
         }
     }
@@ -181,15 +198,19 @@ impl RequiredRole {
     /// True if `role` is sufficient.
     pub fn allows(self, role: Role) -> bool {
         match self {
-            Self::Anyone => true,
-            Self::AtLeast(least) => !role.is_server() && role >= least,
-            Self::AtLeastOrServer(least) => role.is_server() || role >= least,
+            Self::Anyone => role != Role::Token,
+            Self::AtLeast(least) => role.includes(least),
+            Self::AtLeastOrServer(least) => role.is_server() || role.includes(least),
+            Self::AdminOrMachine => matches!(role, Role::Admin | Role::Machine),
+            Self::Token => role == Role::Token,
         }
     }
 
     fn needs(self) -> Role {
         match self {
             Self::Anyone => Role::Reader,
+            Self::AdminOrMachine => Role::Admin,
+            Self::Token => Role::Token,
             Self::AtLeast(least) | Self::AtLeastOrServer(least) => least,
         }
     }
@@ -199,8 +220,8 @@ impl RequiredRole {
 ///
 /// `incarnation` is none for a layout server: it keeps everything on disk, so a restart changes
 /// nothing. A probe tests whether a log unit can write, so any incarnation of the unit answers it.
-/// Only [`Request::Describe`], [`Request::Metrics`] and some requests to layout servers may omit
-/// the target.
+/// Only [`Request::Describe`], [`Request::Metrics`], requests to machines and some to layout
+/// servers may omit the target.
 ///
 /// # Errors
 /// The first check that fails.
@@ -244,6 +265,7 @@ pub fn admit(
         head.request,
         Request::Describe
             | Request::Metrics
+            | Request::Machine(_)
             | Request::Layout(
                 LayoutRequest::Newest
                     | LayoutRequest::At
@@ -328,6 +350,27 @@ mod tests {
         }
     }
 
+    /// Tokens lie around in shell histories, also after their use.
+    #[test]
+    fn a_token_can_only_ask_to_join() {
+        for request in every_request() {
+            let joins = matches!(request, Request::Machine(MachineRequest::Join(_)));
+
+            assert_eq!(RequiredRole::of(&request).allows(Role::Token), joins);
+        }
+    }
+
+    #[test]
+    fn a_machine_proves_the_names_of_its_own_servers_only() {
+        let caller = |role| Caller::new(ClusterId([1; 16]), role, "a@eu".parse().unwrap());
+        let proves = |role, name: &str| caller(role).proves(&name.parse().unwrap());
+
+        assert!(proves(Role::Machine, "a.unit-2@eu"));
+        assert!(!proves(Role::Machine, "a.unit-2@us"));
+        assert!(!proves(Role::Machine, "b.unit-2@eu"));
+        assert!(!proves(Role::Server, "a.unit-2@eu"));
+    }
+
     /// Servers vote, confirm and probe, and begin no term.
     #[test]
     fn no_server_seals_another() {
@@ -339,7 +382,8 @@ mod tests {
             )
         };
         for request in every_request().iter().filter(|one| sealing(one)) {
-            let mut roles = Role::ALL.into_iter().filter(|role| role.is_server());
+            let only_serves = |role: &Role| role.is_server() && *role != Role::Machine;
+            let mut roles = Role::ALL.into_iter().filter(only_serves);
             assert!(
                 !roles.any(|role| RequiredRole::of(request).allows(role)),
                 "{request:?}"

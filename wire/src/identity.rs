@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::MachineServer;
+
 /// Error of a name, id or address that cannot be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{text}` is not a valid {what}; expected {expected}")]
@@ -244,7 +246,7 @@ impl FromStr for ServerName {
 shared_text!(ServerName);
 
 /// Address of a server: `host:port`, where the host is a name, an IPv4 address, or an IPv6 address
-/// in brackets.
+/// in brackets. A path follows for one of the servers of a machine, as in `db-1:7000/unit-2`.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Address(Arc<str>);
@@ -254,13 +256,34 @@ impl Address {
     pub fn host(&self) -> &str {
         self.0.rsplit_once(':').map_or(&*self.0, |(host, _)| host)
     }
+
+    /// The address without its path: `host:port`.
+    pub fn socket(&self) -> &str {
+        self.0
+            .split_once('/')
+            .map_or(&*self.0, |(socket, _)| socket)
+    }
+
+    /// The address of the machine itself, if this one has a path.
+    pub fn without_path(&self) -> Self {
+        Self(self.socket().into())
+    }
+
+    /// The server of a machine that the path names, if there is one.
+    pub fn server(&self) -> Option<MachineServer> {
+        MachineServer::of_path(self.0.split_once('/')?.1)
+    }
 }
 
 impl FromStr for Address {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let parts = text.rsplit_once(':');
+        let socket = match text.split_once('/') {
+            Some((socket, path)) => MachineServer::of_path(path).map(|_| socket),
+            None => Some(text),
+        };
+        let parts = socket.and_then(|socket| socket.rsplit_once(':'));
         let valid = parts.is_some_and(|(host, port)| {
             (1..=255).contains(&host.len())
                 && host.bytes().all(|b| b.is_ascii_graphic())

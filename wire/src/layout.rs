@@ -20,8 +20,8 @@ use crate::limits::{
     WINDOW_POSITIONS,
 };
 use crate::{
-    Address, ClusterId, Identity, Incarnation, InvalidName, Position, ServerName, Span, Spread,
-    Stripes, Term,
+    Address, ClusterId, Identity, Incarnation, InvalidName, MachineTable, Position, ServerName,
+    Span, Spread, Stripes, Term,
 };
 
 /// Server, as listed in a layout.
@@ -175,6 +175,8 @@ pub struct ClusterSettings {
     pub spread: Spread,
     /// The cluster's part in mirroring.
     pub mode: ClusterMode,
+    /// Seconds for which a silent machine keeps its place, before its share is rebuilt on others.
+    pub rebuild_after_seconds: u32,
 }
 
 /// The part of a cluster in mirroring.
@@ -211,6 +213,7 @@ impl ClusterSettings {
             trust_restarted: false,
             spread: Spread::default(),
             mode: ClusterMode::Primary,
+            rebuild_after_seconds: 300,
         }
     }
 
@@ -241,6 +244,8 @@ pub enum TermCause {
     SegmentsTrimmed,
     /// Closed segments were copied to the chains of the open one, which serve them now.
     SegmentsMoved,
+    /// A machine handed its work over, in order to stop. That is no failure of its units.
+    MachineStopped,
 }
 
 /// Author, reason and changes of a layout: the history that `cluster layouts` prints.
@@ -287,6 +292,8 @@ pub struct Layout {
     /// Units removed because they did not answer. They may come back under a new identity, and
     /// get no other requests.
     pub removed: Vec<ServerEntry>,
+    /// The machines, if the cluster consists of such.
+    pub machines: MachineTable,
     /// The cluster's settings.
     pub settings: ClusterSettings,
     /// Author and reason.
@@ -449,6 +456,10 @@ impl Layout {
             }
         }
         self.validate_segments().map_err(wrong)?;
+        for machine in &self.machines.entries {
+            let checked = machine.name.check_machine();
+            checked.map_err(|invalid| wrong(invalid.to_string()))?;
+        }
         if self.settings.spread.regions == 0 || self.settings.spread.zones == 0 {
             return Err(wrong("its spread covers no place".to_owned()));
         }
@@ -663,6 +674,7 @@ pub(crate) mod tests {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            machines: MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),
             origin: LayoutOrigin::default(),

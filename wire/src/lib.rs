@@ -16,6 +16,7 @@ mod entry;
 mod identity;
 mod layout;
 pub mod limits;
+mod machine;
 mod message;
 mod place;
 mod position;
@@ -36,8 +37,12 @@ pub use layout::{
     Acceptance, Chain, ChainSpans, ClusterMode, ClusterSettings, DecidedLayout, InvalidLayout,
     Layout, LayoutOrigin, Rank, Segment, ServerEntry, TermCause, WriteMode,
 };
+pub use machine::{MachineEntry, MachineServer, MachineState, MachineTable, UsedToken};
 pub use message::layout::{
     HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,
+};
+pub use message::machine::{
+    JoinRequest, MachineDescription, MachineReply, MachineRequest, SecretText,
 };
 pub use message::sequencer::{
     BootstrapPage, SequencerReply, SequencerRequest, StreamTail, Token, TokenHolder,

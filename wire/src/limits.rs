@@ -46,6 +46,15 @@ pub const WINDOW_POSITIONS: u64 = 1 << 24;
 pub const FILL_POSITIONS_MAX: u64 = 65_536;
 /// Servers that one layout may name.
 pub const SERVERS_MAX: usize = 4_096;
+/// Machines that a cluster may have: each has three log units or more.
+pub const MACHINES_MAX: usize = 1_024;
+
+/// Log units that one machine may run.
+pub const MACHINE_UNITS_MAX: usize = 256;
+
+/// Longest time for which a join token can be used: a week.
+pub const TOKEN_SECONDS_MAX: u32 = 7 * 86_400;
+
 /// Removed units that a layout remembers.
 pub const REMOVED_MAX: usize = 64;
 /// Segments that one layout may have.

@@ -74,7 +74,8 @@ impl Spread {
         self.places() - covered as u16
     }
 
-    /// The first of `candidates` that leaves the fewest places uncovered beside `held`.
+    /// The first of `candidates` that leaves the fewest places uncovered beside `held`, and shares
+    /// no machine with them.
     pub fn choose<'a>(
         self,
         held: &[&ServerEntry],
@@ -84,7 +85,11 @@ impl Spread {
             let all = held.iter().copied().chain([*it]);
             self.uncovered(all.map(|server| &server.name))
         };
-        candidates.into_iter().min_by_key(uncovered)
+        let is_apart = |it: &&ServerEntry| !held.iter().any(|other| it.shares_machine(other));
+        candidates
+            .into_iter()
+            .filter(is_apart)
+            .min_by_key(uncovered)
     }
 }
 

@@ -277,6 +277,12 @@ pub enum Refusal {
     /// not changed.
     #[error("the unit has damaged or missing records, so it can return only empty; reset it")]
     Damaged,
+    /// A machine cannot do what it was asked to, for this reason. Nothing changed.
+    #[error("{why}")]
+    Declined {
+        /// The reason, with instructions.
+        why: String,
+    },
 }
 
 /// Describes the layouts that a layout server knows.
@@ -341,6 +347,12 @@ impl Refusal {
     pub fn busy(what: &str) -> Self {
         let what = what.to_owned();
         Self::Busy { what }
+    }
+
+    /// Makes a [`Refusal::Declined`], its text truncated to the limit.
+    pub fn declined(why: impl ToString) -> Self {
+        let why = truncate(why.to_string());
+        Self::Declined { why }
     }
 
     /// Makes a [`Refusal::WrongKind`] of a request for a server of another kind.

@@ -29,11 +29,16 @@ pub enum Role {
     /// Serves under its own name in any kind that the layout lists it as; has the permissions of a
     /// layout server.
     Server,
+    /// Serves in all kinds, under names that begin with its own; has the permissions of a control
+    /// client, too.
+    Machine,
+    /// A join token: asks once to be admitted as a machine, and may do nothing else.
+    Token,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Reader,
         Self::Writer,
         Self::Control,
@@ -42,6 +47,8 @@ impl Role {
         Self::Sequencer,
         Self::Layout,
         Self::Server,
+        Self::Machine,
+        Self::Token,
     ];
 
     /// Name in certificates.
@@ -55,6 +62,8 @@ impl Role {
             Self::Sequencer => "sequencer",
             Self::Layout => "layout",
             Self::Server => "server",
+            Self::Machine => "machine",
+            Self::Token => "token",
         }
     }
 
@@ -62,8 +71,17 @@ impl Role {
     pub fn is_server(self) -> bool {
         matches!(
             self,
-            Self::LogUnit | Self::Sequencer | Self::Layout | Self::Server
+            Self::LogUnit | Self::Sequencer | Self::Layout | Self::Server | Self::Machine
         )
+    }
+
+    /// True if this role has the permissions of the client role `least`.
+    pub fn includes(self, least: Self) -> bool {
+        match self {
+            Self::Reader | Self::Writer | Self::Control | Self::Admin => self >= least,
+            Self::Machine => Self::Control >= least,
+            Self::LogUnit | Self::Sequencer | Self::Layout | Self::Server | Self::Token => false,
+        }
     }
 
     /// True if a certificate of this role may serve as `kind`, under its own name.
@@ -72,8 +90,8 @@ impl Role {
             Self::LogUnit => kind == ServerKind::LogUnit,
             Self::Sequencer => kind == ServerKind::Sequencer,
             Self::Layout => kind == ServerKind::Layout,
-            Self::Server => true,
-            Self::Reader | Self::Writer | Self::Control | Self::Admin => false,
+            Self::Server | Self::Machine => true,
+            Self::Reader | Self::Writer | Self::Control | Self::Admin | Self::Token => false,
         }
     }
 }
@@ -92,7 +110,8 @@ impl FromStr for Role {
             .into_iter()
             .find(|role| role.as_str() == text)
             .ok_or_else(|| {
-                let all = "reader, writer, control, admin, server, logunit, sequencer or layout";
+                let all =
+                    "reader, writer, control, admin, machine, server, logunit, sequencer or layout";
                 InvalidName::new(text, "role", all)
             })
     }

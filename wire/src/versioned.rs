@@ -11,8 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     CaretakerStatus, ClusterId, ClusterMode, ClusterSettings, Identity, Incarnation, Layout,
-    LayoutOrigin, Position, Segment, ServerDescription, ServerEntry, ServerKind, ServerName,
-    ServerState, SpaceClass, Span, Spread, Term, TokenRequests,
+    LayoutOrigin, MachineTable, Position, Segment, ServerDescription, ServerEntry, ServerKind,
+    ServerName, ServerState, SpaceClass, Span, Spread, Term, TokenRequests,
 };
 
 /// A directory in a format that this program does not read. It is not damaged, and must be left as
@@ -64,6 +64,7 @@ struct SettingsV1 {
     trust_restarted: bool,
     spread: Spread,
     mode: ClusterMode,
+    rebuild_after_seconds: u32,
 }
 
 impl From<ClusterSettings> for VersionedSettings {
@@ -101,6 +102,7 @@ struct LayoutV1 {
     lost: Vec<Span>,
     found_lost: Vec<Span>,
     removed: Vec<ServerEntry>,
+    machines: MachineTable,
     settings: ClusterSettings,
     origin: LayoutOrigin,
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use milonga_host::net::probe_timeout;
 use milonga_host::{CallError, Host, Peer};
 use milonga_wire::{
-    Address, ClusterId, LayoutReply, LayoutRequest, Payload, Refusal, Reply, Request, RequestHead,
-    RequestTarget, SequencerReply, SequencerRequest, ServerDescription, ServerEntry, ServerKind,
-    ServerName, SpaceClass, Span, Term, TraceId, UnitReply, UnitRequest,
+    Address, ClusterId, LayoutReply, LayoutRequest, MachineReply, MachineRequest, Payload, Refusal,
+    Reply, Request, RequestHead, RequestTarget, SequencerReply, SequencerRequest,
+    ServerDescription, ServerEntry, ServerKind, ServerName, SpaceClass, Span, Term, TraceId,
+    UnitReply, UnitRequest,
 };
 use tracing::Instrument;
 
@@ -237,6 +238,28 @@ impl Calls {
         }
     }
 
+    /// Asks the machine at `address`, which must have `name` if that is given.
+    pub(crate) async fn machine(
+        &self,
+        name: Option<&ServerName>,
+        address: &Address,
+        request: MachineRequest,
+    ) -> Result<MachineReply, ServerFailure> {
+        let peer = Peer {
+            name: name.cloned(),
+            ..Peer::at(address.clone(), None)
+        };
+        let request = Request::Machine(request);
+        match self
+            .ask(&peer, None, Term::GENESIS, request, Payload::new())
+            .await?
+            .0
+        {
+            Reply::Machine(reply) => Ok(reply),
+            _ => Err(unexpected(&peer)),
+        }
+    }
+
     /// Reads the metrics of `server`.
     pub(crate) async fn metrics(
         &self,
@@ -279,6 +302,20 @@ impl Calls {
         self.describe_peer(&Peer::at(address.clone(), kind)).await
     }
 
+    /// Reads the identity and state of the server `name`, which no layout may list yet.
+    pub(crate) async fn describe_named(
+        &self,
+        name: ServerName,
+        address: &Address,
+        kind: ServerKind,
+    ) -> Result<ServerDescription, ServerFailure> {
+        let peer = Peer {
+            name: Some(name),
+            ..Peer::at(address.clone(), Some(kind))
+        };
+        self.describe_peer(&peer).await
+    }
+
     async fn describe_peer(&self, peer: &Peer) -> Result<ServerDescription, ServerFailure> {
         let asked = self.ask(peer, None, Term::GENESIS, Request::Describe, Payload::new());
         match asked.await?.0 {
@@ -299,6 +336,7 @@ impl Calls {
         let what = request.verb();
         let within = match &request {
             Request::Layout(request) if request.writes() => self.within * WRITE_TIMEOUT_TIMES,
+            Request::Machine(MachineRequest::OpenUnit { .. }) => self.within * WRITE_TIMEOUT_TIMES,
             _ => self.within,
         };
         let request = match self.trace {

@@ -110,6 +110,7 @@ impl RetryAction {
                 | Refusal::AlreadyInitialised
                 | Refusal::InUse { .. }
                 | Refusal::Damaged
+                | Refusal::Declined { .. }
                 | Refusal::TooManyStreams { .. }
                 | Refusal::OtherStream { .. }
                 | Refusal::Mirror => Self::GiveUp,

@@ -9,6 +9,7 @@
 //! - `health/` notices failed servers, judges them dead, and starts changes.
 //! - `request/` turns the requests of admins into changes.
 //! - `copy/` moves records: healing, repair, restores and mirrors.
+//! - `machines/` places the servers of a cluster that consists of machines.
 //! - `forget.rs` drops the trim points of deleted streams, once no copy can bring a record back.
 //!
 //! Every step is idempotent, and any control client can take over from any other at any point.
@@ -19,6 +20,7 @@ mod change;
 mod copy;
 mod forget;
 mod health;
+mod machines;
 mod request;
 
 pub use change::drive::{change, reconfigure};
@@ -47,6 +49,13 @@ pub use health::slow_units::replace_slow_units;
 pub(crate) use health::supervisor::supervise;
 pub use health::supervisor::{changes, maintain, replace_failed_units};
 pub use health::watchdog::{CheckOutcome, ClusterWatchdog};
+pub use machines::membership::{
+    MembershipError, MembershipPreview, admit_machine, ask_machine, enrol_machine, find_machine,
+    found_cluster, plan_machine_state, relocate_machine, set_machine_state,
+};
+pub use machines::placer::place_servers;
+pub use machines::restart::{HandOverError, check_machine_ready, hand_over};
+pub use machines::survey::describe_machine;
 pub use request::apply::{apply_request, heal_all, plan, positions_to_copy, restore};
 pub use request::relocate::relocate;
 

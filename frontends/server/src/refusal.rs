@@ -36,6 +36,7 @@ impl RefusalClass {
             Refusal::AlreadyInitialised
             | Refusal::InUse { .. }
             | Refusal::Damaged
+            | Refusal::Declined { .. }
             | Refusal::Mirror => Self::Conflict,
             Refusal::WrongCluster { .. }
             | Refusal::WrongServer { .. }

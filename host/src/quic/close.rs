@@ -19,6 +19,7 @@ pub(super) enum CloseReason {
     Idle = 4,
     Distrusted = 5,
     OverQuota = 6,
+    NoSuchServer = 7,
 }
 
 impl CloseReason {

@@ -141,6 +141,7 @@ fn decided(term: Term) -> DecidedLayout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),

@@ -101,6 +101,7 @@ impl Cluster {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(u16::from(replicas)),
             origin: LayoutOrigin::default(),

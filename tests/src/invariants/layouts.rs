@@ -133,6 +133,7 @@ mod tests {
             placeholders: vec![],
             lost: vec![],
             found_lost: vec![],
+            machines: milonga_wire::MachineTable::default(),
             removed: vec![],
             settings: ClusterSettings::new(2),
             origin: LayoutOrigin::default(),

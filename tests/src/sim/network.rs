@@ -177,7 +177,11 @@ pub(super) fn spend_request(state: &mut State, now: u64, from: NodeId) {
 /// The reason why a request certainly does not arrive, if there is one (N2).
 fn refused(state: &State, from: NodeId, to: NodeId, peer: &Peer) -> Option<String> {
     let node = state.node(to);
-    if peer.name.as_ref().is_some_and(|name| *name != node.name) {
+    if peer
+        .name
+        .as_ref()
+        .is_some_and(|name| !node.caller.proves(name))
+    {
         return Some(format!("its certificate names {}", node.name));
     }
     let role = node.caller.role;

@@ -1,6 +1,7 @@
 //! Requests and replies. A frame's head describes its payload, if any, and never contains it.
 
 pub(crate) mod layout;
+pub(crate) mod machine;
 pub(crate) mod sequencer;
 pub(crate) mod subscription;
 pub(crate) mod unit;
@@ -10,8 +11,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Identity, Incarnation, LayoutReply, LayoutRequest, Refusal, SequencerReply,
-    SequencerRequest, ServerDescription, ServerEntry, Term, TraceId, UnitReply, UnitRequest,
+    ClusterId, Identity, Incarnation, LayoutReply, LayoutRequest, MachineReply, MachineRequest,
+    Refusal, SequencerReply, SequencerRequest, ServerDescription, ServerEntry, Term, TraceId,
+    UnitReply, UnitRequest,
 };
 
 /// Server that a request is meant for.
@@ -67,6 +69,8 @@ pub enum Request {
     Metrics,
     /// One of the above with a trace id. The transport unwraps it: a service never sees it.
     Traced(Box<TracedRequest>),
+    /// For a machine.
+    Machine(MachineRequest),
 }
 
 /// A request that client and server both log, under one trace id.
@@ -108,7 +112,9 @@ impl Request {
             Self::Unit(request) => TraceableRequest::Unit(request),
             Self::Sequencer(request) => TraceableRequest::Sequencer(request),
             Self::Layout(request) => TraceableRequest::Layout(request),
-            other @ (Self::Describe | Self::Metrics | Self::Traced(_)) => return other,
+            other @ (Self::Describe | Self::Metrics | Self::Traced(_) | Self::Machine(_)) => {
+                return other;
+            }
         };
         Self::Traced(Box::new(TracedRequest { trace, request }))
     }
@@ -120,6 +126,7 @@ impl Request {
             Self::Unit(request) => request.verb(),
             Self::Sequencer(request) => request.verb(),
             Self::Layout(request) => request.verb(),
+            Self::Machine(request) => request.verb(),
             Self::Metrics => "ask for metrics",
             Self::Traced(traced) => match &traced.request {
                 TraceableRequest::Unit(request) => request.verb(),
@@ -153,6 +160,8 @@ pub enum Reply {
     /// Reply to [`Request::Metrics`]: metrics by name, for display only. Facts that a decision
     /// depends on are fields of [`ServerDescription`].
     Metrics(BTreeMap<String, u64>),
+    /// Of a machine.
+    Machine(MachineReply),
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use crate::layout::tests::{layout, server};
 use crate::{
     Backpointers, BatchSlice, BootstrapPage, ConfirmedEnd, DecidedLayout, FillRequest, Frame,
-    HealthReport, Identity, LayoutRequest, Payload, Position, Rank, Request, SequencerRequest,
-    ServerKind, Session, Span, Stamp, StreamId, StreamTail, StreamTrim, Term, TraceId, UnitRequest,
-    WriteKind, WriteMode,
+    HealthReport, Identity, JoinRequest, LayoutRequest, MachineRequest, Payload, Position, Rank,
+    Request, SecretText, SequencerRequest, ServerKind, Session, Span, Stamp, StreamId, StreamTail,
+    StreamTrim, Term, TraceId, UnitRequest, WriteKind, WriteMode,
 };
 
 const POSITION: Position = Position(7);
@@ -32,6 +32,15 @@ pub(crate) fn every_request() -> Vec<Request> {
         Request::Describe,
         Request::Metrics,
         seal.traced(TraceId([7; 16])),
+        Request::Machine(MachineRequest::Describe),
+        Request::Machine(MachineRequest::OpenUnit { number: 2 }),
+        Request::Machine(MachineRequest::IssueToken { valid_seconds: 60 }),
+        Request::Machine(MachineRequest::Join(Box::new(JoinRequest {
+            name: None,
+            zone: Some("eu.a".to_owned()),
+            address: "m:1".parse().unwrap(),
+            secret: SecretText("s".to_owned()),
+        }))),
     ];
     let all = others.into_iter().chain(units);
     all.chain(sequencers).chain(layouts).collect()

@@ -82,6 +82,7 @@ fn of_term(term: u64) -> DecidedLayout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(1),
         origin: LayoutOrigin::default(),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Address, Chain, ClusterSettings, DecidedLayout, Identity, InvalidLayout, Layout, LayoutOrigin,
-    LayoutReply, LayoutRequest, Position, Segment, ServerEntry, ServerKind, ServerName, Spread,
-    Term, TermCause, WriteMode,
+    LayoutReply, LayoutRequest, MachineTable, Position, Segment, ServerEntry, ServerKind,
+    ServerName, Spread, Term, TermCause, WriteMode,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -274,6 +274,7 @@ fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, Server
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings {
             spread: genesis.spread,

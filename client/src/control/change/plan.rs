@@ -39,8 +39,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::limits::REMOVED_MAX;
 use milonga_wire::{
     Address, Chain, ClusterMode, ClusterSettings, Identity, Incarnation, Layout, LayoutOrigin,
-    Position, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread, Stripes,
-    TermCause, WriteMode,
+    MachineTable, Position, SealReply, Segment, ServerEntry, ServerKind, ServerName, Span, Spread,
+    Stripes, TermCause, WriteMode,
 };
 
 use crate::chain::spans;
@@ -127,6 +127,10 @@ pub struct LayoutEdit {
     pub move_below: Option<Position>,
     /// New addresses of servers.
     pub relocate: BTreeMap<Identity, Address>,
+    /// The table of machines. Set it only for the term after the one that it was made from.
+    pub machines: Option<MachineTable>,
+    /// Seconds for which a silent machine keeps its place.
+    pub rebuild_after_seconds: Option<u32>,
     /// The cause that the next layout records.
     pub cause: TermCause,
 }
@@ -321,6 +325,7 @@ pub fn next(
         segments,
         found_lost: found_lost(old, seals, &lost),
         lost,
+        machines: next_machines(old, change, &named),
         settings: next_settings(old, change),
         origin,
         ..old.clone()
@@ -393,7 +398,26 @@ fn next_settings(old: &Layout, change: &LayoutEdit) -> ClusterSettings {
             .unwrap_or(old.settings.trust_restarted),
         spread: change.spread.unwrap_or(old.settings.spread),
         mode: change.mode.unwrap_or(old.settings.mode),
+        rebuild_after_seconds: change
+            .rebuild_after_seconds
+            .unwrap_or(old.settings.rebuild_after_seconds),
     }
+}
+
+/// The next table of machines. A machine moves with its servers.
+fn next_machines(old: &Layout, change: &LayoutEdit, named: &BTreeSet<Identity>) -> MachineTable {
+    let mut table = change.machines.as_ref().unwrap_or(&old.machines).clone();
+    table.draining.retain(|unit| named.contains(unit));
+    for server in old.all_servers().chain(&old.removed) {
+        let Some(address) = change.relocate.get(&server.identity) else {
+            continue;
+        };
+        let mut entries = table.entries.iter_mut();
+        if let Some(machine) = entries.find(|machine| server.name.is_on(&machine.name)) {
+            machine.address = address.without_path();
+        }
+    }
+    table
 }
 
 /// P11.
@@ -576,12 +600,15 @@ fn take_spares(
     let mut ready: Vec<&ServerEntry> = ready.filter(is_free).collect();
     let known = listable_units(old, change);
     let spread = change.spread.unwrap_or(old.settings.spread);
-    while let Some(chain) = chains.iter_mut().min_by_key(|chain| chain.len())
+    let mut short: Vec<&mut Vec<Identity>> = chains.iter_mut().collect();
+    while let Some((index, chain)) = short.iter_mut().enumerate().min_by_key(|(_, it)| it.len())
         && chain.len() < usize::from(next_settings(old, change).replicas)
     {
         let held: Vec<&ServerEntry> = chain.iter().filter_map(|unit| known.get(unit)).collect();
         let Some(best) = spread.choose(&held, ready.iter().copied()) else {
-            return;
+            // A spare on one of its machines may still suit another chain.
+            short.remove(index);
+            continue;
         };
         ready.retain(|spare| spare.identity != best.identity);
         chain.push(best.identity);

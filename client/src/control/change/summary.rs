@@ -12,6 +12,7 @@ pub(crate) fn summarize(old: &Layout, new: &Layout) -> String {
     if old.found_lost != new.found_lost {
         words.push("records were lost by every unit that had held them".to_owned());
     }
+    words.extend(machines(old, new));
     words.extend(units(old, new));
     words.extend(chains(old, new));
     words.extend(copies(old, new));
@@ -33,6 +34,15 @@ fn names_missing(of: &[ServerEntry], not: &[ServerEntry]) -> Vec<String> {
 
 fn phrase(names: &[String], verb: &str) -> Option<String> {
     (!names.is_empty()).then(|| format!("{} {verb}", names.join(", ")))
+}
+
+fn machines(old: &Layout, new: &Layout) -> Vec<String> {
+    let state = |name| old.machines.get(name).map(|machine| machine.state);
+    let entries = new.machines.entries.iter();
+    let changed = entries.filter(|machine| state(&machine.name) != Some(machine.state));
+    changed
+        .map(|it| format!("{} is {}", it.name, it.state))
+        .collect()
 }
 
 fn units(old: &Layout, new: &Layout) -> Vec<String> {
@@ -179,6 +189,9 @@ fn settings(old: &Layout, new: &Layout) -> Vec<String> {
     }
     if before.spread != after.spread {
         words.push(format!("spread {}", after.spread));
+    }
+    if before.rebuild_after_seconds != after.rebuild_after_seconds {
+        words.push(format!("rebuild-after {}s", after.rebuild_after_seconds));
     }
     if before.mode != after.mode {
         words.push(match after.mode {

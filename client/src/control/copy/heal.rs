@@ -58,9 +58,10 @@ pub fn gaps(layout: &Layout) -> Vec<MissingCopy> {
 }
 
 /// [`gaps`], as if the units of `leaving` held nothing: the copies that must exist before they
-/// leave.
+/// leave. The units that the layout marks as draining always count among them.
 pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec<MissingCopy> {
     let replicas = usize::from(layout.settings.replicas);
+    let draining = &layout.machines.draining;
     let open = &layout.open_segment().chains;
     // A unit that holds anything cannot join the open segment (P8), which comes first.
     let spares = if may_take_spares(layout) {
@@ -84,7 +85,7 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
                 .iter()
                 .find(|other| other.units.iter().any(shares))
                 .unwrap_or(&open[number % open.len()]);
-            let stays = |unit: &Identity| !leaving.contains(unit);
+            let stays = |unit: &Identity| !leaving.contains(unit) && !draining.contains(unit);
             let holding = chain.units.iter().filter(|unit| stays(unit)).count();
             let missing = replicas.saturating_sub(holding);
             let wanted: Vec<&ServerEntry> = layout
@@ -138,9 +139,17 @@ fn closed_only_after<'a>(
     })
 }
 
-/// True if an open chain lacks a unit while there is a spare.
+/// True if an open chain lacks a unit while there is a spare on another machine.
 fn may_take_spares(layout: &Layout) -> bool {
-    !layout.spares.is_empty() && has_short_chain(layout)
+    let replicas = usize::from(layout.settings.replicas);
+    layout.open_segment().chains.iter().any(|chain| {
+        let is_apart = |spare| {
+            !layout
+                .units_of(chain)
+                .any(|unit| unit.shares_machine(spare))
+        };
+        chain.units.len() < replicas && layout.spares.iter().any(is_apart)
+    })
 }
 
 /// True if an open chain lacks a unit.
@@ -165,7 +174,8 @@ fn find_unit_to_free(layout: &Layout, failed: &BTreeSet<Identity>) -> Option<Ide
         .spares
         .iter()
         .any(|it| !failed.contains(&it.identity));
-    if !has_short_chain(layout) || has_spare {
+    // Machines open new units instead.
+    if !has_short_chain(layout) || has_spare || layout.has_machines() {
         return None;
     }
     let replicas = usize::from(layout.settings.replicas);

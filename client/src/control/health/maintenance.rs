@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use milonga_host::{Host, Moment, join_all};
-use milonga_wire::{Identity, Layout, ServerEntry, ServerKind, Span, Term, TermCause};
+use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerKind, Span, Term, TermCause};
 
 use crate::control::change::drive;
 use crate::control::change::plan::LayoutEdit;
@@ -40,6 +40,9 @@ const RETURNS_MAX: u32 = 5;
 /// A return counts as a flap if the unit stayed for less than this many times the shortest waiting
 /// time.
 const STAYS: u32 = 2;
+/// Flaps after which a unit that has restarted still returns at once.
+const QUICK_FLAPS_MAX: u32 = 2;
+
 /// The longest pause between two checks of a removed unit that answers.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a pause looks at the newest known layout.
@@ -104,7 +107,7 @@ async fn return_at_once(
     layout: &Layout,
     unit: &ServerEntry,
 ) -> Result<bool, ReturnError> {
-    if count_flaps(log, layout, unit).await > 0
+    if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX
         || describe_writable(log, unit, layout.term).await.is_none()
         || may_hold_missed_data(log, layout, unit).await
     {
@@ -150,6 +153,19 @@ async fn pause_in_term(log: &Log, term: Term, time: Duration) {
     }
 }
 
+/// The machine that made the newest layout copies at once, and the others wait to see whether it
+/// does. Other clients may share one name, so all of them wait.
+fn scope_of(log: &Log) -> CopyScope {
+    let caller = log.caller();
+    let known = log.shared.layouts.known();
+    let is_author = known.is_some_and(|known| known.layout.origin.by == caller.name.as_str());
+    if is_author && caller.role == Role::Machine {
+        CopyScope::All
+    } else {
+        CopyScope::Unclaimed
+    }
+}
+
 async fn heal_and_return(log: &Log) {
     let known_term = || {
         log.shared
@@ -170,12 +186,7 @@ async fn heal_and_return(log: &Log) {
             term = known_term();
             pause = PAUSE_MIN;
         }
-        let healed = heal_scope(
-            log,
-            "the cluster was under-replicated",
-            CopyScope::Unclaimed,
-        )
-        .await;
+        let healed = heal_scope(log, "the cluster was under-replicated", scope_of(log)).await;
         let returns = return_removed(log, &mut answering_since).await;
         let known = log.shared.layouts.known();
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
@@ -272,7 +283,7 @@ async fn count_flaps(log: &Log, layout: &Layout, unit: &ServerEntry) -> u32 {
             && let Some(returned) = returned.take()
         {
             let stayed = origin.at_ms.saturating_sub(returned);
-            count = if u128::from(stayed) < stay {
+            count = if u128::from(stayed) < stay && origin.cause != TermCause::MachineStopped {
                 count + 1
             } else {
                 count / 2

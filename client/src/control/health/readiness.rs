@@ -4,7 +4,9 @@
 //! with a server's certificate.
 
 use milonga_host::{BoxFuture, join_all};
-use milonga_wire::{Layout, ServerDescription, ServerEntry, ServerName, ServerState, Span};
+use milonga_wire::{
+    Address, Layout, ServerDescription, ServerEntry, ServerName, ServerState, Span,
+};
 
 use crate::cluster::retry::{Interruption, Unavailable};
 use crate::control::change::plan::closed_chains;
@@ -31,6 +33,14 @@ pub enum NotReady {
         "the cluster is restoring missing copies; `milonga cluster heal --wait` waits for that"
     )]
     Healing,
+    /// The machine is listed, but no caretaker has had an answer from it.
+    #[error(
+        "the cluster has not reached this machine at {0}; let its UDP port through all firewalls, and check `--advertise`"
+    )]
+    Unreached(Address),
+    /// Units of the machine were removed while it was away.
+    #[error("the log units of this machine are not back in their chains yet")]
+    Returning,
 }
 
 /// Checks that the described unit holds all that the cluster wants on it, or is an idle spare.

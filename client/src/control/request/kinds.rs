@@ -112,6 +112,8 @@ pub enum ChangeRequest {
     TrustRestarted(bool),
     /// Sets the places that the units of each chain must cover.
     Spread(Spread),
+    /// Sets the seconds for which a silent machine keeps its place.
+    RebuildAfter(u32),
     /// Gives up what these positions held and no unit that answers holds.
     DeclareLost(Span),
     /// Sets new addresses of servers: [`relocate`](crate::control::relocate) finds out which ones,

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use milonga_wire::limits::{STRIPE_WIDTH_MAX, STRIPE_WIDTH_MIN};
-use milonga_wire::{Address, Identity, Layout, ServerEntry, ServerKind, ServerName, Spread};
+use milonga_wire::{
+    Address, Identity, Layout, MachineTable, ServerEntry, ServerKind, ServerName, Spread,
+};
 
 use crate::control::change::plan::LayoutEdit;
 use crate::control::copy::sole_copies::find_sole_copies;
@@ -107,7 +109,15 @@ pub(crate) async fn translate(
         }
         ChangeRequest::StripeWidth(width) => change.stripe_width = Some(stripe_width(*width)?),
         ChangeRequest::Writes(mode) => change.writes = Some(*mode),
-        ChangeRequest::Replicas(count) => change.replicas = Some(replicas(*count, layout)?),
+        ChangeRequest::Replicas(count) => {
+            change.replicas = Some(replicas(*count, layout)?);
+            change.machines = fixed_replicas(layout);
+        }
+        ChangeRequest::RebuildAfter(_) if !layout.has_machines() => {
+            let why = "only a cluster of machines waits before it rebuilds; here a spare takes over at once";
+            return Err(Precondition(why.to_owned()));
+        }
+        ChangeRequest::RebuildAfter(seconds) => change.rebuild_after_seconds = Some(*seconds),
         ChangeRequest::MinReplicas(least) => {
             change.min_replicas = Some(min_replicas(*least, layout.settings.replicas)?);
         }
@@ -163,6 +173,15 @@ fn replicas(replicas: u16, layout: &Layout) -> Result<u16, ChangeRequestError> {
             "chains of {replicas} units cannot cover `{spread}`; run `milonga cluster set spread={weaker}` first"
         )));
     }
+    if layout.has_machines() {
+        let machines = layout.machines.members().count();
+        if usize::from(replicas) <= machines {
+            return Ok(replicas);
+        }
+        return Err(Precondition(format!(
+            "{replicas} copies need as many machines, and there are {machines}; add more with `milonga node token` first"
+        )));
+    }
     let needed = usize::from(replicas) * layout.open_segment().chains.len();
     let there = layout.units.len() + layout.spares.len();
     if replicas > layout.settings.replicas && needed > there {
@@ -171,6 +190,14 @@ fn replicas(replicas: u16, layout: &Layout) -> Result<u16, ChangeRequestError> {
         )));
     }
     Ok(replicas)
+}
+
+/// The table with which a cluster of machines keeps the number of replicas that an operator sets.
+fn fixed_replicas(layout: &Layout) -> Option<MachineTable> {
+    (layout.has_machines() && !layout.machines.has_fixed_replicas).then(|| MachineTable {
+        has_fixed_replicas: true,
+        ..layout.machines.clone()
+    })
 }
 
 fn min_replicas(least: u16, replicas: u16) -> Result<u16, ChangeRequestError> {

@@ -19,7 +19,7 @@ use crate::{CallError, Peer};
 const STAGGER: Duration = Duration::from_millis(200);
 
 /// Placeholder, since QUIC needs a server name. Certificates are checked for role and name instead
-/// (TLS-2).
+/// (TLS-2). The path of an address goes before it.
 const SERVER_NAME: &str = "milonga";
 
 /// Reason why there is no connection.
@@ -125,7 +125,11 @@ impl ConnectionPool {
             .expect("the provider has AES-128-GCM, which QUIC starts with");
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(self.options.transport_config(loopback, true)));
-        let connecting = self.endpoint.connect_with(config, address, SERVER_NAME);
+        let server_name = match peer.address.server() {
+            Some(server) => format!("{server}.{SERVER_NAME}"),
+            None => SERVER_NAME.to_owned(),
+        };
+        let connecting = self.endpoint.connect_with(config, address, &server_name);
         let credentials = self.credentials.clone();
         async move {
             let connecting = connecting.map_err(|error| error.to_string())?;
@@ -173,7 +177,7 @@ async fn read_greeting(mut stream: quinn::RecvStream) -> Result<(), String> {
 }
 
 pub(crate) async fn resolve(address: &Address) -> Result<Vec<SocketAddr>, String> {
-    let found = tokio::net::lookup_host(address.as_str()).await;
+    let found = tokio::net::lookup_host(address.socket()).await;
     let addresses: Vec<_> = found
         .map_err(|error| format!("its name cannot be resolved: {error}"))?
         .collect();

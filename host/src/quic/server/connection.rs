@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use milonga_wire::{Caller, FORMAT_VERSION, Payload, Refusal, Request, RequestHead, next_frame};
 use quinn::ConnectionError;
+use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -34,19 +35,23 @@ pub(crate) async fn serve_connection(
     };
     let handshake = async {
         let connection = incoming.accept_with(config.clone())?.await?;
+        let Some(service) = state.service.route(server_name(&connection).as_deref()) else {
+            CloseReason::NoSuchServer.close(&connection, "the machine does not run this server");
+            return Ok(None);
+        };
         let mut greeting = connection.open_uni().await?;
         // The next read reports any failure.
         let _ = greeting.write_all(&[FORMAT_VERSION]).await;
         let _ = greeting.finish();
-        Ok::<_, ConnectionError>(connection)
+        Ok::<_, ConnectionError>(Some((connection, service)))
     };
-    let connection = match state.clock.within(within, handshake).await {
-        Ok(Ok(connection)) => connection,
+    let (connection, service) = match state.clock.within(within, handshake).await {
+        Ok(Ok(Some(routed))) => routed,
         Ok(Err(error)) => {
             tracing::info!(from = %remote, "handshake failed: {error}");
             return;
         }
-        Err(_) => return,
+        Ok(Ok(None)) | Err(_) => return,
     };
     let chain = peer_certificates(&connection).unwrap_or_default();
     let Some(caller) = tls::verified_member(&chain) else {
@@ -60,6 +65,7 @@ pub(crate) async fn serve_connection(
     tracing::debug!(from = %remote, role = %caller.role, name = %caller.name, "connected");
     let mut served = ServerConnection {
         state: state.clone(),
+        service,
         caller,
         connection: connection.clone(),
         replies: None,
@@ -80,6 +86,12 @@ pub(crate) async fn serve_connection(
     CloseReason::Drained.close(&connection, "the server is shutting down");
 }
 
+/// The server name that the client has asked for.
+fn server_name(connection: &quinn::Connection) -> Option<String> {
+    let data = connection.handshake_data()?.downcast::<HandshakeData>();
+    data.ok()?.server_name
+}
+
 /// Verified certificate chain of the peer.
 fn peer_certificates(connection: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
     let identity = connection.peer_identity()?;
@@ -89,6 +101,7 @@ fn peer_certificates(connection: &quinn::Connection) -> Option<Vec<CertificateDe
 /// Work for one connection.
 struct ServerConnection {
     state: Arc<ServerState>,
+    service: StreamHandler,
     caller: Caller,
     connection: quinn::Connection,
     /// Replies on its stream, once that was accepted.
@@ -120,7 +133,7 @@ impl ServerConnection {
     }
 
     fn start(&mut self, (send, receive): (quinn::SendStream, quinn::RecvStream)) {
-        let service = match &self.state.service {
+        let service = match &self.service {
             StreamHandler::Calls(service) => service.clone(),
             StreamHandler::Bytes(service) => {
                 self.has_request.store(true, Ordering::Relaxed);

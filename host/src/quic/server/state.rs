@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use milonga_wire::{Caller, Role, ServerName};
+use milonga_wire::{Caller, MachineServer, Role, ServerName};
 use quinn::crypto::rustls::QuicServerConfig;
 use tokio::sync::Semaphore;
 
@@ -19,9 +19,25 @@ use crate::{Clock, Credentials, Service};
 /// their probes would be taken for dead.
 const RESERVED_CONNECTIONS: usize = 256;
 
+#[derive(Clone)]
 pub(crate) enum StreamHandler {
     Calls(Arc<dyn Service>),
     Bytes(Arc<dyn ByteService>),
+}
+
+impl StreamHandler {
+    /// The handler for a client that has asked for `server_name`, if there is one.
+    pub(crate) fn route(&self, server_name: Option<&str>) -> Option<Self> {
+        let Some((path, _)) = server_name.and_then(|name| name.split_once('.')) else {
+            return Some(self.clone());
+        };
+        match self {
+            Self::Calls(service) => service
+                .route(MachineServer::of_path(path)?)
+                .map(Self::Calls),
+            Self::Bytes(_) => None,
+        }
+    }
 }
 
 pub(crate) struct ServerState {
@@ -117,7 +133,7 @@ impl ClientSlot {
         let own_max = state.options.connections_per_client_max;
         let is_one_too_many = *count > own_max;
         drop(clients);
-        if caller.role > Role::Writer {
+        if caller.role.is_server() || caller.may(Role::Control) {
             Ok(counted)
         } else if is_one_too_many {
             Err(format!(

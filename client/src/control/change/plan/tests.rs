@@ -34,6 +34,7 @@ fn old() -> Layout {
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
+        machines: milonga_wire::MachineTable::default(),
         removed: vec![],
         settings: ClusterSettings::new(2),
         origin: LayoutOrigin::default(),

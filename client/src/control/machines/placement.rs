@@ -1,0 +1,454 @@
+//! The next step towards the wanted placement: a pure function of the layout, and of what the
+//! machines answer.
+//!
+//! A unit moves in three steps. Its successor joins the chain, and it is marked as draining.
+//! Healing copies the closed segments. Then it leaves.
+//!
+//! - PLACE-4 A unit leaves only when each of its chains has `replicas` others that stay.
+//! - PLACE-5 While a removed unit is awaited, chains get new units only if appends have stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_wire::{
+    Chain, Identity, Layout, MachineEntry, MachineServer, MachineState, MachineTable, ServerEntry,
+    ServerName,
+};
+
+use crate::control::change::plan::closed_chains;
+use crate::control::copy::heal::{gaps, has_short_chain, is_fully_replicated};
+use crate::control::machines::assign::{Assignment, Site, Standing};
+
+/// Copies, and layout servers, of a cluster with enough machines.
+const USUAL_COPIES: usize = 3;
+
+/// The condition of a machine, as a caretaker sees it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Presence {
+    /// It serves.
+    Up,
+    /// It answers, but its disk has failed.
+    Faulty,
+    /// It is silent, starting or stopping.
+    Away,
+    /// It has been away for longer than `rebuild-after`.
+    Lost,
+}
+
+/// The observations that a step depends on.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MachineFacts {
+    /// By machine. One that is missing is away.
+    pub(super) presence: BTreeMap<ServerName, Presence>,
+    /// Removed units that may soon return with their records.
+    pub(super) awaited: BTreeSet<Identity>,
+    /// Layout servers and removed units whose machine serves without them: its disk was replaced.
+    pub(super) wiped: BTreeSet<Identity>,
+}
+
+/// One change of the layout, with machines where it will have servers.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct PlacementStep {
+    /// The next table of machines.
+    pub(super) table: MachineTable,
+    pub(super) replicas: Option<u16>,
+    /// Open chains, by number, that get a unit on a machine.
+    pub(super) joins: Vec<(usize, ServerName)>,
+    /// New open chains.
+    pub(super) chains: Vec<Vec<ServerName>>,
+    /// Machines that get a unit for closed segments.
+    pub(super) spares: Vec<ServerName>,
+    /// Units that leave for good.
+    pub(super) leave: BTreeSet<Identity>,
+    /// Machines whose layout servers begin to vote.
+    pub(super) new_voters: Vec<ServerName>,
+    /// Layout servers that stop voting.
+    pub(super) former_voters: BTreeSet<Identity>,
+    /// Machines whose sequencers become standbys.
+    pub(super) standbys: Vec<ServerName>,
+    /// Sequencers that are no longer listed.
+    pub(super) retire: BTreeSet<ServerName>,
+    /// The next sequencer, if the present one is among those.
+    pub(super) sequencer: Option<ServerName>,
+}
+
+/// The next change that `layout` needs, if any.
+pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<PlacementStep> {
+    let nothing = PlacementStep {
+        table: layout.machines.clone(),
+        ..PlacementStep::default()
+    };
+    let mut step = nothing.clone();
+    for machine in &mut step.table.entries {
+        if machine.state == MachineState::Joining && facts.is_up(&machine.name) {
+            machine.state = MachineState::Active;
+        }
+    }
+    let planner = Planner::new(layout, facts, &step.table);
+    if planner.has_silent_unit() || planner.awaits_unit() {
+        planner.restart_chains(&mut step);
+    } else {
+        planner.place_units(&mut step);
+        planner.place_spares(&mut step);
+    }
+    let voters = planner.place_voters(&mut step);
+    planner.place_sequencers(&mut step, voters);
+    planner.forget_departed(&mut step);
+    (step != nothing).then_some(step)
+}
+
+impl MachineFacts {
+    fn of(&self, machine: &ServerName) -> Presence {
+        let presence = self.presence.get(machine);
+        presence.copied().unwrap_or(Presence::Away)
+    }
+
+    fn is_up(&self, machine: &ServerName) -> bool {
+        self.of(machine) == Presence::Up
+    }
+}
+
+/// A layout with its machines as numbered sites. A server that is a process of its own is a site,
+/// too, and stays where an operator has put it.
+struct Planner<'a> {
+    layout: &'a Layout,
+    facts: &'a MachineFacts,
+    sites: Vec<Site>,
+    /// The name of each site.
+    names: Vec<ServerName>,
+    numbers: BTreeMap<ServerName, usize>,
+    /// The site of each server.
+    homes: BTreeMap<Identity, usize>,
+    /// The number of sites that are machines. They come first.
+    machines: usize,
+}
+
+impl<'a> Planner<'a> {
+    fn new(layout: &'a Layout, facts: &'a MachineFacts, table: &MachineTable) -> Self {
+        let standing = |machine: &MachineEntry| match (machine.state, facts.of(&machine.name)) {
+            (MachineState::Draining | MachineState::Removing | MachineState::Removed, _)
+            | (_, Presence::Faulty | Presence::Lost) => Standing::Leaving,
+            (MachineState::Active, Presence::Up) => Standing::Open,
+            (MachineState::Active | MachineState::Joining, _) => Standing::Fixed,
+        };
+        let entries = table.entries.iter();
+        let mut all: Vec<_> = entries.map(|it| (it.name.clone(), standing(it))).collect();
+        let mut numbers: BTreeMap<_, _> = all.iter().map(|it| it.0.clone()).zip(0..).collect();
+        let mut homes = BTreeMap::new();
+        for server in layout.all_servers().chain(&layout.removed) {
+            let machine = server.name.on_machine().map(|(machine, _)| machine);
+            let name = machine.filter(|machine| numbers.contains_key(machine));
+            let name = name.unwrap_or_else(|| server.name.clone());
+            let number = *numbers.entry(name.clone()).or_insert_with(|| {
+                all.push((name, Standing::Fixed));
+                all.len() - 1
+            });
+            homes.insert(server.identity, number);
+        }
+        Self {
+            layout,
+            facts,
+            sites: number_places(&all),
+            names: all.into_iter().map(|(name, _)| name).collect(),
+            numbers,
+            homes,
+            machines: table.entries.len(),
+        }
+    }
+
+    fn is_on_machine(&self, server: &Identity) -> bool {
+        self.homes[server] < self.machines
+    }
+
+    fn is_silent(&self, server: &Identity) -> bool {
+        let presence = self.facts.of(&self.names[self.homes[server]]);
+        self.is_on_machine(server) && matches!(presence, Presence::Away | Presence::Lost)
+    }
+
+    fn is_leaving(&self, server: &Identity) -> bool {
+        self.sites[self.homes[server]].standing == Standing::Leaving
+    }
+
+    fn count_open_sites(&self) -> usize {
+        let is_open = |site: &&Site| site.standing == Standing::Open;
+        self.sites.iter().filter(is_open).count()
+    }
+
+    fn open_chains(&self) -> &'a [Chain] {
+        &self.layout.open_segment().chains
+    }
+
+    /// The open chains with the units that are `counted`.
+    fn assignment(&self, counted: impl Fn(&Identity) -> bool) -> Assignment<'_> {
+        let chains = self.open_chains().iter().map(|chain| {
+            let units = chain.units.iter().filter(|unit| counted(unit));
+            units.map(|unit| self.homes[unit]).collect()
+        });
+        Assignment::new(&self.sites, chains)
+    }
+
+    fn has_silent_unit(&self) -> bool {
+        let mut units = self.open_chains().iter().flat_map(|chain| &chain.units);
+        units.any(|unit| self.is_silent(unit))
+    }
+
+    fn awaits_unit(&self) -> bool {
+        let is_awaited = |unit: &ServerEntry| {
+            self.facts.awaited.contains(&unit.identity) && !self.is_leaving(&unit.identity)
+        };
+        has_short_chain(self.layout) && self.layout.removed.iter().any(is_awaited)
+    }
+
+    /// Gives chains that take no appends as many units as they need for that (PLACE-5).
+    fn restart_chains(&self, step: &mut PlacementStep) {
+        let needed = usize::from(self.layout.settings.needed());
+        let mut target = self.assignment(|unit| !self.is_silent(unit));
+        target.resize(needed);
+        for (number, (chain, sites)) in self.open_chains().iter().zip(&target.chains).enumerate() {
+            let working = chain.units.iter().filter(|it| !self.is_silent(it)).count();
+            if (1..needed).contains(&working) {
+                step.joins.extend(self.joins(number, chain, sites));
+            }
+        }
+    }
+
+    /// The machines among `sites` on which `chain` has no unit yet.
+    fn joins(&self, number: usize, chain: &Chain, sites: &[usize]) -> Vec<(usize, ServerName)> {
+        let is_new = |site: &&usize| chain.units.iter().all(|unit| self.homes[unit] != **site);
+        let new = sites.iter().filter(is_new);
+        new.map(|site| (number, self.names[*site].clone()))
+            .collect()
+    }
+
+    fn place_units(&self, step: &mut PlacementStep) {
+        let layout = self.layout;
+        let mut replicas = usize::from(layout.settings.replicas);
+        let possible = self.count_open_sites().min(USUAL_COPIES);
+        if !layout.machines.has_fixed_replicas && possible > replicas {
+            replicas = possible;
+            step.replicas = Some(replicas as u16);
+        }
+        let draining: BTreeSet<Identity> = layout.machines.draining.iter().copied().collect();
+        let mut target = self.assignment(|unit| !draining.contains(unit));
+        // A draining unit stays after all if its chain has lost another one.
+        for (number, chain) in self.open_chains().iter().enumerate() {
+            for unit in &chain.units {
+                target.keep_if_short(number, self.homes[unit], replicas);
+            }
+        }
+        target.resize(replicas);
+        // One round of moves at a time, and none while copies are missing.
+        let has_grown = step.replicas.is_some() || step.table != layout.machines;
+        if has_grown || is_fully_replicated(layout) {
+            target.add_chains(replicas);
+        }
+        let is_moving = self
+            .open_chains()
+            .iter()
+            .flat_map(|it| &it.units)
+            .any(|it| draining.contains(it));
+        if !is_moving && is_fully_replicated(layout) {
+            target.balance();
+        }
+
+        let mut next_draining = BTreeSet::new();
+        for (number, (chain, sites)) in self.open_chains().iter().zip(&target.chains).enumerate() {
+            step.joins.extend(self.joins(number, chain, sites));
+            let mut free: BTreeSet<usize> = sites.iter().copied().collect();
+            for unit in &chain.units {
+                if !free.remove(&self.homes[unit]) {
+                    next_draining.insert(*unit);
+                }
+            }
+        }
+        let named = |sites: &Vec<usize>| sites.iter().map(|it| self.names[*it].clone()).collect();
+        let new = target.chains[self.open_chains().len()..].iter();
+        step.chains = new.map(named).collect();
+        next_draining.extend(self.superseded_units());
+        step.leave = self.drained_units(&next_draining, replicas);
+        step.table.draining = next_draining.into_iter().collect();
+    }
+
+    /// The units of closed segments only that should give their records away: their machine leaves,
+    /// or their chains go on in the open segment.
+    fn superseded_units(&self) -> BTreeSet<Identity> {
+        let open = self.open_chains().iter().flat_map(|chain| &chain.units);
+        let open: BTreeSet<&Identity> = open.collect();
+        let mut superseded = BTreeSet::new();
+        let mut needed = BTreeSet::new();
+        for (_, chain, _) in closed_chains(self.layout) {
+            let goes_on = chain.units.iter().any(|unit| open.contains(unit));
+            let closed_only = chain.units.iter().filter(|unit| !open.contains(unit));
+            for unit in closed_only.filter(|unit| self.is_on_machine(unit)) {
+                if goes_on || self.is_leaving(unit) {
+                    superseded.insert(*unit);
+                } else {
+                    needed.insert(*unit);
+                }
+            }
+        }
+        &superseded - &needed
+    }
+
+    /// Those of `draining` that no chain needs any more (PLACE-4).
+    fn drained_units(&self, draining: &BTreeSet<Identity>, replicas: usize) -> BTreeSet<Identity> {
+        let mut drained = draining.clone();
+        for (chain, _) in self.layout.chains() {
+            let stays = |unit: &&Identity| !draining.contains(unit) && !self.is_silent(unit);
+            if chain.unreachable || chain.units.iter().filter(stays).count() < replicas {
+                for unit in &chain.units {
+                    drained.remove(unit);
+                }
+            }
+        }
+        drained
+    }
+
+    /// Adds a spare if a closed chain lacks a copy that no listed unit can take, and dismisses
+    /// spares that get none: they would take the place of a unit that only reboots.
+    fn place_spares(&self, step: &mut PlacementStep) {
+        let layout = self.layout;
+        if !step.joins.is_empty() || !step.chains.is_empty() || step.table != layout.machines {
+            return;
+        }
+        let gaps = gaps(layout);
+        for spare in layout.spares.iter().map(|spare| &spare.identity) {
+            let is_idle = gaps.iter().all(|gap| gap.unit.identity != *spare);
+            if self.is_on_machine(spare) && (is_idle || self.is_leaving(spare)) {
+                step.leave.insert(*spare);
+            }
+        }
+        if has_short_chain(layout) {
+            return;
+        }
+        let replicas = usize::from(layout.settings.replicas);
+        let lacking = closed_chains(layout).find_map(|(name, chain, _)| {
+            let stays = |unit: &&Identity| !layout.machines.draining.contains(unit);
+            let coming = gaps.iter().filter(|gap| (gap.segment, gap.chain) == name);
+            let units = chain.units.iter().filter(stays);
+            let units: Vec<_> = units.chain(coming.map(|gap| &gap.unit.identity)).collect();
+            let sites: Vec<usize> = units.iter().map(|unit| self.homes[unit]).collect();
+            if chain.unreachable || sites.len() >= replicas {
+                return None;
+            }
+            let mut target = Assignment::new(&self.sites, std::iter::once(sites.clone()));
+            target.resize(replicas);
+            target.chains[0]
+                .iter()
+                .find(|site| !sites.contains(site))
+                .copied()
+        });
+        step.spares
+            .extend(lacking.map(|site| self.names[site].clone()));
+    }
+
+    /// Chooses the layout servers, and returns their sites.
+    fn place_voters(&self, step: &mut PlacementStep) -> Vec<usize> {
+        let voters = &self.layout.layout_servers;
+        let present: Vec<usize> = voters.iter().map(|it| self.homes[&it.identity]).collect();
+        let is_active = |machine: &&MachineEntry| machine.state == MachineState::Active;
+        let own = voters.iter().filter(|it| !self.is_on_machine(&it.identity));
+        let members = step.table.entries.iter().filter(is_active).count() + own.count();
+        let count = match members {
+            _ if members >= voters.len() && voters.len() > 1 => voters.len(),
+            USUAL_COPIES.. => USUAL_COPIES,
+            // A cluster that wants three copies waits for its third machine.
+            _ if usize::from(self.layout.settings.replicas) >= USUAL_COPIES => voters.len(),
+            _ => 1,
+        };
+        let mut target = Assignment::new(&self.sites, std::iter::once(present.clone()));
+        target.resize(count);
+        target.balance();
+        let mut sites = target.chains.swap_remove(0);
+        // Those that have no successor stay.
+        let others: Vec<usize> = present
+            .iter()
+            .copied()
+            .filter(|it| !sites.contains(it))
+            .collect();
+        sites.extend(others.into_iter().take(count.saturating_sub(sites.len())));
+        if sites.len() != count {
+            sites.clone_from(&present);
+        }
+        let mut kept = vec![];
+        for (voter, site) in voters.iter().zip(&present) {
+            if sites.contains(site) && !self.facts.wiped.contains(&voter.identity) {
+                kept.push(*site);
+            } else {
+                step.former_voters.insert(voter.identity);
+            }
+        }
+        let new = sites.iter().filter(|site| !kept.contains(site));
+        step.new_voters = new.map(|site| self.names[*site].clone()).collect();
+        sites
+    }
+
+    /// Puts a sequencer beside each of the `voters`: if a majority of them runs, so does a
+    /// sequencer. A single one gets a standby on another machine.
+    fn place_sequencers(&self, step: &mut PlacementStep, mut voters: Vec<usize>) {
+        let layout = self.layout;
+        let listed = || std::iter::once(&layout.sequencer).chain(&layout.standbys);
+        let present: Vec<usize> = listed().map(|it| self.homes[&it.identity]).collect();
+        let is_open = |site: &usize| self.sites[*site].standing == Standing::Open;
+        if let [only] = voters[..] {
+            let mut others = present.iter().copied().chain(0..self.machines);
+            voters.extend(others.find(|site| *site != only && is_open(site)));
+        }
+        let new = voters
+            .iter()
+            .filter(|it| is_open(it) && !present.contains(it));
+        step.standbys = new.map(|site| self.names[*site].clone()).collect();
+        let Some(successor) = voters.iter().find(|site| is_open(site)) else {
+            return;
+        };
+        for (sequencer, site) in listed().zip(present) {
+            // The standby of a single layout server may only be rebooting.
+            let is_kept = voters.len() == 1 && self.sites[site].standing == Standing::Fixed;
+            if site < self.machines && !voters.contains(&site) && !is_kept {
+                step.retire.insert(sequencer.name.clone());
+            }
+        }
+        if step.retire.contains(&layout.sequencer.name) {
+            step.sequencer = Some(MachineServer::Sequencer.name_on(&self.names[*successor]));
+        }
+    }
+
+    /// Forgets machines that were to be removed, and units of replaced disks, once nothing depends
+    /// on them.
+    fn forget_departed(&self, step: &mut PlacementStep) {
+        let layout = self.layout;
+        let servers = layout.all_servers();
+        let in_use: BTreeSet<usize> = servers.map(|it| self.homes[&it.identity]).collect();
+        let is_whole = is_fully_replicated(layout);
+        let removed = || layout.removed.iter().map(|unit| &unit.identity);
+        for machine in &mut step.table.entries {
+            let site = self.numbers[&machine.name];
+            let units: Vec<_> = removed().filter(|it| self.homes[it] == site).collect();
+            let is_unused = !in_use.contains(&site) && (is_whole || units.is_empty());
+            if machine.state == MachineState::Removing && is_unused {
+                machine.state = MachineState::Removed;
+                step.leave.extend(units);
+            }
+        }
+        if is_whole {
+            step.leave
+                .extend(removed().filter(|it| self.facts.wiped.contains(it)));
+        }
+    }
+}
+
+/// Numbers the regions and zones of `all`. Machines without a place share one.
+fn number_places(all: &[(ServerName, Standing)]) -> Vec<Site> {
+    let mut regions = BTreeMap::new();
+    let mut zones = BTreeMap::new();
+    let mut sites = vec![];
+    for (number, (name, standing)) in all.iter().enumerate() {
+        let region = name.place().map(|place| place.region);
+        let zone = name.place().and_then(|place| place.zone);
+        sites.push(Site {
+            region: *regions.entry(region).or_insert(number),
+            zone: *zones.entry((region, zone)).or_insert(number),
+            standing: *standing,
+        });
+    }
+    sites
+}

@@ -1,0 +1,311 @@
+//! The caretaker's loop that places servers on machines. It keeps the time, and decides nothing
+//! else: see `placement.rs`.
+//!
+//! The first layout server's machine that serves does this work. If two do, each term still has one
+//! author. One that takes over begins all grace periods again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use milonga_host::{BoxFuture, Moment};
+use milonga_wire::{
+    Identity, Layout, MachineRequest, MachineServer, MachineState, ServerEntry, ServerName, Term,
+};
+
+use crate::cluster::calls::ServerFailure;
+use crate::control::change::drive::make_layout;
+use crate::control::change::error::ChangeError;
+use crate::control::change::plan::LayoutEdit;
+use crate::control::copy::heal::has_short_chain;
+use crate::control::copy::reset::reset_unit;
+use crate::control::health::describe::is_empty;
+use crate::control::health::supervisor::maintain;
+use crate::control::machines::placement::{MachineFacts, PlacementStep, Presence, next_step};
+use crate::control::machines::survey::{ServingMachine, describe_machine, describe_server, survey};
+use crate::log::Log;
+
+/// Pause between two surveys while something is to be done.
+const BUSY_PAUSE: Duration = Duration::from_millis(400);
+/// The same otherwise. A new term ends it.
+const IDLE_PAUSE: Duration = Duration::from_secs(10);
+/// A removed unit that answers is awaited for this many times [`crate::Options::return_after`].
+const RETURN_TIMES: u32 = 3;
+/// Time for the comparison of a unit with the log, and the pause after one that has failed.
+const RESET_WITHIN: Duration = Duration::from_secs(60);
+
+/// Keeps the servers of a cluster of machines placed. `log` needs the control role. Never ends;
+/// failures are logged. In other clusters it does nothing.
+pub fn place_servers(log: &Log) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let mut placer = Placer::default();
+        loop {
+            let known = log.shared.layouts.known();
+            let term = known.as_ref().map(|known| known.layout.term);
+            let is_busy = match &known {
+                Some(known) if known.layout.has_machines() => {
+                    placer.check(log, &known.layout).await
+                }
+                Some(_) | None => false,
+            };
+            let pause = if is_busy { BUSY_PAUSE } else { IDLE_PAUSE };
+            let _ = log.host().clock.within(pause, await_term(log, term)).await;
+        }
+    })
+}
+
+/// Waits until `log` knows another layout than that of `term`.
+async fn await_term(log: &Log, term: Option<Term>) {
+    let adopted = log.shared.layouts.adopted.notified();
+    if log.shared.layouts.known().map(|known| known.layout.term) == term {
+        adopted.await;
+    }
+}
+
+#[derive(Default)]
+struct Placer {
+    /// The first survey that each machine has missed.
+    away_since: BTreeMap<ServerName, Moment>,
+    /// For each removed unit, whether its machine serves, and since when that is so.
+    removed_since: BTreeMap<Identity, (bool, Moment)>,
+    /// The last failed attempt to empty each unit.
+    kept_at: BTreeMap<Identity, Moment>,
+}
+
+impl Placer {
+    /// Makes the next step, if it is this caretaker's turn. True if another check is due soon.
+    async fn check(&mut self, log: &Log, layout: &Layout) -> bool {
+        let is_settled = |state| !matches!(state, MachineState::Joining | MachineState::Removing);
+        let is_busy =
+            has_short_chain(layout) || !layout.machines.members().all(|it| is_settled(it.state));
+        if !is_first_caretaker(log, layout).await {
+            *self = Self::default();
+            return is_busy;
+        }
+        let serving = survey(log, layout).await;
+        let facts = self.note(log, layout, &serving);
+        let Some(step) = next_step(layout, &facts) else {
+            self.empty_unused_units(log, layout, &serving).await;
+            return is_busy || !self.away_since.is_empty();
+        };
+        match carry_out(log, layout, &serving, step).await {
+            Ok(()) => maintain(log),
+            Err(error) => tracing::info!(%error, "servers could not be placed yet"),
+        }
+        true
+    }
+
+    /// Notes a survey, and compares its times with the grace periods.
+    fn note(
+        &mut self,
+        log: &Log,
+        layout: &Layout,
+        serving: &BTreeMap<ServerName, ServingMachine>,
+    ) -> MachineFacts {
+        let now = log.host().clock.now();
+        let grace = Duration::from_secs(layout.settings.rebuild_after_seconds.into());
+        let mut facts = MachineFacts::default();
+        let away_since = std::mem::take(&mut self.away_since);
+        for name in layout.machines.members().map(|machine| &machine.name) {
+            let presence = match serving.get(name) {
+                Some(machine) if machine.is_faulty() => Presence::Faulty,
+                Some(_) => Presence::Up,
+                None => {
+                    let since = *away_since.get(name).unwrap_or(&now);
+                    self.away_since.insert(name.clone(), since);
+                    if now.since(since) < grace {
+                        Presence::Away
+                    } else {
+                        Presence::Lost
+                    }
+                }
+            };
+            facts.presence.insert(name.clone(), presence);
+        }
+        let host_of = |server: &ServerEntry| serving.get(&server.name.on_machine()?.0);
+        for voter in &layout.layout_servers {
+            if host_of(voter).is_some_and(|machine| machine.voter != Some(voter.identity)) {
+                facts.wiped.insert(voter.identity);
+            }
+        }
+        let removed_since = std::mem::take(&mut self.removed_since);
+        for unit in &layout.removed {
+            let machine = host_of(unit);
+            let runs_it = |it: &ServingMachine| it.unlisted.iter().any(|it| it.0.name == unit.name);
+            if machine.is_some_and(|machine| !runs_it(machine)) {
+                facts.wiped.insert(unit.identity);
+                continue;
+            }
+            let serves = machine.is_some();
+            let since = removed_since
+                .get(&unit.identity)
+                .filter(|it| it.0 == serves);
+            let since = since.map_or(now, |(_, since)| *since);
+            self.removed_since.insert(unit.identity, (serves, since));
+            let limit = if serves {
+                log.options.return_after * RETURN_TIMES
+            } else {
+                grace
+            };
+            if now.since(since) < limit {
+                facts.awaited.insert(unit.identity);
+            }
+        }
+        facts
+    }
+
+    /// Frees the space of units that have left for good, so that they can be used again. A unit
+    /// with records that the log lacks stays as it is.
+    async fn empty_unused_units(
+        &mut self,
+        log: &Log,
+        layout: &Layout,
+        serving: &BTreeMap<ServerName, ServingMachine>,
+    ) {
+        let clock = &log.host().clock;
+        self.kept_at
+            .retain(|_, at| clock.now().since(*at) < RESET_WITHIN);
+        for (unit, found) in serving.values().flat_map(|machine| &machine.unlisted) {
+            let may_be_listed =
+                found.term > layout.term || layout.removed.iter().any(|it| it.name == unit.name);
+            if found.blank || may_be_listed || self.kept_at.contains_key(&unit.identity) {
+                continue;
+            }
+            let reset = reset_unit(log, &unit.address, Some(unit.identity), false);
+            let error = match clock.within(RESET_WITHIN, reset).await {
+                Ok(Ok(_)) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the comparison with the log takes long".to_owned(),
+            };
+            tracing::info!(unit = %unit.name, error, "a unit that has left is not emptied yet");
+            self.kept_at.insert(unit.identity, clock.now());
+        }
+    }
+}
+
+/// True unless the machine of an earlier layout server than the caller's serves.
+async fn is_first_caretaker(log: &Log, layout: &Layout) -> bool {
+    let voters = layout.layout_servers.iter();
+    for machine in voters.filter_map(|voter| layout.machines.host_of(voter)) {
+        if machine.name == log.caller().name {
+            break;
+        }
+        let description = describe_machine(log, machine).await;
+        if description.is_ok_and(|description| description.is_serving) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Opens the units that `step` needs, and makes its term.
+async fn carry_out(
+    log: &Log,
+    layout: &Layout,
+    serving: &BTreeMap<ServerName, ServingMachine>,
+    step: PlacementStep,
+) -> Result<(), ChangeError> {
+    let why = explain(layout, &step);
+    let all = layout.all_servers().chain(&layout.removed);
+    let mut servers = NewServers {
+        log,
+        term: layout.term,
+        serving,
+        taken: all.map(|server| server.name.clone()).collect(),
+    };
+    let mut edit = LayoutEdit {
+        machines: Some(step.table),
+        replicas: step.replicas,
+        leave: step.leave,
+        retire: step.retire,
+        sequencer: step.sequencer,
+        ..LayoutEdit::default()
+    };
+    for (chain, machine) in &step.joins {
+        edit.join.push((*chain, servers.open_unit(machine).await?));
+    }
+    for machines in &step.chains {
+        let mut chain = vec![];
+        for machine in machines {
+            chain.push(servers.open_unit(machine).await?);
+        }
+        edit.chains.push(chain);
+    }
+    for machine in &step.spares {
+        edit.spares.push(servers.open_unit(machine).await?);
+    }
+    for machine in &step.standbys {
+        edit.standbys
+            .push(servers.find(machine, MachineServer::Sequencer).await?);
+    }
+    if !step.new_voters.is_empty() || !step.former_voters.is_empty() {
+        let mut voters = layout.layout_servers.clone();
+        voters.retain(|voter| !step.former_voters.contains(&voter.identity));
+        for machine in &step.new_voters {
+            voters.push(servers.find(machine, MachineServer::Layout).await?);
+        }
+        edit.layout_servers = Some(voters);
+    }
+    make_layout(log, layout.term, &edit, &why).await.map(drop)
+}
+
+/// The reason for the term of `step`, for display.
+fn explain(layout: &Layout, step: &PlacementStep) -> String {
+    let both = layout.machines.entries.iter().zip(&step.table.entries);
+    let changed = both.filter(|(old, new)| old.state != new.state);
+    let changed: Vec<_> = changed
+        .map(|(_, it)| format!("{} is {}", it.name, it.state))
+        .collect();
+    if changed.is_empty() {
+        return "servers are placed on the machines".to_owned();
+    }
+    changed.join(", ")
+}
+
+/// Finds and starts servers on the machines that serve.
+struct NewServers<'a> {
+    log: &'a Log,
+    term: Term,
+    serving: &'a BTreeMap<ServerName, ServingMachine>,
+    /// Names that the layout or this step uses.
+    taken: BTreeSet<ServerName>,
+}
+
+impl NewServers<'_> {
+    async fn find(
+        &self,
+        machine: &ServerName,
+        server: MachineServer,
+    ) -> Result<ServerEntry, ServerFailure> {
+        let described = describe_server(self.log, &self.serving[machine].entry, server);
+        Ok(described.await?.0)
+    }
+
+    /// A unit on `machine` that no layout has ever listed under its present identity (I13).
+    async fn open_unit(&mut self, machine: &ServerName) -> Result<ServerEntry, ServerFailure> {
+        let host = &self.serving[machine];
+        let unused = host.unlisted.iter().find(|(unit, found)| {
+            // An earlier attempt at this term may have sealed it.
+            let is_new = found.blank || is_empty(found) && found.term > self.term;
+            is_new && !self.taken.contains(&unit.name)
+        });
+        let unit = if let Some((unit, _)) = unused {
+            unit.clone()
+        } else {
+            let is_free = |it: &u16| {
+                !self
+                    .taken
+                    .contains(&MachineServer::Unit(*it).name_on(machine))
+            };
+            let number = (host.description.next_unit..u16::MAX).find(is_free);
+            let number = number.unwrap_or(u16::MAX);
+            let request = MachineRequest::OpenUnit { number };
+            self.log
+                .calls
+                .machine(Some(machine), &host.entry.address, request)
+                .await?;
+            self.find(machine, MachineServer::Unit(number)).await?
+        };
+        self.taken.insert(unit.name.clone());
+        Ok(unit)
+    }
+}
