@@ -1,6 +1,7 @@
 //! Cluster status: the newest layout, the state of each server, and a fix for each issue.
 
 mod issues;
+mod machines;
 mod space;
 
 use std::fmt;
@@ -18,6 +19,8 @@ use self::issues::{
     chain_limit, expiring_certificates, failing_caretakers, find_issues, issue, lost_positions,
     shared_places, stale_layouts, unemptied_unit, unissued_writes, wrong_clocks,
 };
+use self::machines::explain_by_machines;
+pub use self::machines::{MachineRow, machine_rows};
 use crate::probe::{self, ServerMetrics};
 
 /// Timeout of a server's description, and of the confirmation of the end.
@@ -74,6 +77,8 @@ pub struct ClusterStatus {
     pub spread: Option<String>,
     /// The cluster copies another one, and takes no appends.
     pub mirror: bool,
+    /// The machines, if the cluster consists of such.
+    pub machines: Vec<MachineRow>,
     /// The servers that vote on layouts.
     pub layout_servers: Vec<ServerRow>,
     /// The sequencer of this term.
@@ -192,8 +197,9 @@ impl ClusterStatus {
         };
         let layout = &decided.layout;
         let quick = log.with_deadline(ANSWER_TIMEOUT).with_outdated_reads();
-        let (probe, removed, metrics, end, watermark, alone) = tokio::join!(
+        let (machines, probe, removed, metrics, end, watermark, alone) = tokio::join!(
             biased;
+            machine_rows(log, layout),
             ClusterProbe::of(log, layout, ANSWER_TIMEOUT),
             probe_all(log, &layout.removed, ServerKind::LogUnit, ANSWER_TIMEOUT),
             probe::metrics(log, layout, ANSWER_TIMEOUT),
@@ -237,7 +243,14 @@ impl ClusterStatus {
                 .iter()
                 .map(|(unit, holds)| unemptied_unit(unit, holds)),
         );
+        if layout.has_machines() {
+            explain_by_machines(layout, &machines, &mut issues);
+        }
+        // The issue of a machine that is down covers its units, which return by themselves.
+        let is_on_machine = |unit: &&ProbedServer| layout.machines.host_of(&unit.listed).is_some();
+        let removed = removed.iter().filter(|unit| !is_on_machine(unit));
         Ok(Self {
+            machines,
             health: health(layout, &probe, &issues),
             term: Some(layout.term.0),
             end: end.ok().map(|end| end.position.0),
@@ -257,7 +270,6 @@ impl ClusterStatus {
             units: rows(&probe.units),
             spares: probe.spares.iter().map(ServerRow::of_spare).collect(),
             removed: removed
-                .iter()
                 .map(|probed| {
                     RemovedUnit::of(probed, alone.iter().any(|(unit, _)| *unit == probed.listed))
                 })

@@ -11,8 +11,8 @@ use milonga_admin::mirror::PromotionError;
 use milonga_admin::restore::RestoreBackupError;
 use milonga_admin::stopped_cluster::StoppedClusterError;
 use milonga_client::control::{
-    ChangeError, ChangeRequestError, InitError, MirrorError, PlanError, ReappendError, RepairError,
-    ResetError, RestoreError,
+    ChangeError, ChangeRequestError, InitError, MembershipError, MirrorError, PlanError,
+    ReappendError, RepairError, ResetError, RestoreError,
 };
 use milonga_client::{AppendError, ServerFailure, TrimError, Unavailable};
 use milonga_frontend_server::entries::StartPositionError;
@@ -273,6 +273,11 @@ convert! {
         NotFound: NotFound,
         Conflict: Precondition,
         Unavailable: UnknownServer | Superseded,
+    }
+    MembershipError wraps Unavailable | Change {
+        Failed: NoMachines | Removed | Name,
+        NotFound: NotFound,
+        Conflict: TokenUsed | InUse | Full | TooFewMachines,
     }
     InitError wraps Server {
         Failed: WrongKind | Invalid | BadSpread,

@@ -42,6 +42,7 @@
 pub mod cli;
 mod dev;
 mod failure;
+mod machine;
 mod output;
 mod serve;
 

@@ -341,6 +341,24 @@ pub fn create_authority(
     Ok(cluster)
 }
 
+/// Reads the authority in `dir`. During a rotation its text has both certificates.
+///
+/// # Errors
+/// [`CertificateError`].
+pub fn load_authority(dir: &Path) -> Result<CertificatePair, CertificateError> {
+    CertificatePair::load(&dir.join("ca.pem"), &dir.join("ca.key"), HINT)
+}
+
+/// Stores a copy of an existing `authority` in `dir`.
+///
+/// # Errors
+/// [`IssueError::Certificate`].
+pub fn store_authority(dir: &Path, authority: &CertificatePair) -> Result<(), IssueError> {
+    fs::create_dir_all(dir).map_err(|why| file_error(dir, why, ""))?;
+    let _lock = lock_directory(dir);
+    store(dir, "ca", authority, true).map(drop)
+}
+
 /// Renames the files of an authority, with the first free number: without them, the cluster's data
 /// cannot be reached.
 fn back_up_authority(dir: &Path) -> io::Result<()> {
@@ -373,7 +391,7 @@ pub fn issue(
         return Err(IssueError::ReservedName);
     }
     let _lock = lock_directory(dir);
-    let authority = CertificatePair::load(&dir.join("ca.pem"), &dir.join("ca.key"), HINT)?;
+    let authority = load_authority(dir)?;
     let from_ms = clock.wall_ms();
     let member = &with_earlier_limits(dir, member);
     let pair = match new_leaf(&authority, member, Validity { from_ms, days }) {
@@ -432,7 +450,31 @@ pub fn sign(
     hosts: &[String],
     valid: Validity,
 ) -> Result<CertificatePair, IssueError> {
-    let (not_before, not_after) = valid.bounds()?;
+    sign_between(authority, caller, hosts, valid.bounds()?)
+}
+
+/// Issues the certificate of a join token, which is valid for `seconds` after `from_ms`.
+///
+/// # Errors
+/// Any fault of the authority.
+pub fn new_token(
+    authority: &CertificatePair,
+    name: ServerName,
+    from_ms: u64,
+    seconds: u32,
+) -> Result<CertificatePair, IssueError> {
+    let caller = Caller::new(cluster_of(&authority.certificate)?, Role::Token, name);
+    let (not_before, _) = Validity { from_ms, days: 1 }.bounds()?;
+    let not_after = not_before + BACKDATED + Duration::seconds(seconds.into());
+    sign_between(authority, &caller, &[], (not_before, not_after))
+}
+
+fn sign_between(
+    authority: &CertificatePair,
+    caller: &Caller,
+    hosts: &[String],
+    (not_before, not_after): (OffsetDateTime, OffsetDateTime),
+) -> Result<CertificatePair, IssueError> {
     let certificate = Certificate::from_pem(&authority.certificate)?;
     let ends = OffsetDateTime::from_unix_timestamp(certificate.not_after)
         .unwrap_or(OffsetDateTime::UNIX_EPOCH);
@@ -628,7 +670,10 @@ fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), CertificateErro
             .open(&partial)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&partial, path)
+        fs::rename(&partial, path)?;
+        // A machine goes on once it has its files, and must find them after a power cut.
+        let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+        fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
     };
     written().map_err(|why| file_error(path, why, "its directory must exist"))
 }

@@ -41,7 +41,7 @@ pub(super) enum CertsCommand {
         /// Directory of the authority, and of the new certificate.
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
-        /// Role: reader, writer, control, admin, server (or logunit, sequencer, layout).
+        /// Role: reader, writer, control, admin, machine, server (or logunit, sequencer, layout).
         #[arg(long)]
         role: Role,
         /// Name of the server or client.

@@ -65,6 +65,7 @@ The target number of replicas stays the same: see `milonga cluster set replicas=
   stripe-width=N                Consecutive positions that go to one chain
   spread=region=N,zone=M        Regions, and zones in each, that every chain must cover
   trust-restarted=always|never  `always` does what `heal --trust-restarted` does, after every outage
+  rebuild-after=TIME            Time for which a silent machine keeps its place, e.g. `10m`
   sequencer=STANDBY             Standby that becomes the sequencer
   layout-servers=A,B,C          All layout servers, those that stay and new ones, by name or address
 
@@ -273,6 +274,13 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         ("writes", "parallel") => ChangeRequest::Writes(WriteMode::Parallel),
         ("writes", _) => return Err(Failure::usage("`writes` must be `chain` or `parallel`")),
         ("trust-restarted", "always" | "never") => ChangeRequest::TrustRestarted(value == "always"),
+        ("rebuild-after", _) => {
+            let time = humantime::parse_duration(value).ok();
+            let seconds = time.and_then(|time| u32::try_from(time.as_secs()).ok());
+            let expected =
+                || Failure::usage("`rebuild-after` must be a time from `1s` on, such as `10m`");
+            ChangeRequest::RebuildAfter(seconds.filter(|it| *it > 0).ok_or_else(expected)?)
+        }
         ("spread", _) => ChangeRequest::Spread(value.parse().map_err(Failure::usage)?),
         ("sequencer", to) if !to.is_empty() => ChangeRequest::MoveSequencer { to: to.to_owned() },
         ("layout-servers", all) if !all.is_empty() => ChangeRequest::SetLayoutServers {
@@ -281,7 +289,7 @@ fn parse_setting(text: &str) -> Outcome<ChangeRequest> {
         _ => {
             return Err(Failure::usage(format!(
                 "`{text}` is not a setting; expected `replicas=N`, `min-replicas=N`, \
-                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=always|never`, `spread=region=N`, `sequencer=STANDBY` or \
+                 `stripe-width=N`, `writes=chain|parallel`, `trust-restarted=always|never`, `spread=region=N`, `rebuild-after=TIME`, `sequencer=STANDBY` or \
                  `layout-servers=A,B,C`"
             )));
         }

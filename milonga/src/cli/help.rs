@@ -16,16 +16,10 @@ const MILONGA: &CommandGroups = &[
         &["log", "stream", "kv", "lock", "queue", "cursor", "object"],
     ),
     ("Serve other clients", &["etcd", "kafka", "http"]),
+    ("Run a cluster", &["start", "node", "cluster", "certs"]),
     (
-        "Run a cluster",
-        &[
-            "certs",
-            "layout",
-            "sequencer",
-            "logunit",
-            "cluster",
-            "retain",
-        ],
+        "Run single servers",
+        &["layout", "sequencer", "logunit", "retain"],
     ),
     (
         "Observe",

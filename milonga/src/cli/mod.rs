@@ -29,6 +29,7 @@ mod lock;
 mod log;
 mod man;
 mod mirror;
+mod node;
 mod object;
 mod printed_layout;
 mod queue;
@@ -58,6 +59,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use self::connect::ClusterAccess;
 use self::context::{CommandContext, block_on};
 use crate::failure::{Failure, FailureKind, Outcome};
+use crate::machine::settings::MachineSettings;
 use crate::output::{OutputFormat, notice, sanitize};
 use crate::serve::ServerRole;
 
@@ -146,6 +148,17 @@ enum Command {
     Dev(dev::DevArguments),
     /// Shows on a local cluster how the log survives writers and servers that die.
     Demo(demo::DemoArguments),
+    /// Runs one machine of a cluster: all kinds of servers, and the front ends, in one process.
+    Start(Box<MachineSettings>),
+    /// Adds, lists, drains and removes machines.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga node token
+  milonga node list
+  milonga node remove node-3"
+    )]
+    Node(node::NodeCommand),
     /// Runs a layout server, which votes on the membership of the cluster.
     Layout(servers::ServerArguments<servers::LayoutFlags>),
     /// Runs a sequencer, which issues the positions of new records.
@@ -311,6 +324,11 @@ fn run(cli: Cli) -> Outcome {
     match cli.command {
         Command::Dev(dev) => dev.run(&context),
         Command::Demo(demo) => demo.run(&context),
+        Command::Start(settings) => {
+            settings.parent.map(crate::serve::end_with).transpose()?;
+            crate::serve::runtime()?.block_on(Box::pin(crate::machine::run(*settings)))
+        }
+        Command::Node(node) => block_on(&context, node.run(&context)),
         Command::Layout(server) => server.run(ServerRole::Layout),
         Command::Sequencer(server) => server.run(ServerRole::Sequencer),
         Command::Logunit(server) => server.run(ServerRole::LogUnit),
@@ -346,7 +364,11 @@ const LOG_LINES_WAITING: usize = 16_384;
 fn start_logging(command: &Command, flags: &GlobalArguments) -> Outcome<Option<WorkerGuard>> {
     let is_server = matches!(
         command,
-        Command::Layout(_) | Command::Sequencer(_) | Command::Logunit(_) | Command::Retain(_)
+        Command::Start(_)
+            | Command::Layout(_)
+            | Command::Sequencer(_)
+            | Command::Logunit(_)
+            | Command::Retain(_)
     );
     let (writer, guard) = if is_server || matches!(command, Command::FrontEnd(_)) {
         let queue = NonBlockingBuilder::default().buffered_lines_limit(LOG_LINES_WAITING);

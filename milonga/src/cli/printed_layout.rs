@@ -13,6 +13,7 @@ pub(super) fn printed_layout(layout: &Layout) -> impl Serialize {
         trust_restarted: layout.settings.trust_restarted,
         spread: layout.settings.spread.to_string(),
         mode: layout.settings.mode,
+        rebuild_after_seconds: layout.settings.rebuild_after_seconds,
     };
     printed! {
         cluster: layout.cluster,
@@ -26,6 +27,8 @@ pub(super) fn printed_layout(layout: &Layout) -> impl Serialize {
         lost: &layout.lost,
         found_lost: &layout.found_lost,
         removed: &layout.removed,
+        machines: &layout.machines.entries,
+        draining: &layout.machines.draining,
         settings,
         origin: &layout.origin,
     }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::failure::Outcome;
 use crate::output::notice;
 use crate::serve::settings::{CaretakerSettings, DirectorySetting, SharedSettings};
-use crate::serve::{self, ServerRole, runtime};
+use crate::serve::{self, ServerRole, runtime, systemd};
 
 /// Arguments of a server whose settings are `S`.
 #[derive(Debug, Args)]
@@ -125,13 +125,6 @@ impl<S: Args + Serialize> Args for GivenFlags<S> {
     }
 }
 
-/// Reports a state to systemd, if it started this process.
-fn notify_systemd(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "systemd cannot be notified");
-    }
-}
-
 async fn run_until_signal(role: ServerRole, settings: SettingsReader) -> Outcome {
     let shutdown = serve::catch_signals()?;
     let running = serve::start(role, settings).await?;
@@ -143,18 +136,9 @@ async fn run_until_signal(role: ServerRole, settings: SettingsReader) -> Outcome
         running.name,
         running.address
     );
-    notify_systemd(&[NotifyState::Ready]);
-    if let Some(within) = sd_notify::watchdog_enabled() {
-        let clock = host.clock.clone();
-        host.tasks.spawn(async move {
-            loop {
-                clock.sleep(within / 3).await;
-                notify_systemd(&[NotifyState::Watchdog]);
-            }
-        });
-    }
+    systemd::report_started(host);
     let signal = shutdown.requested(&host.tasks).await;
-    notify_systemd(&[NotifyState::Stopping]);
+    systemd::notify(&[NotifyState::Stopping]);
     notice(format_args!("{}: {signal}, draining", running.name));
     running.drain().await;
     Ok(())

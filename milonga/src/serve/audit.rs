@@ -47,7 +47,7 @@ fn is_none(count: &u64) -> bool {
     *count == 0
 }
 
-pub(super) struct AuditedService {
+pub(crate) struct AuditedService {
     service: Arc<dyn Service>,
     answered: Sender<UnloggedAnswer>,
     /// One permit for each request that is not logged yet.
@@ -78,7 +78,7 @@ struct AuditLog {
 
 impl AuditedService {
     /// Opens the audit log at `path`; new lines are appended.
-    pub(super) fn open(
+    pub(crate) fn open(
         service: Arc<dyn Service>,
         server: ServerName,
         path: &Path,

@@ -7,9 +7,9 @@ use milonga_host::{Responder, Service};
 use milonga_wire::{Caller, Reply, Request, ServerDescription};
 
 /// A service whose descriptions pass through `complete`.
-pub(super) struct DescribedService {
-    pub(super) service: Arc<dyn Service>,
-    pub(super) complete: Arc<dyn Fn(&mut ServerDescription) + Send + Sync>,
+pub(crate) struct DescribedService {
+    pub(crate) service: Arc<dyn Service>,
+    pub(crate) complete: Arc<dyn Fn(&mut ServerDescription) + Send + Sync>,
 }
 
 impl Service for DescribedService {

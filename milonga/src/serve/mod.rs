@@ -3,21 +3,22 @@
 //! `layout.rs`, `sequencer.rs` and `logunit.rs` assemble one service each.
 
 pub(crate) mod admin;
-mod audit;
+pub(crate) mod audit;
 mod bounded;
-mod client_thread;
-mod described;
+pub(crate) mod client_thread;
+pub(crate) mod described;
 pub(crate) mod front_ends;
 mod layout;
 pub(crate) mod local_path;
 mod logunit;
-mod node;
+pub(crate) mod node;
 mod parts;
 pub(crate) mod process;
 pub(crate) mod readiness;
 mod sequencer;
 pub(crate) mod settings;
 pub(crate) mod size;
+pub(crate) mod systemd;
 
 use std::net::SocketAddr;
 use std::path::Path;

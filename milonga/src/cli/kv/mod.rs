@@ -332,7 +332,7 @@ impl KvArguments {
 
 /// Opens a map to wait for its changes. A writer creates it if needed; a reader cannot.
 async fn open_for_watch(objects: &Objects, name: &str) -> Outcome<Map> {
-    if objects.log().caller().role >= Role::Writer && !name.starts_with(INTERNAL_PREFIX) {
+    if objects.log().caller().may(Role::Writer) && !name.starts_with(INTERNAL_PREFIX) {
         return open_user_object(objects, name).await;
     }
     find_map(objects, name).await

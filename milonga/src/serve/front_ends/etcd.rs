@@ -79,6 +79,11 @@ impl EtcdOptions {
     pub(crate) fn new(listen: SocketAddr) -> Self {
         Self::parse_from(["etcd", "--listen", &listen.to_string()])
     }
+
+    /// True if its clients need TLS.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.encryption.applies_to(self.listen)
+    }
 }
 
 /// The front end, and the parts that run beside it.

@@ -21,6 +21,13 @@ pub(super) struct EncryptionOptions {
     plaintext: bool,
 }
 
+impl EncryptionOptions {
+    /// True if the port at `address` takes TLS.
+    pub(super) fn applies_to(self, address: SocketAddr) -> bool {
+        (self.tls || !address.ip().is_loopback()) && !self.plaintext
+    }
+}
+
 /// Opens the port. With TLS, it presents the certificate in `config`, and reloads it at SIGHUP.
 pub(super) async fn listen(
     address: SocketAddr,
@@ -30,8 +37,7 @@ pub(super) async fn listen(
 ) -> Outcome<ClientListener> {
     // Each client takes one.
     raise_descriptors();
-    let is_remote = !address.ip().is_loopback();
-    let tls = if (encryption.tls || is_remote) && !encryption.plaintext {
+    let tls = if encryption.applies_to(address) {
         let host = log.host();
         let credentials = config.credentials(&host.clock, &host.tasks)?;
         reload_at_hangup(credentials.clone(), &host.tasks);

@@ -1,0 +1,320 @@
+//! `milonga node`: the machines of a cluster that consists of `milonga start`.
+
+use std::time::Duration;
+
+use indicatif::BinaryBytes;
+use milonga_admin::status::{MachineRow, machine_rows};
+use milonga_client::control::{self, MembershipError, MembershipPreview};
+use milonga_client::{Log, ServerFailure};
+use milonga_host::join_all;
+use milonga_wire::limits::TOKEN_SECONDS_MAX;
+use milonga_wire::{
+    Address, Layout, MachineReply, MachineRequest, MachineState, Refusal, ServerName, WriteMode,
+};
+
+use super::context::CommandContext;
+use super::genesis::print_layout;
+use crate::dev::write_mode::{DEFAULT_WRITES, write_mode};
+use crate::failure::{Failure, Outcome};
+use crate::output::{counted, notice, or_dash, printed};
+
+/// Pause between two looks at a change that caretakers carry out.
+const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// Interval of messages that say what a command waits for.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum NodeCommand {
+    /// Prints a token with which one machine can join, once.
+    #[command(after_help = "Example:
+  milonga node token
+  milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the new machine")]
+    Token {
+        /// Time for which the token can be used, at most `7d`.
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_validity)]
+        valid: u32,
+    },
+    /// Lists the machines, with their states and their shares.
+    #[command(after_help = "Example:
+  milonga node list")]
+    List,
+    /// Moves all data and roles of a machine to the others. It stays a member, with its front ends.
+    #[command(after_help = "Example:
+  milonga node drain node-4 --plan
+  milonga node drain node-4")]
+    Drain(MachineChange),
+    /// Lets a drained machine take its share again.
+    #[command(after_help = "Example:
+  milonga node resume node-4")]
+    Resume {
+        /// The machine: its name or its address.
+        machine: String,
+    },
+    /// Drains a machine, or rebuilds the share of a dead one, and removes it for good.
+    #[command(after_help = "Example:
+  milonga node remove node-4 --plan
+  milonga node remove node-4")]
+    Remove(MachineChange),
+    /// Begins a cluster of machines that have certificates from outside.
+    ///
+    /// All machines in the cluster file must run, with empty directories. If one of them has a
+    /// cluster, nothing changes.
+    #[command(after_help = "Example:
+  milonga node init --deadline 5m")]
+    Init {
+        /// Order in which clients write to the units of a chain.
+        #[arg(long, value_name = "MODE", value_parser = write_mode(), default_value_t = DEFAULT_WRITES)]
+        writes: WriteMode,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct MachineChange {
+    /// The machine: its name or its address.
+    machine: String,
+    /// Shows what would move, and changes nothing.
+    #[arg(long)]
+    plan: bool,
+    /// Returns at once. The cluster carries the change out by itself, as it does after Ctrl-C.
+    #[arg(long, conflicts_with = "plan")]
+    no_wait: bool,
+}
+
+fn parse_validity(text: &str) -> Result<u32, &'static str> {
+    let seconds = humantime::parse_duration(text)
+        .ok()
+        .and_then(|it| u32::try_from(it.as_secs()).ok());
+    let seconds = seconds.filter(|it| (1..=TOKEN_SECONDS_MAX).contains(it));
+    seconds.ok_or("expected a time from 1s to 7d, such as 10m")
+}
+
+impl NodeCommand {
+    pub(super) async fn run(self, context: &CommandContext) -> Outcome {
+        let log = context.cluster.connect_passive(None)?;
+        match self {
+            Self::Token { valid } => token(context, &log, valid).await,
+            Self::List => list(context, &log).await,
+            Self::Drain(change) => change.run(context, &log, MachineState::Draining).await,
+            Self::Remove(change) => change.run(context, &log, MachineState::Removing).await,
+            Self::Resume { machine } => {
+                let newest = log.newest_layout().await?;
+                let name = &control::find_machine(&newest.layout, &machine)?.name;
+                control::set_machine_state(&log, name, MachineState::Active).await?;
+                let state = MachineState::Active;
+                context.output.one(&printed! { name, state }, || {
+                    format!("{name} takes its share again")
+                })
+            }
+            Self::Init { writes } => init(context, &log, writes).await,
+        }
+    }
+}
+
+async fn token(context: &CommandContext, log: &Log, valid_seconds: u32) -> Outcome {
+    let newest = log.newest_layout().await?;
+    let mut failure = Failure::from(MembershipError::NoMachines);
+    for machine in newest.layout.machines.members() {
+        let request = MachineRequest::IssueToken { valid_seconds };
+        failure = match control::ask_machine(log, &machine.address, request).await {
+            Ok(MachineReply::Token(token)) => {
+                let token = token.0;
+                return context
+                    .output
+                    .one(&printed! { token: &token }, || token.clone());
+            }
+            Ok(_) => Failure::failed(format!("{} runs another version", machine.name)),
+            Err(refused @ ServerFailure::Refused(_, Refusal::WrongRole { .. })) => {
+                return Err(refused.into());
+            }
+            Err(other) => other.into(),
+        };
+    }
+    Err(failure)
+}
+
+async fn list(context: &CommandContext, log: &Log) -> Outcome {
+    let newest = log.newest_layout().await?;
+    if !newest.layout.has_machines() {
+        return Err(MembershipError::NoMachines.into());
+    }
+    let rows = machine_rows(log, &newest.layout).await;
+    let head = [
+        "NAME", "ADDRESS", "STATE", "ROLES", "UNITS", "SHARE", "BYTES", "FREE",
+    ];
+    context.output.list(&rows, &head, |row: &MachineRow| {
+        vec![
+            row.name.clone(),
+            row.address.clone(),
+            row.state.clone(),
+            if row.roles.is_empty() {
+                "-".to_owned()
+            } else {
+                row.roles.join(",")
+            },
+            row.units.to_string(),
+            format!("{} %", row.share_percent),
+            or_dash(row.bytes.map(BinaryBytes)),
+            or_dash(row.free_bytes.map(BinaryBytes)),
+        ]
+    })
+}
+
+impl MachineChange {
+    async fn run(self, context: &CommandContext, log: &Log, state: MachineState) -> Outcome {
+        let newest = log.newest_layout().await?;
+        let name = &control::find_machine(&newest.layout, &self.machine)?.name;
+        let preview = control::plan_machine_state(log, name, state).await?;
+        if self.plan {
+            return print_plan(context, log, &newest.layout, name, &preview).await;
+        }
+        control::set_machine_state(log, name, state).await?;
+        if self.no_wait || preview.needs_machine {
+            return context
+                .output
+                .one(&printed! { name, state, done: false }, || {
+                    let when = if preview.needs_machine {
+                        "once enough other machines run"
+                    } else {
+                        "now"
+                    };
+                    format!("{name} is {state}: its share moves {when}; see `milonga node list`")
+                });
+        }
+        let state = await_empty(log, name, state).await?;
+        context
+            .output
+            .one(&printed! { name, state, done: true }, || match state {
+                MachineState::Removed => {
+                    format!("{name} was removed; its directory can be deleted")
+                }
+                _ => format!("{name} is drained; `milonga node remove {name}` removes it"),
+            })
+    }
+}
+
+/// Waits until the machine has no servers, or was removed if that is its `state`.
+async fn await_empty(log: &Log, name: &ServerName, state: MachineState) -> Outcome<MachineState> {
+    let clock = &log.host().clock;
+    let mut noticed = clock.now();
+    loop {
+        let newest = log.newest_layout().await?;
+        let layout = &newest.layout;
+        let now = layout
+            .machines
+            .get(name)
+            .map_or(MachineState::Removed, |it| it.state);
+        let left = layout
+            .all_servers()
+            .filter(|it| it.name.is_on(name))
+            .count();
+        if now == MachineState::Removed || now == MachineState::Draining && left == 0 {
+            return Ok(now);
+        }
+        if now == MachineState::Active {
+            let text = format!("{name} is no longer {state}: another command has resumed it");
+            return Err(Failure::conflict(text));
+        }
+        if clock.now().since(noticed) >= NOTICE_INTERVAL {
+            noticed = clock.now();
+            let servers = counted(left, "server");
+            let copies = counted(control::gaps(layout).len(), "range");
+            notice(format_args!(
+                "{name} has {servers} left, and {copies} to be copied; see `milonga cluster status`"
+            ));
+        }
+        clock.sleep(POLL_PAUSE).await;
+    }
+}
+
+async fn print_plan(
+    context: &CommandContext,
+    log: &Log,
+    layout: &Layout,
+    name: &ServerName,
+    preview: &MembershipPreview,
+) -> Outcome {
+    let rows = machine_rows(log, layout).await;
+    let bytes = rows
+        .iter()
+        .find(|row| row.name == name.as_str())
+        .and_then(|row| row.bytes);
+    let copies = preview
+        .copies
+        .iter()
+        .map(|(chain, to)| printed! { chain, to });
+    let printed = printed! {
+        name,
+        bytes,
+        copies: copies.collect::<Vec<_>>(),
+        layout_servers: &preview.layout_servers,
+        sequencer: &preview.sequencer,
+        needs_machine: preview.needs_machine,
+    };
+    context.output.one(&printed, || {
+        let mut lines = vec![];
+        lines.extend(
+            preview
+                .copies
+                .iter()
+                .map(|(chain, to)| format!("chain {chain} gets a copy on {to}")),
+        );
+        lines.extend(bytes.map(|bytes| format!("at most {} are copied", BinaryBytes(bytes))));
+        lines.extend(
+            preview
+                .layout_servers
+                .iter()
+                .map(|it| format!("{it} becomes a layout server")),
+        );
+        lines.extend(
+            preview
+                .sequencer
+                .iter()
+                .map(|it| format!("{it} issues positions")),
+        );
+        if preview.needs_machine {
+            lines.push(format!(
+                "{name} can leave only once enough other machines run"
+            ));
+        }
+        lines.push("nothing was changed".to_owned());
+        lines.join("\n")
+    })
+}
+
+/// Begins the cluster at the first machine of the cluster file, once all answer as new ones: a
+/// silent one may have the cluster already (JOIN-2).
+async fn init(context: &CommandContext, log: &Log, writes: WriteMode) -> Outcome {
+    let addresses: Vec<Address> = context.cluster.config()?.layout;
+    let clock = &log.host().clock;
+    let began = clock.now();
+    loop {
+        let asked = addresses
+            .iter()
+            .map(|it| control::ask_machine(log, it, MachineRequest::Describe));
+        let mut silent = None;
+        for answer in join_all(asked).await {
+            match answer {
+                Ok(MachineReply::Described(machine)) if !machine.is_new => {
+                    let name = machine.name;
+                    let text = || format!("{name} has a cluster already; nothing was changed");
+                    return context.output.one(&printed! { exists: true }, text);
+                }
+                Ok(_) => {}
+                Err(failure) => silent = Some(failure),
+            }
+        }
+        match (silent, addresses.first()) {
+            (None, Some(first)) => {
+                let decided = control::found_cluster(log, first, writes).await?;
+                return print_layout(context, &decided.layout, "initialised");
+            }
+            (Some(failure), _) if clock.now().since(began) >= log.options().deadline => {
+                return Err(
+                    Failure::from(failure).about("all machines of the cluster file must answer")
+                );
+            }
+            (None, None) => return Err(Failure::usage("the cluster file names no machine")),
+            (Some(_), _) => clock.sleep(POLL_PAUSE).await,
+        }
+    }
+}

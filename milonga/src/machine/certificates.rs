@@ -1,0 +1,112 @@
+//! The certificates of a machine that holds its cluster's authority: its own, and an admin's.
+//!
+//! Every such machine has the authority's key. So any of them can admit new ones, and each renews
+//! its certificates alone, even after it was off for longer than they last. Their keys are made
+//! here, and are never sent anywhere.
+
+use std::path::{Path, PathBuf};
+
+use milonga_certs::ClusterMember;
+use milonga_host::certificates::{Certificate, read};
+use milonga_host::{Clock, CredentialFiles, Credentials};
+use milonga_wire::{Role, ServerName};
+
+use crate::failure::Outcome;
+
+/// Name of the admin's certificate.
+pub(super) const ADMIN: &str = "admin";
+
+/// The certificates in one directory.
+#[derive(Clone, Debug)]
+pub(super) struct OwnCertificates {
+    pub(super) dir: PathBuf,
+    pub(super) name: ServerName,
+    /// Names and addresses by which clients of the front ends know the machine, in order.
+    pub(super) hosts: Vec<String>,
+}
+
+impl OwnCertificates {
+    pub(super) fn files(&self) -> CredentialFiles {
+        files_of(&self.dir, self.name.as_str())
+    }
+
+    /// Issues those again that are missing, unusable, for other hosts, or in the last third of
+    /// their validity. True if there was any.
+    pub(super) fn renew(&self, clock: &Clock) -> Outcome<bool> {
+        let machine = ClusterMember {
+            hosts: self.hosts.clone(),
+            ..ClusterMember::new(Role::Machine, self.name.clone())
+        };
+        let admin = ClusterMember::new(Role::Admin, ADMIN.parse()?);
+        let mut has_renewed = false;
+        for member in [machine, admin] {
+            if !self.is_current(&member, clock) {
+                milonga_certs::issue(&self.dir, &member, clock, milonga_certs::DAYS, true)?;
+                tracing::info!(name = %member.name, "issued a certificate");
+                has_renewed = true;
+            }
+        }
+        Ok(has_renewed)
+    }
+
+    fn is_current(&self, member: &ClusterMember, clock: &Clock) -> bool {
+        let files = files_of(&self.dir, member.name.as_str());
+        let found = read(&files.certificate, "").and_then(|pem| Certificate::from_pem(&pem));
+        let Ok(found) = found else {
+            return false;
+        };
+        let due = found.not_after - (found.not_after - found.not_before) / 3;
+        (clock.wall_ms() / 1_000).cast_signed() < due
+            && member.hosts.iter().all(|host| found.hosts.contains(host))
+            && Credentials::load(&files, clock).is_ok()
+    }
+}
+
+fn files_of(dir: &Path, name: &str) -> CredentialFiles {
+    CredentialFiles {
+        certificate: dir.join(format!("{name}.pem")),
+        key: dir.join(format!("{name}.key")),
+        authorities: dir.join("ca.pem"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use milonga_host::Random;
+
+    use super::*;
+
+    const DAY_MS: u64 = 86_400_000;
+    const START_MS: u64 = 20_000 * DAY_MS;
+
+    #[tokio::test(start_paused = true)]
+    async fn certificates_are_renewed_in_time_and_after_any_absence() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |days| Clock::simulated(0, START_MS + days * DAY_MS);
+        milonga_certs::create_authority(dir.path(), &at(0), &Random::real(), 9_000, false).unwrap();
+        let mut own = OwnCertificates {
+            dir: dir.path().to_owned(),
+            name: "node-1".parse().unwrap(),
+            hosts: vec!["db-1".to_owned()],
+        };
+
+        // The last of these days comes after a clock that was far ahead.
+        for (day, is_due) in [
+            (0, true),
+            (240, false),
+            (250, true),
+            (2_000, true),
+            (260, true),
+        ] {
+            assert_eq!(own.renew(&at(day)).unwrap(), is_due, "day {day}");
+            Credentials::load(&own.files(), &at(day)).unwrap();
+            Credentials::load(&files_of(dir.path(), ADMIN), &at(day)).unwrap();
+        }
+        own.hosts.push("10.0.0.1".to_owned());
+        assert!(own.renew(&at(260)).unwrap());
+        // A crash between the two files of a renewal.
+        std::fs::copy(dir.path().join("admin.key"), own.files().key).unwrap();
+        assert!(own.renew(&at(260)).unwrap());
+        assert!(!own.renew(&at(260)).unwrap());
+    }
+}

@@ -1,0 +1,268 @@
+//! The directory of a machine.
+//!
+//! ```text
+//! machine.json   its name, its cluster, how far its first start has come, and other machines
+//! milonga.toml   an admin's cluster file
+//! certs/         the authority and its key, and the certificates of the machine and the admin
+//! layout/        the layout server
+//! unit-1/ …      the log units
+//! ```
+//! With a certificate from outside it has no `certs/`, and no `milonga.toml`.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use milonga_client::ClusterConfig;
+use milonga_host::disk::replace_file;
+use milonga_host::fs::FsDisk;
+use milonga_host::{Clock, Credentials, Disk, Moment};
+use milonga_wire::{
+    Address, Caller, ClusterId, Layout, MachineServer, MachineState, ServerName, WriteMode,
+};
+use serde::{Deserialize, Serialize};
+
+use super::certificates::{ADMIN, OwnCertificates};
+use crate::dev::CLUSTER_FILE;
+use crate::failure::{Failure, Outcome};
+
+const STATE_FILE: &str = "machine.json";
+const CERTS: &str = "certs";
+/// Other machines that are remembered, and that the cluster file names.
+const PEERS_MAX: usize = 5;
+/// Interval at which certificates are checked for a renewal.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The contents of `machine.json`.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MachineRecord {
+    pub(super) stage: Stage,
+    /// Its cluster and its name, once it has a certificate.
+    pub(super) member: Option<(ClusterId, ServerName)>,
+    /// True if its certificate comes from outside.
+    pub(super) has_outside_certificate: bool,
+    /// Other machines, through which it finds its cluster.
+    pub(super) peers: Vec<Address>,
+}
+
+/// The progress of a machine's first start.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Stage {
+    /// No cluster is known to list it.
+    #[default]
+    New,
+    /// It begins a cluster.
+    Founding { writes: WriteMode },
+    /// It may have used a token, with this secret.
+    Joining { secret: String },
+    /// A layout has listed it. It never begins a cluster again.
+    Member,
+}
+
+/// The directory, which no other process uses while this value exists.
+pub(super) struct MachineDirectory {
+    path: PathBuf,
+    disk: FsDisk,
+    state: MachineRecord,
+    /// The certificates to renew, and their last check.
+    renewed: Option<(OwnCertificates, Moment)>,
+    /// The addresses in the cluster file, once this process has written it.
+    written: Vec<Address>,
+    reported: Option<String>,
+}
+
+impl MachineDirectory {
+    /// Opens the directory at `path`, which is created if it is missing.
+    pub(super) fn open(path: &Path) -> Outcome<Self> {
+        let failed = |why| Failure::file(path, why);
+        let disk = FsDisk::at(path).map_err(failed)?;
+        disk.lock().map_err(|why| match why.kind() {
+            ErrorKind::ResourceBusy => Failure::conflict(format!(
+                "{} is in use by another process; stop it, or use another directory",
+                path.display()
+            )),
+            _ => failed(why),
+        })?;
+        let file = path.join(STATE_FILE);
+        let state = match milonga_host::fs::read_regular(&file) {
+            Ok(text) => serde_json::from_str(&text).map_err(|why| {
+                Failure::file(
+                    &file,
+                    format!("{why}; restore it, or join with an empty directory"),
+                )
+            })?,
+            Err(why) if why.kind() == ErrorKind::NotFound => {
+                check_unused(path, &disk.list().map_err(failed)?)?;
+                MachineRecord::default()
+            }
+            Err(why) => return Err(Failure::file(&file, why)),
+        };
+        Ok(Self {
+            path: path.to_owned(),
+            disk,
+            state,
+            renewed: None,
+            written: vec![],
+            reported: None,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn certs(&self) -> PathBuf {
+        self.path.join(CERTS)
+    }
+
+    pub(super) fn state(&self) -> &MachineRecord {
+        &self.state
+    }
+
+    /// The numbers of the log units that have a directory.
+    pub(super) fn units(&self) -> Outcome<Vec<u16>> {
+        let names = self
+            .disk
+            .list()
+            .map_err(|why| Failure::file(&self.path, why))?;
+        let number = |name: &String| match MachineServer::of_path(name)? {
+            MachineServer::Unit(number) => Some(number),
+            MachineServer::Layout | MachineServer::Sequencer => None,
+        };
+        Ok(names.iter().filter_map(number).collect())
+    }
+
+    /// Changes `machine.json`, durably and in one step.
+    pub(super) fn update(&mut self, change: impl FnOnce(&mut MachineRecord)) -> Outcome {
+        let mut state = self.state.clone();
+        change(&mut state);
+        if state != self.state {
+            let text = serde_json::to_string_pretty(&state).expect("all of it can be encoded");
+            self.write(STATE_FILE, &text)?;
+            self.state = state;
+        }
+        Ok(())
+    }
+
+    fn write(&self, name: &str, text: &str) -> Outcome {
+        replace_file(&self.disk, (&format!("{name}.new"), name), text.as_bytes())
+            .map_err(|why| Failure::file(&self.path.join(name), why))
+    }
+
+    /// Checks that the directory belongs to the holder of this certificate, or to no machine yet.
+    pub(super) fn claim(&mut self, caller: &Caller) -> Outcome {
+        let path = self.path.display();
+        match &self.state.member {
+            Some((cluster, _)) if *cluster != caller.cluster => Err(Failure::conflict(format!(
+                "{path} belongs to cluster {cluster}, and the certificate to cluster {}; use the right certificate, or an empty directory",
+                caller.cluster
+            ))),
+            Some((_, name)) if *name != caller.name => Err(Failure::conflict(format!(
+                "{path} belongs to {name}, and the certificate to {}; use the right certificate, or an empty directory",
+                caller.name
+            ))),
+            Some(_) => Ok(()),
+            None => self.update(|state| state.member = Some((caller.cluster, caller.name.clone()))),
+        }
+    }
+
+    /// Remembers other machines of `layout`, those that vote first. With `has_admin`, they are
+    /// named in the cluster file, too, after this machine at `own`.
+    pub(super) fn save_peers(
+        &mut self,
+        layout: &Layout,
+        own: &Address,
+        has_admin: bool,
+    ) -> Outcome {
+        let peers = entry_points(layout, own);
+        let all = [std::slice::from_ref(own), &peers].concat();
+        self.update(|state| state.peers = peers)?;
+        if !has_admin || self.written == all {
+            return Ok(());
+        }
+        let certs = Path::new(CERTS);
+        let config = ClusterConfig {
+            layout: all.clone(),
+            ca: certs.join("ca.pem"),
+            cert: certs.join(format!("{ADMIN}.pem")),
+            key: certs.join(format!("{ADMIN}.key")),
+            deadline_ms: None,
+            call_ms: None,
+            return_after_ms: None,
+        };
+        let text = toml::to_string(&config).map_err(Failure::failed)?;
+        let note = "# An admin's cluster file. `milonga start` rewrites it, so change only a copy.";
+        self.write(CLUSTER_FILE, &format!("{note}\n{text}"))?;
+        self.written = all;
+        Ok(())
+    }
+
+    /// Issues the `certificates` that are due, now and from now on.
+    pub(super) fn keep_current(&mut self, certificates: OwnCertificates, clock: &Clock) -> Outcome {
+        let renewed = certificates.renew(clock);
+        // On a full disk the present ones may still do.
+        if renewed.is_err() && Credentials::load(&certificates.files(), clock).is_err() {
+            renewed?;
+        }
+        self.renewed = Some((certificates, clock.now()));
+        Ok(())
+    }
+
+    /// Renews the certificates if their time has come, and has `credentials` read them.
+    pub(super) fn renew_when_due(&mut self, clock: &Clock, credentials: &Credentials) -> Outcome {
+        if let Some((certificates, checked)) = &mut self.renewed
+            && clock.now().since(*checked) >= RENEWAL_INTERVAL
+        {
+            *checked = clock.now();
+            if certificates.renew(clock)? {
+                credentials.request_reload();
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs a failure to write a file, unless it was the last one, too.
+    pub(super) fn report(&mut self, failure: &Failure) {
+        let text = failure.to_string();
+        if self.reported.as_ref() != Some(&text) {
+            tracing::warn!("{text}");
+            self.reported = Some(text);
+        }
+    }
+}
+
+/// A few machines of `layout` besides the one at `own`, those that vote first.
+pub(super) fn entry_points(layout: &Layout, own: &Address) -> Vec<Address> {
+    let table = &layout.machines;
+    let voting = layout
+        .layout_servers
+        .iter()
+        .filter_map(|it| table.host_of(it));
+    let active = table
+        .members()
+        .filter(|it| it.state == MachineState::Active);
+    let mut peers: Vec<Address> = vec![];
+    for machine in voting.chain(active) {
+        if machine.address != *own && !peers.contains(&machine.address) && peers.len() < PEERS_MAX {
+            peers.push(machine.address.clone());
+        }
+    }
+    peers
+}
+
+/// Refuses a directory with `names` that another command has made, or that has lost its
+/// `machine.json`.
+fn check_unused(path: &Path, names: &[String]) -> Outcome {
+    let is_used = |name: &&String| {
+        MachineServer::of_path(name).is_some()
+            || [CLUSTER_FILE, "identity", "processes.json"].contains(&name.as_str())
+    };
+    names.iter().find(is_used).map_or(Ok(()), |name| {
+        Err(Failure::conflict(format!(
+            "{} has `{name}`, but is not the directory of a machine; use an empty one",
+            path.display()
+        )))
+    })
+}

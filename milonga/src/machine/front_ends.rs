@@ -1,0 +1,284 @@
+//! The front ends of a machine, each on a thread of its own, with a client of its own.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use clap::Parser;
+use futures_util::FutureExt;
+use milonga_client::{ClusterConfig, Log, Options};
+use milonga_wire::Address;
+use tokio::sync::{oneshot, watch};
+
+use super::settings::MachineSettings;
+use crate::failure::{Failure, FailureKind, Outcome};
+#[cfg(feature = "etcd")]
+use crate::serve::admin::MetricsRegistry;
+#[cfg(feature = "etcd")]
+use crate::serve::front_ends::etcd::{EtcdAssembly, EtcdOptions};
+#[cfg(feature = "kafka")]
+use crate::serve::front_ends::kafka::KafkaOptions;
+
+/// Pause before a front end tries again to read its state from the log.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A front end with its checked flags.
+#[derive(Clone)]
+enum FrontendPlan {
+    #[cfg(feature = "etcd")]
+    Etcd(Box<EtcdOptions>),
+    #[cfg(feature = "kafka")]
+    Kafka(KafkaOptions),
+}
+
+/// Tells whether a front end that has started is cut off from the log.
+type CutOffCheck = Box<dyn Fn() -> bool + Send + Sync>;
+
+/// The progress of a front end, as other threads see it.
+#[derive(Default)]
+struct FrontendState {
+    started: OnceLock<CutOffCheck>,
+    failure: OnceLock<Failure>,
+}
+
+pub(super) struct FrontendThreads {
+    planned: Vec<(FrontendPlan, Arc<FrontendState>)>,
+    stop: watch::Sender<bool>,
+    ended: Vec<oneshot::Receiver<()>>,
+}
+
+impl FrontendThreads {
+    /// Checks the flags of the front ends of the machine at `machine`.
+    pub(super) fn plan(settings: &MachineSettings, machine: &Address) -> Outcome<Self> {
+        let asked = &settings.front_ends;
+        let advertised = |listen: SocketAddr| match listen.ip() {
+            ip if ip.is_unspecified() => format!("{}:{}", machine.host(), listen.port()),
+            _ => listen.to_string(),
+        };
+        let mut plans: Vec<FrontendPlan> = vec![];
+        #[cfg(feature = "etcd")]
+        if let Some(listen) = asked.etcd {
+            let mut options: EtcdOptions =
+                parse("etcd", listen, asked.plaintext, &asked.etcd_option)?;
+            let scheme = if options.is_encrypted() {
+                "https"
+            } else {
+                "http"
+            };
+            options
+                .advertise
+                .get_or_insert(format!("{scheme}://{}", advertised(listen)));
+            plans.push(FrontendPlan::Etcd(Box::new(options)));
+        }
+        #[cfg(feature = "kafka")]
+        if let Some(listen) = asked.kafka {
+            let mut options: KafkaOptions =
+                parse("kafka", listen, asked.plaintext, &asked.kafka_option)?;
+            options.advertise.get_or_insert(advertised(listen));
+            plans.push(FrontendPlan::Kafka(options));
+        }
+        Ok(Self {
+            planned: plans
+                .into_iter()
+                .map(|plan| (plan, Arc::default()))
+                .collect(),
+            stop: watch::Sender::new(false),
+            ended: vec![],
+        })
+    }
+
+    /// The addresses that the front ends listen at.
+    pub(super) fn ports(&self) -> Vec<SocketAddr> {
+        self.planned
+            .iter()
+            .map(|(plan, _)| plan.addresses().0)
+            .collect()
+    }
+
+    /// The names and addresses by which clients know the front ends.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let hosts = self.planned.iter().filter_map(|(plan, _)| {
+            let uri = plan.addresses().1.parse::<axum::http::Uri>().ok()?;
+            Some(uri.host()?.trim_matches(['[', ']']).to_owned())
+        });
+        hosts.collect()
+    }
+
+    /// Starts the threads. Each waits until the log is available.
+    pub(super) fn start(&mut self, config: &ClusterConfig) -> Outcome {
+        for (plan, state) in self.planned.clone() {
+            let (ends, ended) = oneshot::channel();
+            let stop = self.stop.subscribe();
+            let config = config.clone();
+            let thread = std::thread::Builder::new().name(plan.name().to_owned());
+            let run = move || {
+                let served = crate::serve::runtime()
+                    .and_then(|runtime| runtime.block_on(plan.serve(&config, &state, stop)));
+                if let Err(failure) = served {
+                    tracing::error!(%failure, "the front end for {} has ended", plan.name());
+                    let _ = state.failure.set(failure);
+                }
+                let _ = ends.send(());
+            };
+            thread.spawn(run).map_err(Failure::failed)?;
+            self.ended.push(ended);
+        }
+        Ok(())
+    }
+
+    /// Fails if a front end could not start. One that fails later leaves the servers running.
+    pub(super) fn check_started(&self) -> Outcome {
+        let states = self.planned.iter().map(|(_, state)| state);
+        let mut unstarted = states.filter(|state| state.started.get().is_none());
+        unstarted
+            .find_map(|state| state.failure.get().cloned())
+            .map_or(Ok(()), Err)
+    }
+
+    /// A check that all front ends serve.
+    pub(super) fn check(&self) -> Box<dyn Fn() -> Result<(), String> + Send + Sync> {
+        let planned = self.planned.clone();
+        Box::new(move || {
+            planned.iter().try_for_each(|(plan, state)| {
+                let trouble = match (state.failure.get(), state.started.get()) {
+                    (Some(failure), _) => format!("has ended: {failure}"),
+                    (None, None) => "is starting".to_owned(),
+                    (None, Some(is_cut_off)) if is_cut_off() => "cannot read the log".to_owned(),
+                    (None, Some(_)) => return Ok(()),
+                };
+                Err(format!("the front end for {} {trouble}", plan.name()))
+            })
+        })
+    }
+
+    /// Lets the front ends finish their requests, and send their clients to other machines.
+    pub(super) async fn stop(self) {
+        self.stop.send_replace(true);
+        for ended in self.ended {
+            let _ = ended.await;
+        }
+    }
+}
+
+/// Parses `options` as flags of the command `name`.
+fn parse<T: Parser>(
+    name: &str,
+    listen: SocketAddr,
+    plaintext: bool,
+    options: &[String],
+) -> Outcome<T> {
+    let mut flags = vec![format!("milonga {name}"), format!("--listen={listen}")];
+    flags.extend(plaintext.then(|| "--plaintext".to_owned()));
+    for option in options {
+        let key = option.split('=').next().unwrap_or_default();
+        if ["admin", "import", "min-revision"].contains(&key) {
+            return Err(Failure::usage(format!(
+                "`{key}` is no option for --{name}-option; `milonga start` has `--admin`, and `milonga etcd` does the others once"
+            )));
+        }
+        flags.push(format!("--{option}"));
+    }
+    T::try_parse_from(flags).map_err(|error| {
+        let text = error.to_string();
+        let first = text
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .trim_start_matches("error: ");
+        Failure::usage(format!(
+            "--{name}-option: {first}; see `milonga {name} --help`"
+        ))
+    })
+}
+
+impl FrontendPlan {
+    fn name(&self) -> &'static str {
+        match *self {
+            #[cfg(feature = "etcd")]
+            Self::Etcd(_) => "etcd",
+            #[cfg(feature = "kafka")]
+            Self::Kafka(_) => "kafka",
+        }
+    }
+
+    /// The address that it listens at, and the one that it advertises.
+    fn addresses(&self) -> (SocketAddr, String) {
+        match *self {
+            #[cfg(feature = "etcd")]
+            Self::Etcd(ref it) => (it.listen, it.advertise.clone().unwrap_or_default()),
+            #[cfg(feature = "kafka")]
+            Self::Kafka(ref it) => (it.listen, it.advertise.clone().unwrap_or_default()),
+        }
+    }
+
+    async fn serve(
+        &self,
+        config: &ClusterConfig,
+        state: &FrontendState,
+        stop: watch::Receiver<bool>,
+    ) -> Outcome {
+        let (log, transport) = config.connect_with_transport()?;
+        // Copies are the work of caretakers.
+        let log = log.with_options(Options {
+            maintain: false,
+            ..log.options().clone()
+        });
+        let outcome = loop {
+            match self.open_and_run(&log, config, state, stop.clone()).await {
+                Err(failure)
+                    if state.started.get().is_none()
+                        && [FailureKind::Unavailable, FailureKind::Unknown]
+                            .contains(&failure.code) =>
+                {
+                    tracing::info!(%failure, "the front end for {} waits for the log", self.name());
+                    log.host().clock.sleep(RETRY_PAUSE).await;
+                }
+                outcome => break outcome,
+            }
+        };
+        transport.close().await;
+        outcome
+    }
+
+    async fn open_and_run(
+        &self,
+        log: &Log,
+        config: &ClusterConfig,
+        state: &FrontendState,
+        mut stop: watch::Receiver<bool>,
+    ) -> Outcome {
+        let stopped = async move { drop(stop.wait_for(|stops| *stops).await) }.shared();
+        match *self {
+            #[cfg(feature = "etcd")]
+            Self::Etcd(ref options) => {
+                let opened = EtcdAssembly::bind(
+                    MetricsRegistry::install()?,
+                    log,
+                    config,
+                    EtcdOptions::clone(options),
+                );
+                let etcd = tokio::select! {
+                    biased;
+                    () = stopped.clone() => return Ok(()),
+                    opened = opened => opened?,
+                };
+                tracing::info!("etcd's clients are served at {}", etcd.server.url());
+                let frontend = etcd.server.frontend().clone();
+                let _ = state.started.set(Box::new(move || frontend.is_cut_off()));
+                etcd.run(stopped).await
+            }
+            #[cfg(feature = "kafka")]
+            Self::Kafka(ref options) => {
+                let server = tokio::select! {
+                    biased;
+                    () = stopped.clone() => return Ok(()),
+                    opened = options.clone().bind(log, config) => opened?,
+                };
+                tracing::info!("Kafka's clients are served at {}", server.address());
+                let frontend = server.frontend().clone();
+                let _ = state.started.set(Box::new(move || frontend.is_offline()));
+                server.run(stopped).await.map_err(Failure::failed)
+            }
+        }
+    }
+}

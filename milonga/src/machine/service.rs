@@ -1,0 +1,237 @@
+//! Answers the requests to the machine itself, and leads other connections to its servers.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use milonga_client::Log;
+use milonga_client::control::admit_machine;
+use milonga_host::certificates::digest;
+use milonga_host::net::NetworkRequest;
+use milonga_host::{Responder, Service};
+use milonga_wire::limits::TOKEN_SECONDS_MAX;
+use milonga_wire::{
+    Address, Caller, DecidedLayout, Identity, JoinRequest, LayoutReply, LayoutRequest,
+    MachineDescription, MachineReply, MachineRequest, MachineServer, Refusal, Reply, Request, Role,
+    SecretText, TermProgress, admit,
+};
+use tokio::sync::Semaphore;
+
+use super::directory::entry_points;
+use super::servers::MachineServers;
+use super::token::JoinToken;
+use crate::failure::Outcome;
+use crate::serve::audit::AuditedService;
+
+/// Deadline of the term that admits a machine.
+const ADMISSION_DEADLINE: Duration = Duration::from_secs(8);
+/// Requests that may wait for the disk or for a term.
+const WAITING_MAX: usize = 64;
+
+pub(super) struct MachineService {
+    /// Weak reference to this service, for its tasks.
+    service: Weak<Self>,
+    log: Log,
+    address: Address,
+    servers: Arc<MachineServers>,
+    /// The directory of the cluster's authority, unless certificates come from outside.
+    authority: Option<PathBuf>,
+    is_new: AtomicBool,
+    is_serving: AtomicBool,
+    was_reached: AtomicBool,
+    room: Arc<Semaphore>,
+}
+
+/// All that answers at the machine's port.
+struct MachinePort {
+    machine: Arc<dyn Service>,
+    servers: Arc<MachineServers>,
+}
+
+impl Service for MachinePort {
+    fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
+        self.machine.serve(caller, request, respond);
+    }
+
+    fn route(&self, server: MachineServer) -> Option<Arc<dyn Service>> {
+        self.servers.route(server)
+    }
+}
+
+impl MachineService {
+    pub(super) fn new(
+        log: &Log,
+        address: &Address,
+        servers: &Arc<MachineServers>,
+        authority: Option<PathBuf>,
+        is_new: bool,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|service| Self {
+            service: Weak::clone(service),
+            log: log.with_deadline(ADMISSION_DEADLINE),
+            address: address.clone(),
+            servers: Arc::clone(servers),
+            authority,
+            is_new: is_new.into(),
+            is_serving: false.into(),
+            was_reached: false.into(),
+            room: Arc::new(Semaphore::new(WAITING_MAX)),
+        })
+    }
+
+    /// The service for the machine's port.
+    pub(super) fn port(self: &Arc<Self>, audit: Option<&Path>) -> Outcome<Arc<dyn Service>> {
+        let mut machine: Arc<dyn Service> = self.clone();
+        if let Some(path) = audit {
+            let name = self.log.caller().name.clone();
+            let clock = self.log.host().clock.clone();
+            machine = Arc::new(AuditedService::open(machine, name, path, clock)?);
+        }
+        let servers = Arc::clone(&self.servers);
+        Ok(Arc::new(MachinePort { machine, servers }))
+    }
+
+    pub(super) fn set_serving(&self, is_serving: bool) {
+        self.is_new.store(false, Ordering::Relaxed);
+        self.is_serving.store(is_serving, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Relaxed)
+    }
+
+    /// True if another machine has called this one since its start.
+    pub(super) fn was_reached(&self) -> bool {
+        self.was_reached.load(Ordering::Relaxed)
+    }
+
+    fn describe(&self) -> MachineDescription {
+        let (units, next_unit) = self.servers.units();
+        MachineDescription {
+            name: self.log.caller().name.clone(),
+            is_new: self.is_new.load(Ordering::Relaxed),
+            is_serving: self.is_serving(),
+            units,
+            next_unit,
+        }
+    }
+
+    fn newest(&self) -> Result<Reply, Refusal> {
+        let Some(decided) = self.servers.layout() else {
+            let how = if self.is_new.load(Ordering::Relaxed) {
+                "; a new cluster begins with `milonga node init`"
+            } else {
+                ""
+            };
+            return Err(Refusal::declined(format!(
+                "the machine has not found its cluster yet{how}"
+            )));
+        };
+        Ok(Reply::Layout(LayoutReply::Newest {
+            decided: Some(Box::new(DecidedLayout::clone(&decided))),
+            progress: TermProgress::default(),
+        }))
+    }
+
+    async fn answer(
+        &self,
+        caller: &Caller,
+        request: MachineRequest,
+    ) -> Result<MachineReply, Refusal> {
+        match request {
+            MachineRequest::Describe => Ok(MachineReply::Described(self.describe())),
+            MachineRequest::OpenUnit { number } => {
+                self.servers
+                    .open_unit(number)
+                    .await
+                    .map_err(Refusal::declined)?;
+                Ok(MachineReply::Opened)
+            }
+            MachineRequest::IssueToken { valid_seconds } => self.issue_token(valid_seconds),
+            MachineRequest::Join(request) => self.admit(caller, &request).await,
+        }
+    }
+
+    fn authority(&self) -> Result<milonga_certs::CertificatePair, Refusal> {
+        let dir = self.authority.as_ref().ok_or_else(|| {
+            Refusal::declined(
+                "this machine has a certificate from outside, and no tokens; issue a certificate with `--role machine`, and start the new machine with `--certs` and `--peers`",
+            )
+        })?;
+        milonga_certs::load_authority(dir).map_err(Refusal::declined)
+    }
+
+    fn issue_token(&self, valid_seconds: u32) -> Result<MachineReply, Refusal> {
+        let allowed = 1..=TOKEN_SECONDS_MAX as usize;
+        Refusal::check_count("seconds of validity", valid_seconds as usize, allowed)?;
+        let authority = self.authority()?;
+        let host = self.log.host();
+        let name = format!("token-{}", Identity(host.random.id()));
+        let name = name.parse().expect("it is a name");
+        let pair = milonga_certs::new_token(&authority, name, host.clock.wall_ms(), valid_seconds);
+        let mut addresses = vec![self.address.clone()];
+        if let Some(newest) = self.servers.layout() {
+            addresses.extend(entry_points(&newest.layout, &self.address));
+        }
+        let token = JoinToken {
+            addresses,
+            authorities: authority.certificate,
+            pair: pair.map_err(Refusal::declined)?,
+        };
+        Ok(MachineReply::Token(SecretText(token.encode())))
+    }
+
+    async fn admit(&self, token: &Caller, request: &JoinRequest) -> Result<MachineReply, Refusal> {
+        let authority = self.authority()?;
+        let claim = digest(request.secret.0.as_bytes());
+        let admitted = admit_machine(&self.log, &token.name, claim, request).await;
+        let name = admitted.map_err(|error| {
+            tracing::warn!(%error, address = %request.address, "a machine was not admitted");
+            if error.is_retryable() {
+                Refusal::busy("changes of the layout")
+            } else {
+                Refusal::declined(error)
+            }
+        })?;
+        Ok(MachineReply::Joined {
+            name,
+            authorities: authority.certificate,
+            authority_key: SecretText(authority.key),
+        })
+    }
+}
+
+impl Service for MachineService {
+    fn serve(&self, caller: &Caller, request: NetworkRequest, respond: Responder) {
+        let own = self.log.caller();
+        let head = request.head;
+        let identity = Identity::of_name(own.cluster, &own.name);
+        if let Err(refusal) = admit(caller, &head, own.cluster, identity, None) {
+            return respond.send(Err(refusal));
+        }
+        if caller.role == Role::Machine && caller.name != own.name {
+            self.was_reached.store(true, Ordering::Relaxed);
+        }
+        let request = match head.request {
+            Request::Layout(LayoutRequest::Newest) => return respond.send(self.newest()),
+            Request::Machine(MachineRequest::Describe) => {
+                return respond.send(Ok(Reply::Machine(MachineReply::Described(self.describe()))));
+            }
+            Request::Machine(request) => request,
+            _ => {
+                let why = "this is the address of a machine; its servers have a path, as in `HOST:PORT/unit-1`";
+                return respond.send(Err(Refusal::declined(why)));
+            }
+        };
+        let room = Arc::clone(&self.room).try_acquire_owned();
+        let (Ok(room), Some(service)) = (room, self.service.upgrade()) else {
+            return respond.send(Err(Refusal::busy("requests to the machine")));
+        };
+        let caller = caller.clone();
+        self.log.host().tasks.spawn(async move {
+            respond.send(service.answer(&caller, request).await.map(Reply::Machine));
+            drop(room);
+        });
+    }
+}

@@ -1,0 +1,207 @@
+//! The flags of `milonga start`. The usual ones are environment variables, too.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use milonga_host::CredentialFiles;
+use milonga_layout::LayoutSettings;
+use milonga_logunit::UnitSettings;
+use milonga_sequencer::SequencerSettings;
+use milonga_wire::{Address, ServerName, WriteMode};
+
+use crate::dev::write_mode::write_mode;
+use crate::failure::{Failure, Outcome};
+use crate::serve::local_path::local_path;
+use crate::serve::settings::parse_admin;
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "Example:
+  milonga start --dir data --listen 10.0.0.1:7000 --etcd 10.0.0.1:2379 --kafka 10.0.0.1:9092
+  milonga --cluster data/milonga.toml node token                    # on any machine of the cluster
+  milonga start --dir data --listen 10.0.0.2:7000 --join TOKEN      # on the next one")]
+pub(crate) struct MachineSettings {
+    /// Directory for all data of this machine. An empty one begins a new cluster, unless `--join`
+    /// or `--certs` is given.
+    #[arg(long, env = "MILONGA_DIR", value_name = "DIR", value_parser = local_path())]
+    pub(super) dir: PathBuf,
+    /// Address for other machines and native clients (UDP).
+    #[arg(long, env = "MILONGA_LISTEN", value_name = "HOST:PORT")]
+    pub(super) listen: Address,
+    /// Address at which they reach this machine, as `HOST` or `HOST:PORT` [default: `--listen`].
+    #[arg(long, env = "MILONGA_ADVERTISE", value_name = "ADDR")]
+    advertise: Option<String>,
+    /// Joins a cluster, with a token from `milonga node token`. Later starts do not need it.
+    #[arg(
+        long,
+        env = "MILONGA_JOIN",
+        hide_env_values = true,
+        value_name = "TOKEN"
+    )]
+    pub(super) join: Option<String>,
+    /// Name of this machine, at its first start [default: `node-N`].
+    #[arg(long, env = "MILONGA_NAME", value_name = "NAME")]
+    pub(super) name: Option<String>,
+    /// Zone of this machine, at its first start: `ZONE` or `REGION.ZONE`. The copies of a record
+    /// lie in as many zones as possible.
+    #[arg(long, env = "MILONGA_ZONE", value_name = "ZONE")]
+    pub(super) zone: Option<String>,
+    /// Order in which clients of a new cluster write to the units of a chain [default: parallel].
+    #[arg(long, value_name = "MODE", value_parser = write_mode())]
+    pub(super) writes: Option<WriteMode>,
+    /// Begins a new cluster even if members of another one still call this address.
+    #[arg(long, conflicts_with = "join")]
+    pub(super) new_cluster: bool,
+    /// Address of `/metrics`, `/livez` and `/readyz` (TCP): `ip:port`, or a port on the loopback
+    /// address.
+    #[arg(long, env = "MILONGA_ADMIN", value_name = "ADDR", value_parser = parse_admin)]
+    pub(super) admin: Option<SocketAddr>,
+    /// Audit log file: one JSON object per request that needs a control or admin certificate.
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
+    pub(super) audit: Option<PathBuf>,
+    /// Most connections from the clients of one name, to all servers of this machine.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    client_connections: Option<u32>,
+    #[command(flatten)]
+    pub(super) front_ends: FrontendSettings,
+    #[command(flatten)]
+    outside: OutsideCertificates,
+    /// Addresses of other machines of the cluster, separated by commas.
+    #[arg(
+        long,
+        env = "MILONGA_PEERS",
+        value_name = "ADDRS",
+        value_delimiter = ','
+    )]
+    #[arg(help_heading = "Certificates from outside")]
+    pub(super) peers: Vec<Address>,
+    #[command(flatten)]
+    pub(super) unit: UnitSettings,
+    #[command(flatten)]
+    pub(super) layout: LayoutSettings,
+    #[command(flatten)]
+    pub(super) sequencer: SequencerSettings,
+    /// Dies with the parent process, which has this id, so that a test leaves no machine behind.
+    #[arg(long, value_name = "PID", help_heading = "For tests")]
+    pub(crate) parent: Option<u32>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Front ends")]
+pub(super) struct FrontendSettings {
+    /// Serves the etcd API, and the log over HTTP, at this address (TCP).
+    #[arg(long, env = "MILONGA_ETCD", value_name = "ADDR")]
+    #[cfg(feature = "etcd")]
+    pub(super) etcd: Option<SocketAddr>,
+    /// A flag of `milonga etcd` without its dashes, such as `quota=8GiB`; may be repeated.
+    #[arg(long, value_name = "FLAG", requires = "etcd")]
+    #[cfg(feature = "etcd")]
+    pub(super) etcd_option: Vec<String>,
+    /// Serves the Kafka protocol at this address (TCP).
+    #[arg(long, env = "MILONGA_KAFKA", value_name = "ADDR")]
+    #[cfg(feature = "kafka")]
+    pub(super) kafka: Option<SocketAddr>,
+    /// A flag of `milonga kafka` without its dashes, such as `partitions=8`; may be repeated.
+    #[arg(long, value_name = "FLAG", requires = "kafka")]
+    #[cfg(feature = "kafka")]
+    pub(super) kafka_option: Vec<String>,
+    /// Serves remote clients of the front ends without encryption or access control.
+    #[arg(long, env = "MILONGA_PLAINTEXT")]
+    pub(super) plaintext: bool,
+}
+
+/// A certificate that the machine neither issues nor renews.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Certificates from outside")]
+struct OutsideCertificates {
+    /// Directory with `ca.pem`, and with `NAME.pem` and `NAME.key` of the role `machine`. The
+    /// machine then needs no token, and joins the cluster at `--peers`. It never begins one by
+    /// itself: `milonga node init` does.
+    #[arg(long, env = "MILONGA_CERTS", value_name = "DIR", value_parser = local_path())]
+    #[arg(requires = "name", conflicts_with_all = ["join", "new_cluster", "writes", "cert"])]
+    certs: Option<PathBuf>,
+    /// Certificate authority of the cluster, instead of `--certs`.
+    #[arg(long, value_name = "FILE", requires = "cert", value_parser = local_path())]
+    ca: Option<PathBuf>,
+    /// Certificate of the machine, instead of `--certs`.
+    #[arg(long, value_name = "FILE", value_parser = local_path(), requires_all = ["ca", "key"])]
+    #[arg(conflicts_with_all = ["join", "new_cluster", "writes"])]
+    cert: Option<PathBuf>,
+    /// Key of the certificate, instead of `--certs`.
+    #[arg(long, value_name = "FILE", requires = "cert", value_parser = local_path())]
+    key: Option<PathBuf>,
+}
+
+impl MachineSettings {
+    /// The address at which others reach the machine.
+    pub(super) fn advertised(&self) -> Outcome<Address> {
+        let port = |address: &Address| address.as_str()[address.host().len() + 1..].parse().ok();
+        let own: Option<u16> = port(&self.listen);
+        let address = match (&self.advertise, own) {
+            (Some(host), Some(port)) if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) => {
+                format!("[{host}]:{port}").parse()
+            }
+            (Some(text), Some(port)) => text.parse().or_else(|_| format!("{text}:{port}").parse()),
+            (None, _) | (_, None) => Ok(self.listen.clone()),
+        };
+        let address = address.map_err(Failure::usage)?;
+        if [own, port(&address)]
+            .iter()
+            .any(|it| matches!(it, None | Some(0)))
+        {
+            return Err(Failure::usage(
+                "a machine needs a fixed port; expected `HOST:PORT`, such as `10.0.0.1:7000`",
+            ));
+        }
+        if bare_host(&address)
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.is_unspecified())
+        {
+            return Err(Failure::usage(format!(
+                "other machines cannot connect to {address}; pass --advertise HOST with a name or an address of this machine"
+            )));
+        }
+        Ok(address)
+    }
+
+    /// The name that `--name` and `--zone` give, with `usual` in place of a missing `--name`.
+    pub(super) fn name_or(&self, usual: &str) -> Outcome<ServerName> {
+        let name: ServerName = self.full_name(usual).parse().map_err(Failure::usage)?;
+        name.check_machine().map_err(Failure::usage)?;
+        Ok(name)
+    }
+
+    fn full_name(&self, usual: &str) -> String {
+        let name = self.name.as_deref().unwrap_or(usual);
+        match &self.zone {
+            Some(zone) => format!("{name}@{zone}"),
+            None => name.to_owned(),
+        }
+    }
+
+    /// The files of a certificate from outside, if the flags name one.
+    pub(super) fn outside_files(&self) -> Option<CredentialFiles> {
+        let outside = &self.outside;
+        if let Some(certs) = &outside.certs {
+            let name = self.full_name("");
+            return Some(CredentialFiles {
+                certificate: certs.join(format!("{name}.pem")),
+                key: certs.join(format!("{name}.key")),
+                authorities: certs.join("ca.pem"),
+            });
+        }
+        Some(CredentialFiles {
+            certificate: outside.cert.clone()?,
+            key: outside.key.clone()?,
+            authorities: outside.ca.clone()?,
+        })
+    }
+
+    pub(super) fn client_connections(&self) -> Option<usize> {
+        self.client_connections.map(|most| most as usize)
+    }
+}
+
+/// The host of `address`, without the brackets of IPv6.
+pub(super) fn bare_host(address: &Address) -> &str {
+    address.host().trim_matches(['[', ']'])
+}
