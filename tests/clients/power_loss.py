@@ -31,6 +31,7 @@ PRODUCERS_PER_SETTINGS = 3
 SETTINGS = {
     "defaults": {},
     "recommended": {"socket.timeout.ms": 10_000, "socket.connection.setup.timeout.ms": 5000},
+    "frequent-metadata": {"topic.metadata.refresh.interval.ms": 3000},
 }
 # The wait depends on the time since the last heartbeat (up to 3 s) and until the next request for metadata (3 s).
 TOLERANCE_SECONDS = 6
