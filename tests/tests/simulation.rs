@@ -121,6 +121,14 @@ fn rebooted_units_keep_their_records_and_agree_with_their_chains() {
     hold_and_meet("rebooted_units", 6, &events);
 }
 
+/// PLACE-4, PLACE-5, STOP-1; I1 to I14, I24.
+#[test]
+#[ignore = "minutes without optimisation: `cargo test --profile sim -p tests -- --include-ignored`"]
+fn machines_join_fail_and_leave_and_the_cluster_places_its_servers() {
+    let events = ["machine joined", "machine left", "machine handed over"];
+    hold_and_meet("machines", 6, &events);
+}
+
 /// FILE-9; I1 to I14: units that were filled by copies relocate records, and are the source of
 /// later copies.
 #[test]

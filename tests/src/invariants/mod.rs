@@ -35,6 +35,8 @@
 //! - I21 Only dead records are collected, and they stay so ([`collection`]).
 //! - I22 Objects and their transactions stay whole while their streams are trimmed ([`ledgers`]).
 //! - I23 A restored log lacks only dead records, and has their trim points ([`restored`]).
+//! - I24 Once faults have stopped, a cluster of machines has each copy on another machine, in as
+//!   many zones as possible, and nothing on machines that have left (`scenarios/machines.rs`).
 //!
 //! [`objects`] checks the results of replicated maps against a replay of the log.
 //!

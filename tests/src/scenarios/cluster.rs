@@ -10,7 +10,9 @@ use milonga_client::{Log, Options};
 use milonga_host::sync::Mutex;
 use milonga_host::{BoxFuture, Host, Random, Service};
 use milonga_layout::LayoutService;
-use milonga_wire::{Address, Caller, ClusterId, Role, ServerName, Spread, WriteMode};
+use milonga_wire::{
+    Address, Caller, ClusterId, MachineServer, Role, ServerName, Spread, WriteMode,
+};
 use tokio::sync::watch;
 
 use super::drive::Drive;
@@ -63,6 +65,14 @@ pub struct Cluster {
     pub prefix: &'static str,
     drives: Drives,
     layout_processes: Vec<LayoutProcess>,
+}
+
+/// The servers of one machine.
+pub(super) struct MachineNodes {
+    pub(super) layout: NodeId,
+    pub(super) sequencer: NodeId,
+    pub(super) units: Vec<NodeId>,
+    pub(super) reports: LayoutProcess,
 }
 
 /// The service of a layout server, which is another one after each start.
@@ -246,6 +256,50 @@ impl Cluster {
             layout_processes,
         };
         Ok((cluster, genesis))
+    }
+
+    /// A cluster whose machines are still to be added, and will listen at `machines`.
+    pub(super) fn without_servers(machines: Vec<Address>) -> Self {
+        Self {
+            servers: vec![vec![]; 3],
+            layout: machines,
+            prefix: "",
+            drives: Drives::new(),
+            layout_processes: vec![],
+        }
+    }
+
+    /// Adds the servers of the machine `name`, with so many `units`. None is started.
+    pub(super) fn add_machine(
+        &mut self,
+        world: &World,
+        profile: &Profile,
+        name: &ServerName,
+        units: u16,
+    ) -> MachineNodes {
+        let address = World::address_of(name.as_str());
+        let builder = Builder {
+            world,
+            profile,
+            random: world.random(name.as_str()),
+            layout: vec![MachineServer::Layout.address_on(&address), address],
+        };
+        let named = |server: MachineServer| server.name_on(name).to_string();
+        let (layout, drives, mut reports) =
+            builder.add_layout_servers(&[named(MachineServer::Layout)]);
+        let sequencers = builder.add_sequencers(&[named(MachineServer::Sequencer)]);
+        let names: Vec<String> = (1..=units).map(MachineServer::Unit).map(named).collect();
+        let (units, more) = builder.add_units(&names, 1);
+        self.drives.extend(drives.into_iter().chain(more));
+        for (all, new) in self.servers.iter_mut().zip([&layout, &sequencers, &units]) {
+            all.extend(new);
+        }
+        MachineNodes {
+            layout: layout[0],
+            sequencer: sequencers[0],
+            units,
+            reports: reports.swap_remove(0),
+        }
     }
 
     /// Units that must not crash, because they share a chain with a lying disk: the chain would go

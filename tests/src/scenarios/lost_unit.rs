@@ -147,18 +147,7 @@ pub(super) async fn clients(
     profile: &Profile,
     random: &Random,
 ) -> Vec<NodeId> {
-    let mut clients = vec![];
-    for number in 1..=profile.clients.min(3) {
-        let name = format!("c-{number}");
-        let role = *pick(random, &[Role::Writer, Role::Control]);
-        let machine = ClientMachine {
-            workload: workload.clone(),
-            name: name.parse().expect("a server name"),
-            role,
-            reconfigures: false,
-        };
-        clients.push(world.add_server(&name, role, 0, Arc::new(machine)));
-    }
+    let mut clients = add_writers(world, workload, profile, random);
     for index in 0..=random.below(3) {
         clients.push(add_caretaker(workload, cluster, index as usize));
     }
@@ -173,6 +162,43 @@ pub(super) async fn clients(
         if let Err(why) = world.start(*client).await {
             world.violation(why);
         }
+    }
+    clients
+}
+
+/// Starts clients that append and read, and no caretaker.
+pub(super) async fn writers(
+    world: &World,
+    workload: &Workload,
+    profile: &Profile,
+    random: &Random,
+) -> Vec<NodeId> {
+    let clients = add_writers(world, workload, profile, random);
+    for client in &clients {
+        if let Err(why) = world.start(*client).await {
+            world.violation(why);
+        }
+    }
+    clients
+}
+
+fn add_writers(
+    world: &World,
+    workload: &Workload,
+    profile: &Profile,
+    random: &Random,
+) -> Vec<NodeId> {
+    let mut clients = vec![];
+    for number in 1..=profile.clients.min(3) {
+        let name = format!("c-{number}");
+        let role = *pick(random, &[Role::Writer, Role::Control]);
+        let machine = ClientMachine {
+            workload: workload.clone(),
+            name: name.parse().expect("a server name"),
+            role,
+            reconfigures: false,
+        };
+        clients.push(world.add_server(&name, role, 0, Arc::new(machine)));
     }
     clients
 }

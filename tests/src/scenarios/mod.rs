@@ -23,6 +23,7 @@ pub mod leftovers;
 pub mod liveness;
 pub mod lost_region;
 pub mod lost_unit;
+pub mod machines;
 pub mod map_client;
 pub mod maps;
 pub mod mirrored;
@@ -33,6 +34,7 @@ pub mod rebooted_units;
 pub mod records;
 pub mod replaced_sequencer;
 pub mod restarted_sequencer;
+mod simulated_machine;
 pub mod spoilt_disk;
 pub mod stopped_cluster;
 pub mod tape;
@@ -44,7 +46,7 @@ pub mod wrong_clocks;
 use crate::sim::Scenario;
 
 /// All scenarios by name.
-pub const ALL: [(&str, Scenario); 28] = [
+pub const ALL: [(&str, Scenario); 29] = [
     ("echo", echo::play),
     ("append_read_seal_crash", append_read_seal_crash::play),
     ("busy", busy::play),
@@ -52,6 +54,7 @@ pub const ALL: [(&str, Scenario); 28] = [
     ("restarted_sequencer", restarted_sequencer::play),
     ("lost_unit", lost_unit::play),
     ("rebooted_units", rebooted_units::play),
+    ("machines", machines::play),
     ("lost_region", lost_region::play),
     ("spoilt_disk", spoilt_disk::play),
     ("late_trims", late_trims::play),

@@ -55,9 +55,11 @@ pub async fn describe(
     let request = milonga_wire::Request::Describe;
     match ask(host, world, &peer, Term::GENESIS, request).await? {
         Reply::Described(description) => Ok(*description),
-        Reply::Unit(_) | Reply::Sequencer(_) | Reply::Layout(_) | Reply::Metrics(_) => {
-            Err("another answer than was asked for".to_owned())
-        }
+        Reply::Unit(_)
+        | Reply::Sequencer(_)
+        | Reply::Layout(_)
+        | Reply::Metrics(_)
+        | Reply::Machine(_) => Err("another answer than was asked for".to_owned()),
     }
 }
 

@@ -140,6 +140,13 @@ impl World {
     /// # Panics
     /// If `name` is no server name.
     pub fn address_of(name: &str) -> Address {
+        let on_machine = name
+            .parse()
+            .ok()
+            .and_then(|name: ServerName| name.on_machine());
+        if let Some((machine, server)) = on_machine {
+            return server.address_on(&Self::address_of(machine.as_str()));
+        }
         format!("{name}:7000").parse().expect("a host and a port")
     }
 
