@@ -22,6 +22,7 @@ mod hostile;
 mod kafka;
 mod leases;
 mod log_api;
+mod machines;
 mod mirror;
 mod mistakes;
 mod moved;

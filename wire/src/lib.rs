@@ -42,7 +42,7 @@ pub use message::layout::{
     HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,
 };
 pub use message::machine::{
-    JoinRequest, MachineDescription, MachineReply, MachineRequest, SecretText,
+    JoinRequest, MachineDescription, MachineReply, MachineRequest, MachineSpace, SecretText,
 };
 pub use message::sequencer::{
     BootstrapPage, SequencerReply, SequencerRequest, StreamTail, Token, TokenHolder,

@@ -185,7 +185,9 @@ impl MachineChange {
             .output
             .one(&printed! { name, state, done: true }, || match state {
                 MachineState::Removed => {
-                    format!("{name} was removed; its directory can be deleted")
+                    format!(
+                        "{name} was removed; delete its directory, which has keys of the cluster"
+                    )
                 }
                 _ => format!("{name} is drained; `milonga node remove {name}` removes it"),
             })

@@ -152,7 +152,7 @@ impl MachineDirectory {
     }
 
     /// Checks that the directory belongs to the holder of this certificate, or to no machine yet.
-    pub(super) fn claim(&mut self, caller: &Caller) -> Outcome {
+    pub(super) fn claim(&mut self, caller: &Caller, is_outside: bool) -> Outcome {
         let path = self.path.display();
         match &self.state.member {
             Some((cluster, _)) if *cluster != caller.cluster => Err(Failure::conflict(format!(
@@ -164,7 +164,10 @@ impl MachineDirectory {
                 caller.name
             ))),
             Some(_) => Ok(()),
-            None => self.update(|state| state.member = Some((caller.cluster, caller.name.clone()))),
+            None => self.update(|state| {
+                state.member = Some((caller.cluster, caller.name.clone()));
+                state.has_outside_certificate = is_outside;
+            }),
         }
     }
 

@@ -65,7 +65,6 @@ pub(super) async fn prepare(
         .chain(settings.admin)
         .try_for_each(check_port)?;
     if let Some(files) = outside {
-        directory.update(|state| state.has_outside_certificate = true)?;
         return Ok(files);
     }
     let clock = Clock::real();
@@ -175,6 +174,11 @@ async fn found(
             caller.ip().to_canonical(),
             settings.listen
         )));
+    }
+    if settings.front_ends.plaintext {
+        tracing::warn!(
+            "beginning a new, empty cluster; clients in plain text cannot tell it from an earlier one"
+        );
     }
     let writes = settings.writes.unwrap_or(DEFAULT_WRITES);
     directory.update(|state| state.stage = Stage::Founding { writes })?;

@@ -50,7 +50,7 @@ use crate::serve::{self, systemd};
 const START_PAUSE: Duration = Duration::from_millis(100);
 /// The same afterwards.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
-/// Looks after which a machine without a vote reads the layout from others.
+/// Looks after which the machine reads the layout from a majority.
 const READ_EVERY: u32 = 3;
 /// Deadline of one attempt to read or change the layout.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
@@ -125,7 +125,7 @@ impl Machine {
             )));
         }
         caller.name.check_machine()?;
-        directory.claim(&caller)?;
+        directory.claim(&caller, settings.outside_files().is_some())?;
         node.reload_certificates(files.clone());
         let servers = MachineServers::start(&node, &settings, &address, &directory)?;
         let mut seeds = vec![MachineServer::Layout.address_on(&address)];
@@ -173,7 +173,7 @@ impl Machine {
         let mut waiting = WaitingNotice::new(&self.log);
         for round in 0_u32.. {
             let is_starting = !self.has_caught_up.load(Ordering::Relaxed);
-            let must_read = is_starting || self.caretaker.is_none() && round % READ_EVERY == 0;
+            let must_read = is_starting || round % READ_EVERY == 0;
             if must_read && let Ok(newest) = self.log.newest_layout().await {
                 self.servers.note_layout(newest);
             }
@@ -182,7 +182,7 @@ impl Machine {
             };
             if !self.follow(&newest).await? {
                 tracing::info!(
-                    "this machine was removed from its cluster; its directory can be deleted"
+                    "this machine was removed from its cluster; delete its directory, which has keys of the cluster"
                 );
                 break;
             }

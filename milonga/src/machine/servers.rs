@@ -15,7 +15,9 @@ use milonga_logunit::store::UnitStore;
 use milonga_logunit::{UnitConfig, UnitService, UnitSettings};
 use milonga_sequencer::{Sequencer, SequencerConfig};
 use milonga_wire::limits::MACHINE_UNITS_MAX;
-use milonga_wire::{Address, Caller, CaretakerStatus, DecidedLayout, MachineServer};
+use milonga_wire::{
+    Address, Caller, CaretakerStatus, DecidedLayout, MachineServer, MachineSpace, ServerState,
+};
 use tokio::sync::watch;
 
 use super::directory::MachineDirectory;
@@ -25,6 +27,10 @@ use crate::serve::audit::AuditedService;
 use crate::serve::client_thread::ClientThread;
 use crate::serve::described::DescribedService;
 use crate::serve::node::Node;
+
+/// A disk has little room if its data is this many times as large. One that was full must free that
+/// much before it gets new units.
+const LOW_SPACE_RATIO: u64 = 8;
 
 pub(super) struct MachineServers {
     host: Host,
@@ -212,6 +218,24 @@ impl MachineServers {
         own.into_iter()
             .chain(read)
             .max_by_key(|decided| decided.layout.term)
+    }
+
+    /// The room on the disk, as the units see it.
+    pub(super) fn space(&self) -> MachineSpace {
+        let units = self.units.lock();
+        let units = units.values().flatten().map(|unit| unit.service.describe());
+        let units: Vec<_> = units.filter(|unit| !unit.blank).collect();
+        let bytes: u64 = units.iter().map(|unit| unit.bytes).sum();
+        if units.iter().any(|unit| unit.state == ServerState::Full) {
+            MachineSpace::Full
+        } else if units
+            .iter()
+            .any(|unit| unit.free_bytes < bytes / LOW_SPACE_RATIO)
+        {
+            MachineSpace::Low
+        } else {
+            MachineSpace::Ample
+        }
     }
 
     /// Fails if a unit cannot write.

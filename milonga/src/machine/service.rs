@@ -114,6 +114,7 @@ impl MachineService {
             is_serving: self.is_serving(),
             units,
             next_unit,
+            space: self.servers.space(),
         }
     }
 

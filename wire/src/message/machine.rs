@@ -75,10 +75,23 @@ pub struct MachineDescription {
     pub is_new: bool,
     /// True if it has read a layout since its start, and is not stopping.
     pub is_serving: bool,
+    /// The room on its disk.
+    pub space: MachineSpace,
     /// The numbers of the log units that run.
     pub units: Vec<u16>,
     /// A number above those of all its units, also of those that could not be started.
     pub next_unit: u16,
+}
+
+/// The room on the disk of a machine.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub enum MachineSpace {
+    /// It can take further units.
+    Ample,
+    /// It has little room left, compared with its data.
+    Low,
+    /// It refuses new records.
+    Full,
 }
 
 /// Replies of a machine.

@@ -33,6 +33,7 @@
 //!   listed serve again the moment they return; removed ones must be emptied first.
 //! - P12 Other closed segments go to the chains of the open segment only if all their units got
 //!   complete copies in the term before, and have neither restarted nor found damage since.
+//! - P13 No open chain has two units of one machine: they would count as two copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -574,12 +575,34 @@ fn open_chains(
         let why = "a log needs at least one chain".to_owned();
         return Err(PlanError::Refused(why));
     }
+    check_machines(old, change, &chains)?;
     let writes = change.writes.unwrap_or(old.writes());
     let chains = chains.into_iter().map(|units| Chain {
         writes,
         ..Chain::new(units)
     });
     Ok(chains.collect())
+}
+
+/// P13.
+fn check_machines(
+    old: &Layout,
+    change: &LayoutEdit,
+    chains: &[Vec<Identity>],
+) -> Result<(), PlanError> {
+    let known = listable_units(old, change);
+    for chain in chains {
+        let mut machines = BTreeSet::new();
+        let units = chain.iter().filter_map(|unit| known.get(unit));
+        for (machine, _) in units.filter_map(|unit| unit.name.on_machine()) {
+            if let Some(machine) = machines.replace(machine) {
+                let why =
+                    format!("a chain would have two units on {machine}; choose another machine");
+                return Err(PlanError::Refused(why));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Gives sealed, empty spares (P8) to the chains below their target, the shortest chain first. Each

@@ -182,6 +182,7 @@ impl Vacancy {
             return None;
         }
         let newest = &history[0];
+        let own = history[age].unit(unit)?;
         let name_of = |layout: &Layout, unit: &Identity| Some(layout.unit(*unit)?.name.clone());
         // By name, since the others may have returned under new identities themselves.
         let peers = former.units.iter().map(|it| name_of(&history[age], it));
@@ -189,6 +190,7 @@ impl Vacancy {
         let chain = newest.open_segment().chains.iter().position(|chain| {
             chain.units.len() < usize::from(newest.settings.replicas)
                 && newest.units_of(chain).any(|it| peers.contains(&it.name))
+                && !newest.units_of(chain).any(|it| it.shares_machine(own))
         })?;
         Some(Self {
             chain,

@@ -35,7 +35,7 @@ pub enum NotReady {
     Healing,
     /// The machine is listed, but no caretaker has had an answer from it.
     #[error(
-        "the cluster has not reached this machine at {0}; let its UDP port through all firewalls, and check `--advertise`"
+        "the cluster has not reached this machine at {0} yet; let its UDP port through all firewalls, and check `--advertise`"
     )]
     Unreached(Address),
     /// Units of the machine were removed while it was away.

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_host::BoxFuture;
+use milonga_host::{BoxFuture, join_all};
 use milonga_wire::limits::{MACHINES_MAX, TOKEN_SECONDS_MAX};
 use milonga_wire::{
     Address, DecidedLayout, InvalidName, JoinRequest, Layout, MachineEntry, MachineReply,
@@ -17,14 +17,14 @@ use milonga_wire::{
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
-use crate::cluster::retry::Unavailable;
+use crate::cluster::retry::{Backoff, Unavailable};
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
 use crate::control::change::genesis::{Genesis, InitError, init_with};
 use crate::control::change::plan::LayoutEdit;
 use crate::control::machines::assign::LOAD_MAX;
 use crate::control::machines::placement::{MachineFacts, Presence, next_step};
-use crate::control::machines::survey::{describe_machine, survey};
+use crate::control::machines::survey::{describe_machine, describe_server, survey};
 use crate::control::request::apply::apply_request;
 use crate::control::request::kinds::ChangeRequestError;
 use crate::control::request::relocate::relocate;
@@ -265,7 +265,12 @@ pub fn enrol_machine<'a>(
             match layout.machines.members().find(|it| it.name == *name) {
                 // Also with a new disk: its former servers are then replaced like failed ones.
                 Some(listed) if listed.address == *address => return Ok(()),
-                Some(listed) if describe_machine(log, listed).await.is_ok_and(|_| is_new) => {
+                // The caller itself does not serve yet, under whichever address it answers.
+                Some(listed)
+                    if describe_machine(log, listed)
+                        .await
+                        .is_ok_and(|it| it.is_serving) =>
+                {
                     return Err(MembershipError::InUse(name.clone(), listed.address.clone()));
                 }
                 Some(_) if !is_new && relocate_machine(log, layout, address).await? => continue,
@@ -294,8 +299,18 @@ pub fn relocate_machine<'a>(
     Box::pin(async move {
         let name = &log.caller().name;
         let all = layout.all_servers().chain(&layout.removed);
-        let own = all.filter_map(|server| server.name.on_machine().filter(|it| it.0 == *name));
-        let addresses: Vec<Address> = own.map(|(_, server)| server.address_on(address)).collect();
+        let machine = &MachineEntry {
+            name: name.clone(),
+            address: address.clone(),
+            state: MachineState::Active,
+        };
+        // Servers that have lost their directories stay behind, like failed ones.
+        let found = join_all(all.map(|listed| async move {
+            let (_, server) = listed.name.on_machine().filter(|it| it.0 == *name)?;
+            let (now, _) = describe_server(log, machine, server).await.ok()?;
+            (now.identity == listed.identity).then_some(now.address)
+        }));
+        let addresses: Vec<Address> = found.await.into_iter().flatten().collect();
         if addresses.is_empty() {
             return Ok(false);
         }
@@ -428,7 +443,7 @@ pub fn set_machine_state<'a>(
 struct TableChange<'a> {
     log: &'a Log,
     why: String,
-    backoff: crate::cluster::retry::Backoff,
+    backoff: Backoff,
 }
 
 impl<'a> TableChange<'a> {

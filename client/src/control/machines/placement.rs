@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use milonga_wire::{
-    Chain, Identity, Layout, MachineEntry, MachineServer, MachineState, MachineTable, ServerEntry,
-    ServerName,
+    Address, Chain, Identity, Layout, MachineEntry, MachineServer, MachineState, MachineTable,
+    ServerEntry, ServerName,
 };
 
 use crate::control::change::plan::closed_chains;
@@ -26,6 +26,10 @@ const USUAL_COPIES: usize = 3;
 pub(super) enum Presence {
     /// It serves.
     Up,
+    /// It serves, but has little room, or has failed to open a unit.
+    Tight,
+    /// It serves, but its disk is full.
+    Full,
     /// It answers, but its disk has failed.
     Faulty,
     /// It is silent, starting or stopping.
@@ -41,7 +45,7 @@ pub(super) struct MachineFacts {
     pub(super) presence: BTreeMap<ServerName, Presence>,
     /// Removed units that may soon return with their records.
     pub(super) awaited: BTreeSet<Identity>,
-    /// Layout servers and removed units whose machine serves without them: its disk was replaced.
+    /// Layout servers and units whose machine serves without them: their directories are lost.
     pub(super) wiped: BTreeSet<Identity>,
 }
 
@@ -55,6 +59,8 @@ pub(super) struct PlacementStep {
     pub(super) joins: Vec<(usize, ServerName)>,
     /// New open chains.
     pub(super) chains: Vec<Vec<ServerName>>,
+    /// Open chains, by number, that take no more records.
+    pub(super) without: BTreeSet<usize>,
     /// Machines that get a unit for closed segments.
     pub(super) spares: Vec<ServerName>,
     /// Units that leave for good.
@@ -67,7 +73,9 @@ pub(super) struct PlacementStep {
     pub(super) standbys: Vec<ServerName>,
     /// Sequencers that are no longer listed.
     pub(super) retire: BTreeSet<ServerName>,
-    /// The next sequencer, if the present one is among those.
+    /// New addresses of sequencers, whose machines were replaced under the same name.
+    pub(super) relocate: BTreeMap<Identity, Address>,
+    /// The next sequencer, if the present one is retired.
     pub(super) sequencer: Option<ServerName>,
 }
 
@@ -86,7 +94,7 @@ pub(super) fn next_step(layout: &Layout, facts: &MachineFacts) -> Option<Placeme
     let planner = Planner::new(layout, facts, &step.table);
     if planner.has_silent_unit() || planner.awaits_unit() {
         planner.restart_chains(&mut step);
-    } else {
+    } else if !planner.retire_full_chains(&mut step) {
         planner.place_units(&mut step);
         planner.place_spares(&mut step);
     }
@@ -103,7 +111,10 @@ impl MachineFacts {
     }
 
     fn is_up(&self, machine: &ServerName) -> bool {
-        self.of(machine) == Presence::Up
+        matches!(
+            self.of(machine),
+            Presence::Up | Presence::Tight | Presence::Full
+        )
     }
 }
 
@@ -112,7 +123,10 @@ impl MachineFacts {
 struct Planner<'a> {
     layout: &'a Layout,
     facts: &'a MachineFacts,
+    /// The sites, for layout servers and sequencers.
     sites: Vec<Site>,
+    /// The same for units, which need room.
+    disks: Vec<Site>,
     /// The name of each site.
     names: Vec<ServerName>,
     numbers: BTreeMap<ServerName, usize>,
@@ -127,7 +141,9 @@ impl<'a> Planner<'a> {
         let standing = |machine: &MachineEntry| match (machine.state, facts.of(&machine.name)) {
             (MachineState::Draining | MachineState::Removing | MachineState::Removed, _)
             | (_, Presence::Faulty | Presence::Lost) => Standing::Leaving,
-            (MachineState::Active, Presence::Up) => Standing::Open,
+            (MachineState::Active, Presence::Up | Presence::Tight | Presence::Full) => {
+                Standing::Open
+            }
             (MachineState::Active | MachineState::Joining, _) => Standing::Fixed,
         };
         let entries = table.entries.iter();
@@ -144,10 +160,18 @@ impl<'a> Planner<'a> {
             });
             homes.insert(server.identity, number);
         }
+        let sites = number_places(&all);
+        let mut disks = sites.clone();
+        for (disk, (name, _)) in disks.iter_mut().zip(&all) {
+            if disk.standing == Standing::Open && facts.of(name) != Presence::Up {
+                disk.standing = Standing::Fixed;
+            }
+        }
         Self {
             layout,
             facts,
-            sites: number_places(&all),
+            sites,
+            disks,
             names: all.into_iter().map(|(name, _)| name).collect(),
             numbers,
             homes,
@@ -162,15 +186,11 @@ impl<'a> Planner<'a> {
     fn is_silent(&self, server: &Identity) -> bool {
         let presence = self.facts.of(&self.names[self.homes[server]]);
         self.is_on_machine(server) && matches!(presence, Presence::Away | Presence::Lost)
+            || self.facts.wiped.contains(server)
     }
 
     fn is_leaving(&self, server: &Identity) -> bool {
         self.sites[self.homes[server]].standing == Standing::Leaving
-    }
-
-    fn count_open_sites(&self) -> usize {
-        let is_open = |site: &&Site| site.standing == Standing::Open;
-        self.sites.iter().filter(is_open).count()
     }
 
     fn open_chains(&self) -> &'a [Chain] {
@@ -183,7 +203,7 @@ impl<'a> Planner<'a> {
             let units = chain.units.iter().filter(|unit| counted(unit));
             units.map(|unit| self.homes[unit]).collect()
         });
-        Assignment::new(&self.sites, chains)
+        Assignment::new(&self.disks, chains)
     }
 
     fn has_silent_unit(&self) -> bool {
@@ -213,16 +233,45 @@ impl<'a> Planner<'a> {
 
     /// The machines among `sites` on which `chain` has no unit yet.
     fn joins(&self, number: usize, chain: &Chain, sites: &[usize]) -> Vec<(usize, ServerName)> {
-        let is_new = |site: &&usize| chain.units.iter().all(|unit| self.homes[unit] != **site);
+        let working = chain.units.iter().filter(|unit| !self.is_silent(unit));
+        let is_new = |site: &&usize| working.clone().all(|unit| self.homes[unit] != **site);
         let new = sites.iter().filter(is_new);
         new.map(|site| (number, self.names[*site].clone()))
             .collect()
     }
 
+    /// Sends new records past full disks, if enough machines have room. The old ones stay where they
+    /// are: a copy would fill the next disk. False if there is nothing to do.
+    fn retire_full_chains(&self, step: &mut PlacementStep) -> bool {
+        let replicas = usize::from(self.layout.settings.replicas);
+        let is_full = |unit| self.facts.of(&self.names[self.homes[unit]]) == Presence::Full;
+        let chains = self.open_chains().iter().enumerate();
+        let (full, others): (Vec<_>, Vec<_>) =
+            chains.partition(|(_, it)| it.units.iter().any(is_full));
+        let grows = !self.layout.machines.has_fixed_replicas && replicas < USUAL_COPIES;
+        if full.is_empty() || grows || count_open(&self.disks) < replicas {
+            return false;
+        }
+        let sites_of =
+            |(_, chain): &(usize, &Chain)| chain.units.iter().map(|it| self.homes[it]).collect();
+        let first = others.is_empty().then(Vec::new);
+        let mut target = Assignment::new(&self.disks, others.iter().map(sites_of).chain(first));
+        target.resize(replicas);
+        target.add_chains(replicas);
+        step.chains = self.named(&target.chains[others.len()..]);
+        step.without = full.into_iter().map(|(number, _)| number).collect();
+        true
+    }
+
+    fn named(&self, chains: &[Vec<usize>]) -> Vec<Vec<ServerName>> {
+        let named = |sites: &Vec<usize>| sites.iter().map(|it| self.names[*it].clone()).collect();
+        chains.iter().map(named).collect()
+    }
+
     fn place_units(&self, step: &mut PlacementStep) {
         let layout = self.layout;
         let mut replicas = usize::from(layout.settings.replicas);
-        let possible = self.count_open_sites().min(USUAL_COPIES);
+        let possible = count_open(&self.sites).min(USUAL_COPIES);
         if !layout.machines.has_fixed_replicas && possible > replicas {
             replicas = possible;
             step.replicas = Some(replicas as u16);
@@ -260,9 +309,7 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        let named = |sites: &Vec<usize>| sites.iter().map(|it| self.names[*it].clone()).collect();
-        let new = target.chains[self.open_chains().len()..].iter();
-        step.chains = new.map(named).collect();
+        step.chains = self.named(&target.chains[self.open_chains().len()..]);
         next_draining.extend(self.superseded_units());
         step.leave = self.drained_units(&next_draining, replicas);
         step.table.draining = next_draining.into_iter().collect();
@@ -330,7 +377,7 @@ impl<'a> Planner<'a> {
             if chain.unreachable || sites.len() >= replicas {
                 return None;
             }
-            let mut target = Assignment::new(&self.sites, std::iter::once(sites.clone()));
+            let mut target = Assignment::new(&self.disks, std::iter::once(sites.clone()));
             target.resize(replicas);
             target.chains[0]
                 .iter()
@@ -397,6 +444,16 @@ impl<'a> Planner<'a> {
             .iter()
             .filter(|it| is_open(it) && !present.contains(it));
         step.standbys = new.map(|site| self.names[*site].clone()).collect();
+        for sequencer in listed() {
+            let machine = layout
+                .machines
+                .host_of(sequencer)
+                .filter(|it| self.facts.is_up(&it.name));
+            let address = machine.map(|it| MachineServer::Sequencer.address_on(&it.address));
+            let moved = address.filter(|address| *address != sequencer.address);
+            step.relocate
+                .extend(moved.map(|address| (sequencer.identity, address)));
+        }
         let Some(successor) = voters.iter().find(|site| is_open(site)) else {
             return;
         };
@@ -434,6 +491,11 @@ impl<'a> Planner<'a> {
                 .extend(removed().filter(|it| self.facts.wiped.contains(it)));
         }
     }
+}
+
+fn count_open(sites: &[Site]) -> usize {
+    let is_open = |site: &&Site| site.standing == Standing::Open;
+    sites.iter().filter(is_open).count()
 }
 
 /// Numbers the regions and zones of `all`. Machines without a place share one.

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use milonga_host::{BoxFuture, Moment};
 use milonga_wire::{
-    Identity, Layout, MachineRequest, MachineServer, MachineState, ServerEntry, ServerName, Term,
+    Identity, Layout, MachineRequest, MachineServer, MachineSpace, MachineState, ServerEntry,
+    ServerName, Term,
 };
 
 use crate::cluster::calls::ServerFailure;
@@ -28,6 +29,10 @@ use crate::log::Log;
 const BUSY_PAUSE: Duration = Duration::from_millis(400);
 /// The same otherwise. A new term ends it.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
+/// Pause before a step that has had no effect is made again.
+const REPEAT_PAUSE: Duration = Duration::from_secs(2);
+/// Time for which a machine that has failed to open a unit is asked for no other.
+const PASSED_OVER: Duration = Duration::from_secs(10);
 /// A removed unit that answers is awaited for this many times [`crate::Options::return_after`].
 const RETURN_TIMES: u32 = 3;
 /// Time for the comparison of a unit with the log, and the pause after one that has failed.
@@ -67,6 +72,10 @@ struct Placer {
     away_since: BTreeMap<ServerName, Moment>,
     /// For each removed unit, whether its machine serves, and since when that is so.
     removed_since: BTreeMap<Identity, (bool, Moment)>,
+    /// The last failure of each machine to open a unit.
+    refused_at: BTreeMap<ServerName, Moment>,
+    /// The step of the last term that this caretaker made.
+    last_step: Option<PlacementStep>,
     /// The last failed attempt to empty each unit.
     kept_at: BTreeMap<Identity, Moment>,
 }
@@ -84,12 +93,31 @@ impl Placer {
         let serving = survey(log, layout).await;
         let facts = self.note(log, layout, &serving);
         let Some(step) = next_step(layout, &facts) else {
-            self.empty_unused_units(log, layout, &serving).await;
+            self.last_step = None;
+            tokio::select! {
+                biased;
+                () = await_term(log, Some(layout.term)) => {}
+                () = self.empty_unused_units(log, layout, &serving) => {}
+            }
             return is_busy || !self.away_since.is_empty();
         };
-        match carry_out(log, layout, &serving, step).await {
-            Ok(()) => maintain(log),
-            Err(error) => tracing::info!(%error, "servers could not be placed yet"),
+        if self.last_step.take().is_some_and(|last| last == step) {
+            // Its term had no effect. Each one pauses appends, so the next attempt waits.
+            log.pause(REPEAT_PAUSE).await;
+            return true;
+        }
+        match carry_out(log, layout, &serving, step.clone()).await {
+            Ok(()) => {
+                self.last_step = Some(step);
+                maintain(log);
+            }
+            Err(StepError::Unit(machine, error)) => {
+                tracing::warn!(%machine, %error, "a machine opens no log unit, and is passed over");
+                self.refused_at.insert(machine, log.host().clock.now());
+            }
+            Err(StepError::Term(error)) => {
+                tracing::info!(%error, "servers could not be placed yet")
+            }
         }
         true
     }
@@ -104,11 +132,16 @@ impl Placer {
         let now = log.host().clock.now();
         let grace = Duration::from_secs(layout.settings.rebuild_after_seconds.into());
         let mut facts = MachineFacts::default();
+        self.refused_at.retain(|_, at| now.since(*at) < PASSED_OVER);
         let away_since = std::mem::take(&mut self.away_since);
         for name in layout.machines.members().map(|machine| &machine.name) {
             let presence = match serving.get(name) {
                 Some(machine) if machine.is_faulty() => Presence::Faulty,
-                Some(_) => Presence::Up,
+                Some(machine) => match machine.description.space {
+                    MachineSpace::Ample if !self.refused_at.contains_key(name) => Presence::Up,
+                    MachineSpace::Ample | MachineSpace::Low => Presence::Tight,
+                    MachineSpace::Full => Presence::Full,
+                },
                 None => {
                     let since = *away_since.get(name).unwrap_or(&now);
                     self.away_since.insert(name.clone(), since);
@@ -127,15 +160,18 @@ impl Placer {
                 facts.wiped.insert(voter.identity);
             }
         }
-        let removed_since = std::mem::take(&mut self.removed_since);
-        for unit in &layout.removed {
-            let machine = host_of(unit);
-            let runs_it = |it: &ServingMachine| it.unlisted.iter().any(|it| it.0.name == unit.name);
-            if machine.is_some_and(|machine| !runs_it(machine)) {
+        for unit in layout.units.iter().chain(&layout.removed) {
+            if host_of(unit).is_some_and(|machine| !machine.runs(unit)) {
                 facts.wiped.insert(unit.identity);
-                continue;
             }
-            let serves = machine.is_some();
+        }
+        let removed_since = std::mem::take(&mut self.removed_since);
+        for unit in layout
+            .removed
+            .iter()
+            .filter(|it| !facts.wiped.contains(&it.identity))
+        {
+            let serves = host_of(unit).is_some();
             let since = removed_since
                 .get(&unit.identity)
                 .filter(|it| it.0 == serves);
@@ -197,13 +233,26 @@ async fn is_first_caretaker(log: &Log, layout: &Layout) -> bool {
     true
 }
 
+/// The reason why a step was not made.
+enum StepError {
+    /// This machine did not open a unit.
+    Unit(ServerName, ServerFailure),
+    Term(ChangeError),
+}
+
+impl From<ServerFailure> for StepError {
+    fn from(failure: ServerFailure) -> Self {
+        Self::Term(failure.into())
+    }
+}
+
 /// Opens the units that `step` needs, and makes its term.
 async fn carry_out(
     log: &Log,
     layout: &Layout,
     serving: &BTreeMap<ServerName, ServingMachine>,
     step: PlacementStep,
-) -> Result<(), ChangeError> {
+) -> Result<(), StepError> {
     let why = explain(layout, &step);
     let all = layout.all_servers().chain(&layout.removed);
     let mut servers = NewServers {
@@ -216,6 +265,8 @@ async fn carry_out(
         machines: Some(step.table),
         replicas: step.replicas,
         leave: step.leave,
+        without: step.without,
+        relocate: step.relocate,
         retire: step.retire,
         sequencer: step.sequencer,
         ..LayoutEdit::default()
@@ -245,7 +296,8 @@ async fn carry_out(
         }
         edit.layout_servers = Some(voters);
     }
-    make_layout(log, layout.term, &edit, &why).await.map(drop)
+    let made = make_layout(log, layout.term, &edit, &why).await;
+    made.map(drop).map_err(StepError::Term)
 }
 
 /// The reason for the term of `step`, for display.
@@ -281,7 +333,7 @@ impl NewServers<'_> {
     }
 
     /// A unit on `machine` that no layout has ever listed under its present identity (I13).
-    async fn open_unit(&mut self, machine: &ServerName) -> Result<ServerEntry, ServerFailure> {
+    async fn open_unit(&mut self, machine: &ServerName) -> Result<ServerEntry, StepError> {
         let host = &self.serving[machine];
         let unused = host.unlisted.iter().find(|(unit, found)| {
             // An earlier attempt at this term may have sealed it.
@@ -299,10 +351,13 @@ impl NewServers<'_> {
             let number = (host.description.next_unit..u16::MAX).find(is_free);
             let number = number.unwrap_or(u16::MAX);
             let request = MachineRequest::OpenUnit { number };
-            self.log
+            let opened = self
+                .log
                 .calls
-                .machine(Some(machine), &host.entry.address, request)
-                .await?;
+                .machine(Some(machine), &host.entry.address, request);
+            opened
+                .await
+                .map_err(|failure| StepError::Unit(machine.clone(), failure))?;
             self.find(machine, MachineServer::Unit(number)).await?
         };
         self.taken.insert(unit.name.clone());

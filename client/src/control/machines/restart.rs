@@ -61,7 +61,7 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
                         Err(error) => error.into(),
                     }
                 }
-                None if silent.is_empty() && !gaps(layout).is_empty() => HandOverError::Needed,
+                None if silent.is_empty() && is_worth_waiting(layout) => HandOverError::Needed,
                 None => return Err(HandOverError::Needed),
             };
             if backoff.is_over() {
@@ -72,15 +72,22 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
     })
 }
 
-/// The layout servers and sequencers of other machines that do not answer.
+/// True if a copy is under way that the caretaker of another machine can finish.
+fn is_worth_waiting(layout: &Layout) -> bool {
+    layout.layout_servers.len() > 1 && !gaps(layout).is_empty()
+}
+
+/// The servers of other machines that do not answer.
 async fn silent_servers(log: &Log, layout: &Layout, machine: &ServerName) -> BTreeSet<Identity> {
     let voters = layout
         .layout_servers
         .iter()
         .map(|it| (it, ServerKind::Layout));
     let standbys = layout.standbys.iter().map(|it| (it, ServerKind::Sequencer));
+    let units = layout.units.iter().map(|it| (it, ServerKind::LogUnit));
     let others = voters
         .chain(standbys)
+        .chain(units)
         .filter(|(it, _)| !it.name.is_on(machine));
     let silent = others.map(|(server, kind)| async move {
         let description = describe_soon(log, server, kind).await;
@@ -113,7 +120,8 @@ pub(super) fn plan_hand_over(
         .collect();
     for (chain, _) in layout.chains() {
         let others = layout.units_of(chain).filter(goes_on).count();
-        if others < chain.units.len() && others < layout.settings.needed().into() {
+        let is_here = layout.units_of(chain).any(|it| it.name.is_on(machine));
+        if is_here && others < layout.settings.needed().into() {
             return None;
         }
     }

@@ -58,6 +58,12 @@ pub(super) struct ServingMachine {
 }
 
 impl ServingMachine {
+    /// True if it runs a unit with the name of `unit`.
+    pub(super) fn runs(&self, unit: &ServerEntry) -> bool {
+        let units = &self.description.units;
+        matches!(unit.name.on_machine(), Some((_, MachineServer::Unit(it))) if units.contains(&it))
+    }
+
     /// True if a write to its disk has failed.
     pub(super) fn is_faulty(&self) -> bool {
         let mut units = self.unlisted.iter();

@@ -1,0 +1,382 @@
+//! `milonga start` and `milonga node`, as real processes. Each machine has a loopback address of
+//! its own, so all can use one port.
+
+use std::io::{BufRead, BufReader};
+use std::net::UdpSocket;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::{Ran, milonga, run};
+
+/// The machines of a test, by number. They end with it.
+struct Fleet {
+    children: Vec<Option<Child>>,
+    home: TempDir,
+    network: String,
+}
+
+impl Fleet {
+    fn new() -> Self {
+        static FLEETS: AtomicU32 = AtomicU32::new(0);
+        let number = FLEETS.fetch_add(1, Ordering::Relaxed);
+        Self {
+            children: (0..8).map(|_| None).collect(),
+            home: tempfile::tempdir().unwrap(),
+            network: format!("127.{}.{number}", 1 + std::process::id() % 254),
+        }
+    }
+
+    /// A cluster of the machines 1 to `count`, with one record.
+    fn of(count: usize) -> Self {
+        let mut fleet = Self::new();
+        fleet.start(1, &["--new-cluster"]);
+        fleet.run(1, &["log", "append", "first"]).done();
+        for number in 2..=count {
+            fleet.join(number, 1);
+        }
+        fleet
+    }
+
+    fn address(&self, number: usize) -> String {
+        format!("{}.{number}:7000", self.network)
+    }
+
+    fn dir(&self, number: usize) -> PathBuf {
+        self.home.path().join(number.to_string())
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.home.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    /// The command of the directory `number`, at the address `at`.
+    fn command(&self, number: usize, at: usize, flags: &[&str]) -> Command {
+        let mut command = milonga();
+        command.args(["start", "--listen", &self.address(at), "--dir"]);
+        command.arg(self.dir(number)).args(flags);
+        command.args(["--parent", &std::process::id().to_string()]);
+        command
+    }
+
+    fn spawn(&mut self, number: usize, at: usize, flags: &[&str]) {
+        let log = std::fs::File::create(self.path(&format!("{number}.log"))).unwrap();
+        let mut command = self.command(number, at, flags);
+        self.children[number] = Some(command.stdout(Stdio::piped()).stderr(log).spawn().unwrap());
+    }
+
+    #[track_caller]
+    fn await_ready(&mut self, number: usize) {
+        let stdout = self.children[number]
+            .as_mut()
+            .unwrap()
+            .stdout
+            .take()
+            .unwrap();
+        let mut line = String::new();
+        BufReader::new(stdout).read_line(&mut line).unwrap();
+        let log = std::fs::read_to_string(self.path(&format!("{number}.log"))).unwrap();
+        assert_eq!(line, "ready\n", "{log}");
+    }
+
+    #[track_caller]
+    fn start(&mut self, number: usize, flags: &[&str]) {
+        self.spawn(number, number, flags);
+        self.await_ready(number);
+    }
+
+    /// Runs a start that must fail.
+    fn try_start(&self, number: usize, flags: &[&str]) -> Ran {
+        self.command(number, number, flags).output().unwrap().into()
+    }
+
+    fn token(&self, from: usize) -> String {
+        self.run(from, &["node", "token"])
+            .done()
+            .out
+            .trim()
+            .to_owned()
+    }
+
+    #[track_caller]
+    fn join(&mut self, number: usize, from: usize) {
+        self.start(number, &["--join", &self.token(from)]);
+    }
+
+    /// Sends `signal`, and returns the exit code.
+    fn stop(&mut self, number: usize, signal: Signal) -> Option<i32> {
+        let child = self.children[number].as_ref().unwrap();
+        kill_process(Pid::from_child(child), signal).unwrap();
+        self.await_end(number)
+    }
+
+    fn await_end(&mut self, number: usize) -> Option<i32> {
+        self.children[number].take().unwrap().wait().unwrap().code()
+    }
+
+    fn wipe(&mut self, number: usize) {
+        self.stop(number, Signal::KILL);
+        std::fs::remove_dir_all(self.dir(number)).unwrap();
+    }
+
+    /// Runs a command with the cluster file of a machine.
+    fn run(&self, number: usize, args: &[&str]) -> Ran {
+        let file = self.path(&format!("{number}/milonga.toml"));
+        run(&[&["--cluster", &file, "--deadline", "60s"], args].concat())
+    }
+
+    /// The values of `key` in `node list`.
+    fn list(&self, from: usize, key: &str) -> Vec<Value> {
+        let rows = self
+            .run(from, &["node", "list", "-o", "json"])
+            .done()
+            .lines();
+        rows.iter().map(|row| row[key].clone()).collect()
+    }
+
+    /// Checks that the cluster becomes healthy, and still has its first record.
+    #[track_caller]
+    fn check(&self, from: usize) {
+        self.run(from, &["cluster", "status", "--wait"]).done();
+        self.run(from, &["cluster", "verify"]).done();
+        let read = self.run(from, &["log", "read", "0.."]).done();
+        assert!(read.out.contains("first"), "{read:?}");
+    }
+}
+
+impl Drop for Fleet {
+    fn drop(&mut self) {
+        for child in self.children.iter_mut().flatten() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+#[test]
+fn one_machine_keeps_its_records_through_a_crash_and_a_new_address() {
+    let mut fleet = Fleet::of(1);
+
+    fleet.stop(1, Signal::KILL);
+    fleet.start(1, &[]);
+    assert_eq!(fleet.stop(1, Signal::TERM), Some(0));
+    fleet.spawn(1, 2, &[]);
+    fleet.await_ready(1);
+
+    fleet.check(1);
+    assert_eq!(fleet.list(1, "address"), [fleet.address(2)]);
+}
+
+#[test]
+fn the_first_machine_is_lost_and_replaced_through_the_others() {
+    let mut fleet = Fleet::of(3);
+    fleet.wipe(1);
+    fleet.run(2, &["log", "append", "second"]).done();
+    let status = fleet
+        .run(2, &["cluster", "status", "-o", "json"])
+        .done()
+        .json();
+
+    fleet.join(4, 3);
+    fleet.run(2, &["node", "remove", "node-1"]).done();
+
+    let issues = status["issues"].as_array().unwrap();
+    assert_eq!(
+        (issues.len(), &issues[0]["code"]),
+        (1, &"machine-down".into()),
+        "{status}"
+    );
+    assert_eq!(fleet.list(4, "name"), ["node-2", "node-3", "node-4"]);
+    assert_eq!(fleet.list(4, "share_percent"), [100; 3]);
+    fleet.check(4);
+}
+
+/// JOIN-2
+#[test]
+fn a_wiped_machine_begins_no_cluster_and_takes_its_place_with_a_token() {
+    let mut fleet = Fleet::of(3);
+    fleet.wipe(1);
+
+    let alone = fleet.try_start(1, &[]);
+    fleet.join(1, 2);
+
+    alone.refused(4, &["seems to belong to a cluster", "--join"]);
+    assert_eq!(fleet.list(1, "name"), ["node-2", "node-3", "node-1"]);
+    fleet.check(1);
+}
+
+/// JOIN-1
+#[test]
+fn a_token_admits_one_machine_to_its_own_cluster() {
+    let mut fleet = Fleet::of(1);
+    fleet.start(5, &["--new-cluster"]);
+    let token = fleet.token(1);
+    let foreign = fleet.token(5);
+    fleet.start(2, &["--join", &token]);
+    fleet.stop(2, Signal::TERM);
+    fleet.wipe(5);
+    fleet.start(5, &["--new-cluster"]);
+
+    let refused = |number, token: &str| fleet.try_start(number, &["--join", token]);
+
+    refused(3, &token).refused(4, &["used already, by node-2"]);
+    refused(3, &token[..900]).refused(2, &["not a whole token"]);
+    refused(3, &foreign).refused(1, &["not accepted", "another cluster"]);
+    refused(2, &foreign).refused(4, &["belongs to cluster"]);
+    fleet.try_start(3, &[]).refused(4, &["has begun to join"]);
+    fleet.start(2, &["--join", &token]);
+    fleet.join(3, 2);
+    fleet.check(3);
+}
+
+/// A socket that answers nothing is what a firewall looks like.
+#[test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+fn blocked_udp_is_named_in_both_directions() {
+    let mut fleet = Fleet::of(1);
+    let blocked = UdpSocket::bind(fleet.address(7)).unwrap();
+    let advertised = blocked.local_addr().unwrap().to_string();
+    let tokens = [fleet.token(1), fleet.token(1)];
+
+    let unreached = fleet.try_start(2, &["--join", &tokens[0], "--advertise", &advertised]);
+    fleet.start(2, &[]);
+    fleet.stop(2, Signal::KILL);
+    fleet.stop(1, Signal::KILL);
+    let unanswered = fleet.try_start(3, &["--join", &tokens[1]]);
+
+    unreached.refused(3, &["has not reached this machine", "UDP"]);
+    unanswered.refused(3, &["no machine of the cluster answers", "UDP"]);
+}
+
+/// STOP-1; no client notices a failure, and no unit is emptied.
+#[test]
+fn a_rolling_restart_is_a_hand_over_and_a_return_for_each_machine() {
+    let mut fleet = Fleet::of(3);
+    let before = fleet
+        .run(1, &["cluster", "layouts", "-o", "json"])
+        .done()
+        .lines()
+        .len();
+
+    for number in [1, 2, 3, 1] {
+        assert_eq!(fleet.stop(number, Signal::TERM), Some(0));
+        fleet.run(number, &["log", "append", "meanwhile"]).done();
+        fleet.start(number, &[]);
+    }
+
+    let terms = fleet
+        .run(1, &["cluster", "layouts", "-o", "json"])
+        .done()
+        .out;
+    let terms: Vec<&str> = terms.lines().skip(before).collect();
+    let count = |words| terms.iter().filter(|term| term.contains(words)).count();
+    assert_eq!(
+        (count(" stops\""), count("keeps its records")),
+        (4, 4),
+        "{terms:#?}"
+    );
+    fleet.check(1);
+}
+
+#[test]
+fn a_fourth_machine_takes_a_share_and_gives_it_back() {
+    let mut fleet = Fleet::of(3);
+    let needed = fleet.run(1, &["node", "drain", "node-1"]);
+    fleet.join(4, 1);
+    let shares = fleet.list(1, "share_percent");
+
+    let plan = fleet
+        .run(2, &["node", "remove", "node-1", "--plan", "-o", "json"])
+        .done()
+        .json();
+    let planned = fleet.list(2, "state");
+    fleet.run(2, &["node", "drain", "node-1"]).done();
+    let drained = fleet.list(2, "state");
+    fleet.run(2, &["node", "remove", "node-1"]).done();
+
+    needed.refused(4, &["cannot leave", "3 other machines"]);
+    assert_eq!(shares, [75; 4]);
+    assert_eq!(plan["copies"].as_array().unwrap().len(), 3);
+    assert_eq!(planned, ["up"; 4]);
+    assert_eq!(drained, ["drained", "up", "up", "up"]);
+    assert_eq!(fleet.await_end(1), Some(0));
+    fleet.try_start(1, &[]).refused(1, &["node-1 was removed"]);
+    fleet.check(2);
+}
+
+/// JOIN-2
+#[test]
+fn machines_with_certificates_from_outside_wait_for_node_init() {
+    let mut fleet = Fleet::new();
+    let certs = fleet.path("certs");
+    run(&["certs", "init", "--dir", &certs]).done();
+    for (role, name) in [
+        ("admin", "admin"),
+        ("machine", "m1"),
+        ("machine", "m2"),
+        ("machine", "m3"),
+    ] {
+        run(&[
+            "certs", "issue", "--dir", &certs, "--role", role, "--name", name,
+        ])
+        .done();
+    }
+    let peers = [1, 2, 3].map(|number| fleet.address(number));
+    let file = format!(
+        "layout = {peers:?}\nca = \"../certs/ca.pem\"\ncert = \"../certs/admin.pem\"\nkey = \"../certs/admin.key\"\n"
+    );
+    std::fs::create_dir(fleet.dir(0)).unwrap();
+    std::fs::write(fleet.dir(0).join("milonga.toml"), file).unwrap();
+    let spawn = |fleet: &mut Fleet, number: usize| {
+        let name = format!("m{number}");
+        fleet.spawn(
+            number,
+            number,
+            &[
+                "--certs",
+                &certs,
+                "--name",
+                &name,
+                "--peers",
+                &peers.join(","),
+            ],
+        );
+    };
+    (1..=3).for_each(|number| spawn(&mut fleet, number));
+
+    fleet.run(0, &["node", "init"]).done();
+    (1..=3).for_each(|number| fleet.await_ready(number));
+    fleet.run(0, &["log", "append", "first"]).done();
+    fleet.wipe(1);
+    spawn(&mut fleet, 1);
+    let again = fleet.run(0, &["node", "init"]).done();
+    fleet.await_ready(1);
+
+    assert!(again.out.contains("has a cluster already"), "{again:?}");
+    fleet
+        .run(0, &["node", "token"])
+        .refused(1, &["certificate from outside"]);
+    fleet.check(0);
+}
+
+#[test]
+fn flags_that_cannot_work_are_refused_before_anything_is_made() {
+    let fleet = Fleet::new();
+    let dir = fleet.path("1");
+    let start = |listen: &str, flags: &[&str]| {
+        run(&[&["start", "--dir", &dir, "--listen", listen], flags].concat())
+    };
+    let own = fleet.address(1);
+
+    start("0.0.0.0:7000", &[]).refused(2, &["--advertise"]);
+    start("127.0.0.1:0", &[]).refused(2, &["fixed port"]);
+    start(&own, &["--name", "db.example"]).refused(2, &["machine name"]);
+    start(&own, &["--etcd", &own, "--etcd-option", "colour=red"]).refused(2, &["--colour"]);
+    start(&own, &["--peers", "db-2:7000"]).refused(2, &["--join"]);
+
+    assert_eq!(std::fs::read_dir(fleet.dir(1)).unwrap().count(), 0);
+}
