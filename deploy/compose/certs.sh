@@ -1,14 +1,13 @@
 #!/bin/sh
-# Issues certificates for compose.yml in ./certs: an authority, one for each server, and one each
-# for the caretakers, an admin and an application.
+# Issues certificates for compose.yml in ./certs. The containers mount only ./certs/machines, which
+# lacks the authority's key.
 set -eu
 cd "$(dirname "$0")"
 milonga=${MILONGA:-milonga}
 [ -e certs/ca.pem ] || "$milonga" certs init --dir certs
-issue() { [ -e "certs/$2.pem" ] || "$milonga" certs issue --dir certs --role "$1" --name "$2"; }
-for n in 1 2 3; do issue layout "layout-$n"; done
-for n in 1 2; do issue sequencer "sequencer-$n"; done
-for n in 1 2 3 4 5 6; do issue logunit "unit-$n"; done
-issue control caretaker
-issue admin admin
-issue writer app
+mkdir -p certs/machines
+cp -p certs/ca.pem certs/machines
+for name in node-1 node-2 node-3; do
+    [ -e "certs/$name.pem" ] || "$milonga" certs issue --dir certs --role machine --name "$name" --host "$name"
+    cp -p "certs/$name.pem" "certs/$name.key" certs/machines
+done

@@ -3,7 +3,7 @@
 #
 #   deploy/image/build.sh [NAME]
 #
-# Tested with podman 4.3 and deploy/compose, not with docker.
+# Tested with podman 4.3, not with docker.
 set -eu
 name=${1:-milonga:latest}
 cd "$(dirname "$0")/../.."

@@ -1,5 +1,5 @@
 //! `deploy/compose` with an image of the binary under test: a cluster of containers starts, takes
-//! records, and continues when containers are killed. Skipped without a container engine. Removes
+//! records, and continues when a container is killed. Skipped without a container engine. Removes
 //! its containers, networks, volumes and images.
 
 use std::io::Write;
@@ -7,22 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use tempfile::TempDir;
-
-/// Services that publish no port on this machine.
-const SERVICES: [&str; 12] = [
-    "layout-1",
-    "layout-2",
-    "layout-3",
-    "sequencer-1",
-    "sequencer-2",
-    "unit-1",
-    "unit-2",
-    "unit-3",
-    "unit-4",
-    "unit-5",
-    "unit-6",
-    "init",
-];
 
 /// A copy of the folder, an image, and a compose project that ends with the test.
 struct Project {
@@ -109,9 +93,13 @@ impl Project {
         output(Command::new(self.engine).args(["run", "--rm", &self.image, "--version"]))?;
 
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/compose");
-        for file in ["compose.yml", "milonga.toml", "certs.sh"] {
+        for file in ["milonga.toml", "certs.sh"] {
             std::fs::copy(folder.join(file), self.home.path().join(file)).unwrap();
         }
+        // The published ports may be in use on this machine.
+        let text = std::fs::read_to_string(folder.join("compose.yml")).unwrap();
+        let lines: Vec<&str> = text.lines().filter(|it| !it.contains("ports:")).collect();
+        std::fs::write(self.home.path().join("compose.yml"), lines.join("\n")).unwrap();
         output(Command::new(self.home.path().join("certs.sh")).env("MILONGA", program)).map(drop)
     }
 
@@ -124,6 +112,13 @@ impl Project {
             .current_dir(self.home.path())
             .env("MILONGA_IMAGE", &self.image);
         output(&mut command)
+    }
+
+    /// Repeats the health check of a machine until it passes.
+    fn await_ready(&self, machine: &str) {
+        let check = ["exec", "-T", machine, "/milonga", "ready", "9700"];
+        let is_ready = (0..1_000).any(|_| self.compose(&check).is_ok());
+        assert!(is_ready, "{machine}: {:?}", self.compose(&["logs"]));
     }
 
     /// Runs a command of the program in its own container.
@@ -156,24 +151,17 @@ impl Drop for Project {
 }
 
 #[test]
-fn a_cluster_of_containers_goes_on_when_some_are_killed() {
+fn a_cluster_of_containers_goes_on_when_one_is_killed() {
     let Some(project) = Project::new() else {
         return;
     };
-    project
-        .compose(&[&["up", "-d"][..], &SERVICES].concat())
-        .unwrap();
-    assert!(
-        project
-            .milonga(&["log", "append", "hello"])
-            .contains("appended at 0")
-    );
-    project.compose(&["kill", "sequencer-1", "unit-2"]).unwrap();
-    assert!(
-        project
-            .milonga(&["log", "append", "still here"])
-            .contains("appended at 1")
-    );
+    project.compose(&["up", "-d"]).unwrap();
+    for machine in ["node-1", "node-2", "node-3"] {
+        project.await_ready(machine);
+    }
+    project.milonga(&["log", "append", "hello"]);
+    project.compose(&["kill", "node-1"]).unwrap();
+    project.milonga(&["log", "append", "still here"]);
     let read = project.milonga(&["log", "read", "0.."]);
     assert!(
         read.contains("hello") && read.contains("still here"),
