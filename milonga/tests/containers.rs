@@ -175,10 +175,11 @@ fn a_cluster_of_containers_goes_on_when_one_is_killed() {
 fn secrets_for_kubernetes_are_printed_only_from_a_complete_directory() {
     let home = TempDir::new().unwrap();
     let program = env!("CARGO_BIN_EXE_milonga");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/kubernetes/certs.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/helm/secret.sh");
     let prints = || {
         let mut command = Command::new(&script);
         let ran = command
+            .args(["milonga", "default"])
             .env("MILONGA", program)
             .current_dir(&home)
             .output()
@@ -194,6 +195,6 @@ fn secrets_for_kubernetes_are_printed_only_from_a_complete_directory() {
     )
     .unwrap();
     assert!(prints());
-    std::fs::remove_file(home.path().join("certs/unit-0.key")).unwrap();
+    std::fs::remove_file(home.path().join("certs/milonga-0.key")).unwrap();
     assert!(!prints());
 }

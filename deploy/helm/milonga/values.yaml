@@ -1,0 +1,40 @@
+# No image is published. Build one with deploy/image/build.sh, and push it to your registry.
+image:
+  repository: milonga
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Machines. Each needs a certificate in the Secret. Run `milonga node remove` before you lower this.
+replicas: 3
+
+# No two machines run where this label of the nodes has the same value. With
+# topology.kubernetes.io/zone each machine needs a zone of its own.
+topologyKey: kubernetes.io/hostname
+
+# The volume of each machine. Kubernetes refuses to change these values in an upgrade.
+storage:
+  size: 20Gi
+  # Empty for the default class.
+  className: ""
+
+# Serves etcd and Kafka without encryption or access control, to all that can reach the pods.
+plaintext: false
+
+# Further flags of `milonga start`, such as ["--etcd-option=quota=8GiB", "--kafka-option=partitions=8"].
+flags: []
+
+# The Secret from deploy/helm/secret.sh. Empty for RELEASE-certs.
+secretName: ""
+
+# Runs the Job that begins the cluster: true, false, or null for `helm install` only. Where the chart
+# is rendered with `helm template`, set it to false once the cluster exists.
+init: null
+
+clusterDomain: cluster.local
+
+resources:
+  requests: {cpu: "1", memory: 1Gi}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
