@@ -7,7 +7,8 @@
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
 # MirrorMaker and Kafka Streams Java 17 and Maven; the full disk root and e2fsprogs; the power loss root, iproute2,
-# Java 17 and Maven. The clients' packages come from their registries and go to a temporary folder.
+# Java 17 and Maven; the Helm chart root, iproute2, micromamba and openssl. The clients' packages come from their
+# registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
 # the history of Kafka's clients.
@@ -140,6 +141,11 @@ power_loss_packages() {
     maven_package kafka_2.13 4.4.0 && harness_packages
 }
 
+helm_chart_packages() {
+    openssl version && harness_packages || return
+    conda_packages helm kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0
+}
+
 rust_program() {
     python_packages grpcio-tools==1.62.3 || return
     printf '#!/bin/sh\nexec %s -m grpc_tools.protoc "$@"\n' "$python" >"$WORK/protoc"
@@ -230,6 +236,7 @@ try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harne
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" power_loss_packages
+try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
 # These fail if a front end ended by itself.
 for number in 1 2 3 4; do front_end.sh kill "$number"; done
 [ -z "$failed" ]

@@ -12,9 +12,10 @@ TIMEOUT_SECONDS = 240
 
 
 class Kafka:
-    def __init__(self, *front_ends):
+    def __init__(self, *front_ends, settings=None):
         servers = ",".join(front_end.address for front_end in front_ends)
         self.settings = {"bootstrap.servers": servers, "log_level": 2, "reconnect.backoff.max.ms": 1000}
+        self.settings |= settings or {}
         self.admin = AdminClient(self.settings | {"socket.timeout.ms": TIMEOUT_SECONDS * 1000})
 
     def create(self, name, partitions, settings=None):

@@ -1,0 +1,210 @@
+"""The chart in deploy/helm under Kubernetes' API server, controllers and scheduler. Its pods run in namespaces, and must
+keep all keys and records through a rolling restart, the loss of a volume, and changes of their number. Needs root.
+
+    tests/clients/run.sh MILONGA helm_chart
+"""
+
+import argparse
+import base64
+import http.client
+import json
+import os
+import shutil
+import ssl
+import tempfile
+import time
+import urllib.error
+from pathlib import Path
+from types import SimpleNamespace
+
+from harness import wait_until
+from harness.container import Hosts, Image
+from harness.kafka import FOREVER, Kafka, NumberedTopic, flush
+from harness.kubernetes import ControlPlane, Kubelet
+from harness.network import Network, require_namespaces
+
+HELM = Path(__file__).resolve().parents[2] / "deploy" / "helm"
+RELEASE, NAMESPACE = "log", "shop"
+SERVICE = f"{RELEASE}.{NAMESPACE}.svc"
+WAIT_SECONDS = 120
+WAIT = ["--wait", f"--timeout={WAIT_SECONDS}s"]
+
+
+class Clients:
+    """Clients of etcd and Kafka that know only the Service, and check the names in the machines' certificates."""
+
+    def __init__(self, certs):
+        authority, certificate, key = (str(certs / name) for name in ("ca.pem", "app.pem", "app.key"))
+        self.tls = ssl.create_default_context(cafile=authority)
+        self.tls.load_cert_chain(certificate, key)
+        settings = {
+            "security.protocol": "ssl",
+            "ssl.ca.location": authority,
+            "ssl.certificate.location": certificate,
+            "ssl.key.location": key,
+            "log_level": 0,
+        }
+        self.kafka = Kafka(SimpleNamespace(address=f"{SERVICE}:9092"), settings=settings)
+        self.topic = NumberedTopic(self.kafka, "orders", 6, 1000, FOREVER)
+        self.producer, self.keys = self.kafka.producer(), []
+
+    def call_etcd(self, method, **fields):
+        connection = http.client.HTTPSConnection(SERVICE, 2379, context=self.tls, timeout=30)
+        body = {name: base64.b64encode(text.encode()).decode() for name, text in fields.items()}
+        connection.request("POST", f"/v3/kv/{method}", json.dumps(body))
+        answer = connection.getresponse()
+        assert answer.status == 200, answer.read()
+        return json.load(answer)
+
+    def write_and_check(self, key):
+        """Writes a key and some records, and reads all that were ever written."""
+        self.call_etcd("put", key=key, value=key)
+        self.keys.append(key)
+        found = self.call_etcd("range", key="a", range_end="{")["kvs"]
+        assert [base64.b64decode(pair["value"]).decode() for pair in found] == sorted(self.keys), found
+        self.topic.produce(self.producer, 60)
+        flush(self.producer)
+        self.topic.check(self.kafka)
+
+
+class Release:
+    def __init__(self, control, kubelet, milonga):
+        self.control, self.kubelet, self.milonga = control, kubelet, milonga
+        self.certs = control.home / "certs"
+
+    def kubectl(self, *arguments, **options):
+        return self.control.kubectl("--namespace", NAMESPACE, *arguments, **options)
+
+    def helm(self, verb, *flags):
+        return self.control.helm(verb, RELEASE, HELM / "milonga", "--namespace", NAMESPACE, *flags)
+
+    def pod(self, number):
+        return self.kubelet.pods[f"{RELEASE}-{number}"]
+
+    def apply_secret(self, replicas):
+        command = [HELM / "secret.sh", RELEASE, NAMESPACE, replicas, self.certs]
+        secret = self.control.machine.run(command, env=os.environ | {"MILONGA": str(self.milonga)})
+        self.kubectl("apply", "-f", "-", stdin=secret)
+
+    def check_machines(self, count):
+        listed = self.pod(0).execute("/milonga", "node", "list", "-o", "json")
+        names = [row["name"] for row in map(json.loads, listed.splitlines()) if row["state"] != "removed"]
+        assert sorted(names) == [f"{RELEASE}-{number}" for number in range(count)], listed
+        self.pod(0).execute("/milonga", "cluster", "status", "--wait", f"--deadline={WAIT_SECONDS}s")
+
+    def wait_for_successor(self, pod):
+        pods = self.kubelet.pods
+        wait_until(lambda: pods[pod.name] is not pod and pods[pod.name].is_ready, WAIT_SECONDS, pod.name)
+
+    def evict(self, pod):
+        """Returns false if the disruption budget forbids it."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
+        try:
+            return bool(self.control.call("POST", f"{self.kubelet.path}/pods/{pod.name}/eviction", eviction))
+        except urllib.error.HTTPError as error:
+            assert error.code == 429, error.read()
+            return False
+
+
+def install(release):
+    """`--wait` would never end if the Job that begins the cluster were a hook."""
+    release.kubectl("create", "namespace", NAMESPACE)
+    release.kubectl("label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
+    for command in ["init"], ["issue", "--role=admin", "--name=admin"], ["issue", "--role=writer", "--name=app"]:
+        release.control.machine.run([release.milonga, "certs", *command, "--dir", release.certs])
+    release.apply_secret(3)
+    for number in range(3):
+        release.control.add_node(f"node-{number}")
+    release.helm("install", *WAIT, "--wait-for-jobs")
+    keys = {name for name in release.kubelet.get(f"secrets/{RELEASE}-certs")["data"] if name.endswith(".key")}
+    assert keys == {f"{RELEASE}-{number}.key" for number in range(3)}, keys
+    release.check_machines(3)
+
+
+def restart_in_turn(release):
+    before = [release.pod(number) for number in range(3)]
+    release.kubelet.ready_counts.clear()
+    release.kubectl("rollout", "restart", f"statefulset/{RELEASE}")
+    for pod in reversed(before):
+        release.wait_for_successor(pod)
+    assert min(release.kubelet.ready_counts) == 2, release.kubelet.ready_counts
+    assert [pod.exit_codes for pod in before] == [[0]] * 3
+    assert not any("without a hand-over" in pod.log.read_text() for pod in before)
+
+
+def evict_one_of_two(release):
+    first, second = release.pod(1), release.pod(2)
+    wait_until(lambda: release.evict(first), WAIT_SECONDS, "an eviction")
+    assert not release.evict(second), "the budget allows two evictions at once"
+    release.wait_for_successor(first)
+
+
+def replace_volume(release):
+    """Takes that of the machine that began the cluster: it must not begin another."""
+    pod = release.pod(0)
+    release.kubectl("delete", "pvc", f"data-{pod.name}", "--wait=false")
+    release.kubectl("delete", "pod", pod.name)
+    release.wait_for_successor(pod)
+    assert release.pod(0).mounts[0] != pod.mounts[0], "the pod has its old volume"
+    release.check_machines(3)
+
+
+def scale_up(release):
+    before = [release.pod(number) for number in range(3)]
+    release.apply_secret(4)
+    release.helm("upgrade", "--reuse-values", "--set=replicas=4")
+    wait_until(lambda: "anti-affinity" in release.kubectl("get", "events"), WAIT_SECONDS, "a pod without a node")
+    release.control.add_node("node-3")
+    release.kubectl("rollout", "status", f"statefulset/{RELEASE}", f"--timeout={WAIT_SECONDS}s")
+    release.check_machines(4)
+    assert before == [release.pod(number) for number in range(3)], "other pods were restarted"
+    assert not release.kubectl("get", "jobs", "-o", "name"), "an upgrade may begin a cluster"
+
+
+def scale_down(release):
+    release.pod(0).execute("/milonga", "node", "remove", f"{RELEASE}-3")
+    release.helm("upgrade", "--reuse-values", "--set=replicas=3", *WAIT)
+    release.kubectl("delete", "pvc", f"data-{RELEASE}-3")
+    release.check_machines(3)
+
+
+def reinstall(release):
+    """All machines stop at once, and come back at other addresses. The Job must leave their cluster alone."""
+    release.control.helm("uninstall", RELEASE, "--namespace", NAMESPACE)
+    wait_until(lambda: not release.kubelet.get("pods")["items"], WAIT_SECONDS, "the end of all pods")
+    release.helm("install", *WAIT, "--wait-for-jobs")
+    release.check_machines(3)
+
+
+def run_steps(release):
+    clients = None
+    for step in install, restart_in_turn, evict_one_of_two, replace_volume, scale_up, scale_down, reinstall:
+        began = time.monotonic()
+        step(release)
+        clients = clients or Clients(release.certs)
+        clients.write_and_check(step.__name__)
+        print(f"{step.__name__}: {time.monotonic() - began:.0f} s", flush=True)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("milonga", type=Path)
+    parser.add_argument("programs", type=Path, help="folder with helm, kubectl and Kubernetes' servers")
+    arguments = parser.parse_args()
+    require_namespaces()
+    os.umask(0o022)
+    home = Path(tempfile.mkdtemp(prefix="milonga-chart-", dir=os.environ.get("TMPDIR", "/var/tmp")))
+    print(f"logs, until the test has passed: {home}", flush=True)
+    hosts, image = Hosts(home / "hosts"), Image(home / "image", arguments.milonga)
+    milonga = image.root / "milonga"
+    with Network() as network:
+        machine = network.add_machine()
+        with machine.inside():
+            control = ControlPlane(machine, arguments.programs.resolve(), milonga, home)
+            with Kubelet(control, network, image, hosts, NAMESPACE) as kubelet:
+                run_steps(Release(control, kubelet, milonga))
+    shutil.rmtree(home)
+
+
+if __name__ == "__main__":
+    main()
