@@ -67,18 +67,28 @@ fn the_guide_on_one_machine_and_on_three() {
             },
         );
     }
-    let names = ["1", "2", "3"];
-    let Some(net) = Net::new(&names) else {
+    run_three_machines("docs/guide.md", &["1", "2", "3", "4", "5"]);
+}
+
+#[test]
+fn separate_servers_on_three_machines() {
+    run_three_machines("docs/servers.md", &["1", "2", "3"]);
+}
+
+/// Runs the section "Three machines" of a page, with a network namespace for each of `names`.
+fn run_three_machines(path: &str, names: &[&str]) {
+    let Some(net) = Net::new(names) else {
         return;
     };
     let home = tempfile::tempdir().unwrap();
-    let addresses = names.map(|name| {
-        // Target of copies to that machine.
+    let mut addresses = vec![];
+    for name in names {
+        // Target of copies to that machine, also before its first command.
+        std::fs::create_dir(home.path().join(name)).unwrap();
         std::os::unix::fs::symlink(name, home.path().join(net.host(name))).unwrap();
-        (format!("10.0.0.{name}"), net.host(name))
-    });
-    let mut addresses = addresses.to_vec();
-    // The page has these addresses in loops over the machines.
+        addresses.push((format!("10.0.0.{name}"), net.host(name)));
+    }
+    // A page may have these addresses in loops over the machines.
     let first = net.host("1");
     let (network, _) = first.trim_end_matches(".2").rsplit_once('.').unwrap();
     addresses.push(("10.0.0.$N".to_owned(), format!("{network}.$((N - 1)).2")));
@@ -90,7 +100,7 @@ fn the_guide_on_one_machine_and_on_three() {
             net.inside(names[number - 1], || command.spawn().unwrap())
         },
     };
-    page::run("docs/guide.md", Some("Three machines"), "", &machines);
+    page::run(path, Some("Three machines"), "", &machines);
 }
 
 #[test]
@@ -113,7 +123,8 @@ fn failures_and_their_fixes() {
     let page = std::fs::read_to_string(page).unwrap();
     let status = concat!(
         include_str!("../../admin/src/status.rs"),
-        include_str!("../../admin/src/status/issues.rs")
+        include_str!("../../admin/src/status/issues.rs"),
+        include_str!("../../admin/src/status/machines.rs")
     );
     let codes = status.split("issue(").skip(1).filter_map(|call| {
         let code = call.trim_start().strip_prefix('"')?;

@@ -44,7 +44,7 @@ struct Step {
 
 /// A `console` block.
 struct Block {
-    /// Heading above the block.
+    /// Heading of the second level above the block.
     section: String,
     /// Text after `console`.
     on: String,
@@ -83,11 +83,8 @@ fn blocks(path: &str) -> Vec<Block> {
                 });
             }
             (None, None) => {
-                if let Some(heading) = line.strip_prefix('#') {
-                    heading
-                        .trim_start_matches('#')
-                        .trim()
-                        .clone_into(&mut section);
+                if let Some(heading) = line.strip_prefix("## ") {
+                    heading.trim().clone_into(&mut section);
                 }
             }
             (Some(_), Some(_)) => blocks.extend(inside.take().filter(|block| block.on != "-")),
@@ -336,7 +333,7 @@ fn follow(shell: &mut Shell, machines: &Machines<'_>, number: usize, step: &Step
     let goes_on = is_dev || job.is_some() || command.contains("until Ctrl-C");
     let (mut printed, code) = if goes_on {
         let ready = match command.split_whitespace().nth(1) {
-            Some("dev") => "^ready",
+            Some("dev" | "start") => "^ready",
             Some("layout" | "sequencer" | "logunit") => "listens at",
             Some("etcd" | "kafka") => "served at",
             _ => "",
