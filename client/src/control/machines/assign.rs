@@ -15,6 +15,8 @@
 //!   second.
 //! - PLACE-3 A result is its own result: applied to it, the function moves nothing.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use milonga_wire::limits::{MACHINE_UNITS_MAX, SERVERS_MAX};
 
 /// Units of the open chains on one machine. It needs others while units move.
@@ -48,6 +50,9 @@ pub(super) struct Assignment<'a> {
     sites: &'a [Site],
     pub(super) chains: Vec<Vec<usize>>,
     loads: Vec<usize>,
+    /// The load and the number of each open machine, by zone. The best machine for a chain is the
+    /// least loaded of some zone, so no choice has to look at them all.
+    open: BTreeMap<usize, BTreeSet<(usize, usize)>>,
 }
 
 impl<'a> Assignment<'a> {
@@ -65,10 +70,18 @@ impl<'a> Assignment<'a> {
             chain
         });
         let chains = chains.collect();
+        let mut open: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (number, site) in sites.iter().enumerate() {
+            if site.standing == Standing::Open {
+                let zone = open.entry(site.zone).or_default();
+                zone.insert((loads[number], number));
+            }
+        }
         Self {
             sites,
             chains,
             loads,
+            open,
         }
     }
 
@@ -142,16 +155,12 @@ impl<'a> Assignment<'a> {
 
     /// The machine that suits `chain` best, in place of `replaced` if that is given.
     fn best_for(&self, chain: &[usize], replaced: Option<usize>) -> Option<usize> {
-        let is_free = |site: &usize| {
-            self.sites[*site].standing == Standing::Open
-                && self.loads[*site] < LOAD_MAX
-                && !chain.contains(site)
-        };
-        let free = (0..self.sites.len()).filter(is_free);
-        free.min_by_key(|&site| {
+        let candidates = self.open.values().filter_map(|zone| {
+            let &(load, site) = zone.iter().find(|(_, site)| !chain.contains(site))?;
             let crowding = self.crowding(chain, replaced.unwrap_or(site), site);
-            (crowding, self.loads[site])
-        })
+            (load < LOAD_MAX).then_some((crowding, load, site))
+        });
+        candidates.min().map(|(_, _, site)| site)
     }
 
     /// The machine that `chain` misses least. Among equals it is the last: that has copied least.
@@ -174,19 +183,26 @@ impl<'a> Assignment<'a> {
 
     fn add(&mut self, chain: usize, site: usize) {
         self.chains[chain].push(site);
-        self.loads[site] += 1;
+        self.set_load(site, self.loads[site] + 1);
     }
 
     fn remove(&mut self, chain: usize, site: usize) {
         self.chains[chain].retain(|other| *other != site);
-        self.loads[site] -= 1;
+        self.set_load(site, self.loads[site] - 1);
+    }
+
+    fn set_load(&mut self, site: usize, load: usize) {
+        if let Some(zone) = self.open.get_mut(&self.sites[site].zone)
+            && zone.remove(&(self.loads[site], site))
+        {
+            zone.insert((load, site));
+        }
+        self.loads[site] = load;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn sites(count: usize, zones: usize) -> Vec<Site> {
