@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use milonga_host::BoxFuture;
 use milonga_wire::{
-    Identity, Layout, MachineServer, MachineState, ServerEntry, ServerKind, ServerName, TermCause,
+    Identity, Layout, MachineServer, MachineState, ServerEntry, ServerKind, ServerName,
+    ServerState, TermCause,
 };
 
 use crate::cluster::retry::Interruption;
@@ -163,7 +164,7 @@ pub fn check_machine_ready(log: &Log) -> BoxFuture<'_, Result<(), NotReady>> {
                 continue;
             };
             let described = describe_server(log, machine, which).await;
-            let (now, found) = described.map_err(|it| Interruption::from(it).give_up())?;
+            let (now, mut found) = described.map_err(|it| Interruption::from(it).give_up())?;
             let is_listed = match which {
                 MachineServer::Layout => {
                     now.identity == server.identity && found.term >= layout.term
@@ -174,6 +175,10 @@ pub fn check_machine_ready(log: &Log) -> BoxFuture<'_, Result<(), NotReady>> {
                 return Err(NotReady::NotServing("waiting for a term".to_owned()));
             }
             if let MachineServer::Unit(_) = which {
+                // Space is freed through the front ends, so a full machine must get requests.
+                if found.state == ServerState::Full {
+                    found.state = ServerState::Serving;
+                }
                 check_unit_ready(log, &found).await?;
             }
         }
