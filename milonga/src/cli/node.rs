@@ -50,7 +50,7 @@ pub(super) enum NodeCommand {
         /// The machine: its name or its address.
         machine: String,
     },
-    /// Drains a machine, or rebuilds the share of a dead one, and removes it for good.
+    /// Drains a machine, or rebuilds the share of a dead one, and removes it permanently.
     #[command(after_help = "Example:
   milonga node remove node-4 --plan
   milonga node remove node-4")]

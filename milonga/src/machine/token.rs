@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(decoded.pair.key, token.pair.key);
     }
 
-    /// Tokens are long, and get copied by hand.
+    /// Tokens are long, and get cut off when people copy them.
     #[test]
     fn a_token_that_was_cut_or_changed_is_refused() {
         let text = token().encode();

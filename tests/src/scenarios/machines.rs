@@ -1,7 +1,7 @@
 //! A cluster grows from one machine, and shrinks again, under load (6.10). Machines reboot, stop
 //! gracefully, are drained and removed. No operator places a server.
 //!
-//! In half of the runs everything else fails meanwhile. In the others machines die for good, or
+//! In half of the runs everything else fails meanwhile. In the others machines die permanently, or
 //! lose their disks: a second fault at that moment might leave a chain without a complete unit.
 
 use std::collections::BTreeSet;
@@ -26,10 +26,10 @@ use crate::sim::{Level, Profile, World};
 const MACHINES: usize = 7;
 /// The cluster's `rebuild-after`.
 const GRACE_SECONDS: u32 = 8;
-/// Time for the cluster to settle after each event. Under further faults it need not.
-const SETTLING: Duration = Duration::from_secs(15);
+/// Time for the cluster to converge after each event. Under further faults it need not.
+const CONVERGENCE: Duration = Duration::from_secs(15);
 /// The same once all faults have stopped. A unit that has failed often waits long for its return.
-const LAST_SETTLING: Duration = Duration::from_secs(40 * 60);
+const LAST_CONVERGENCE: Duration = Duration::from_secs(40 * 60);
 /// Longer than any client operation and any message delay.
 const QUIET: Duration = Duration::from_secs(130);
 
@@ -102,10 +102,10 @@ pub fn play(world: World, profile: Profile) -> BoxFuture<'static, ()> {
         }
         nemesis.stop().await;
         world.stop_faults();
-        let Some(layout) = operator.settle(LAST_SETTLING).await else {
+        let Some(layout) = operator.converge(LAST_CONVERGENCE).await else {
             return world.violation(format!(
                 "I24: {}",
-                operator.unsettled().await.unwrap_or_default()
+                operator.imbalance().await.unwrap_or_default()
             ));
         };
         workload.stop.store(true, Ordering::Relaxed);
@@ -158,11 +158,11 @@ impl Operator {
     /// Makes one event, and gives the cluster some time.
     async fn act(&mut self, cluster: &Cluster, loses_machines: bool) {
         self.pause(1_500).await;
-        let is_settled = self.settle(SETTLING).await.is_some();
+        let has_converged = self.converge(CONVERGENCE).await.is_some();
         let members = self.members();
         let number = *pick(&self.random, &members);
         let machine = &self.machines[number];
-        let may_lose = loses_machines && is_settled && members.len() >= 3;
+        let may_lose = loses_machines && has_converged && members.len() >= 3;
         match self.random.below(8) {
             event if (event < 3 || members.len() < 3 && event < 7) && self.started < MACHINES => {
                 let count = (1 + self.random.below(2) as usize).min(MACHINES - self.started);
@@ -218,18 +218,18 @@ impl Operator {
     }
 
     /// Waits until all servers are placed, and returns that layout.
-    async fn settle(&self, within: Duration) -> Option<Layout> {
-        let settled = async {
-            while self.unsettled().await.is_some() {
+    async fn converge(&self, within: Duration) -> Option<Layout> {
+        let converged = async {
+            while self.imbalance().await.is_some() {
                 self.world.clock().sleep(Duration::from_millis(500)).await;
             }
             Some(self.log.newest_layout().await.ok()?.layout.clone())
         };
-        self.world.clock().within(within, settled).await.ok()?
+        self.world.clock().within(within, converged).await.ok()?
     }
 
-    /// The reason why the cluster has not settled (I24).
-    async fn unsettled(&self) -> Option<String> {
+    /// The reason why the cluster has not converged (I24).
+    async fn imbalance(&self) -> Option<String> {
         let newest = match self.log.newest_layout().await {
             Ok(newest) => newest,
             Err(error) => return Some(error.to_string()),

@@ -63,7 +63,7 @@ pub(super) struct PlacementStep {
     pub(super) without: BTreeSet<usize>,
     /// Machines that get a unit for closed segments.
     pub(super) spares: Vec<ServerName>,
-    /// Units that leave for good.
+    /// Units that leave permanently.
     pub(super) leave: BTreeSet<Identity>,
     /// Machines whose layout servers begin to vote.
     pub(super) new_voters: Vec<ServerName>,

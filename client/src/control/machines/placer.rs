@@ -83,9 +83,9 @@ struct Placer {
 impl Placer {
     /// Makes the next step, if it is this caretaker's turn. True if another check is due soon.
     async fn check(&mut self, log: &Log, layout: &Layout) -> bool {
-        let is_settled = |state| !matches!(state, MachineState::Joining | MachineState::Removing);
+        let is_stable = |state| !matches!(state, MachineState::Joining | MachineState::Removing);
         let is_busy =
-            has_short_chain(layout) || !layout.machines.members().all(|it| is_settled(it.state));
+            has_short_chain(layout) || !layout.machines.members().all(|it| is_stable(it.state));
         if !is_first_caretaker(log, layout).await {
             *self = Self::default();
             return is_busy;
@@ -189,7 +189,7 @@ impl Placer {
         facts
     }
 
-    /// Frees the space of units that have left for good, so that they can be used again. A unit
+    /// Frees the space of units that have left permanently, so that they can be used again. A unit
     /// with records that the log lacks stays as it is.
     async fn empty_unused_units(
         &mut self,

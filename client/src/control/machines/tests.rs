@@ -23,7 +23,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// A settled cluster of `count` machines, in so many `zones` if that is not 0.
+    /// A balanced cluster of `count` machines, in so many `zones` if that is not 0.
     fn of(count: usize, zones: usize) -> Self {
         let first = machine(1, zones);
         let server = |which, number| server(&first.name, which, number);
@@ -57,7 +57,7 @@ impl Fleet {
             started: 3,
         };
         fleet.grow_to(count);
-        fleet.settle();
+        fleet.converge();
         fleet
     }
 
@@ -191,7 +191,7 @@ impl Fleet {
     }
 
     /// Makes steps and copies until none is left, and returns the number of terms.
-    fn settle(&mut self) -> usize {
+    fn converge(&mut self) -> usize {
         for terms in 0..40 {
             if let Some(step) = next_step(&self.layout, &self.facts) {
                 self.carry_out(step);
@@ -269,7 +269,7 @@ fn copies_layout_servers_and_standbys_rise_with_the_first_three_machines() {
     ] {
         fleet.grow_to(count);
 
-        fleet.settle();
+        fleet.converge();
 
         let layout = &fleet.layout;
         let found = (
@@ -289,7 +289,7 @@ fn replicas_that_an_operator_has_set_do_not_rise() {
     fleet.layout.machines.has_fixed_replicas = true;
     fleet.grow_to(3);
 
-    fleet.settle();
+    fleet.converge();
 
     assert_eq!(fleet.layout.settings.replicas, 2);
     assert_eq!(fleet.load_list(), [2; 3]);
@@ -301,9 +301,9 @@ fn the_share_of_a_dead_machine_is_rebuilt_after_its_grace_period_only() {
     let mut fleet = Fleet::of(6, 0);
     fleet.fail(1);
 
-    let waited = fleet.settle();
+    let waited = fleet.converge();
     fleet.end_grace();
-    fleet.settle();
+    fleet.converge();
 
     assert_eq!(waited, 0);
     assert!(is_fully_replicated(&fleet.layout));
@@ -351,7 +351,7 @@ fn a_unit_of_a_drained_machine_stays_until_its_successor_has_all_records() {
 
     assert!(closed_chains(&fleet.layout).all(|(_, chain, _)| chain.units.len() >= 3));
     assert!(fleet.loads().contains_key(&fleet.name(1)));
-    fleet.settle();
+    fleet.converge();
     assert_eq!(fleet.load_list(), [4; 3]);
     assert_eq!(fleet.layout.machines.members().count(), 3);
 }
@@ -362,9 +362,9 @@ fn a_dead_one_of_three_machines_is_removed_once_its_successor_has_joined() {
     fleet.fail(1);
     fleet.set_state(1, MachineState::Removing);
 
-    let waited = fleet.settle();
+    let waited = fleet.converge();
     fleet.grow_to(4);
-    fleet.settle();
+    fleet.converge();
 
     assert_eq!(waited, 0);
     assert_eq!(fleet.load_list(), [1; 3]);
@@ -389,7 +389,7 @@ fn closed_segments_of_a_removed_chain_leave_a_machine_through_a_spare() {
     });
     fleet.set_state(4, MachineState::Removing);
 
-    fleet.settle();
+    fleet.converge();
 
     assert!(is_fully_replicated(&fleet.layout));
     assert_eq!((fleet.loads().len(), fleet.layout.spares.len()), (3, 0));
@@ -399,12 +399,12 @@ fn closed_segments_of_a_removed_chain_leave_a_machine_through_a_spare() {
 fn a_thousand_machines_in_three_zones_join_and_one_of_them_dies() {
     let mut fleet = Fleet::of(3, 3);
     fleet.grow_to(1_002);
-    fleet.settle();
+    fleet.converge();
     let loads = fleet.load_list();
 
     fleet.fail(1);
     fleet.end_grace();
-    let terms = fleet.settle();
+    let terms = fleet.converge();
 
     assert_eq!(loads, [3; 1_002]);
     assert_eq!((terms, fleet.load_list().into_iter().max()), (2, Some(4)));
@@ -429,7 +429,7 @@ fn a_machine_hands_over_only_while_the_others_have_two_copies_of_everything() {
     let step = next_step(&fleet.layout, &fleet.facts).unwrap();
     fleet.carry_out(step);
     let during_the_copy = hand_over(&fleet);
-    fleet.settle();
+    fleet.converge();
 
     let edit = hand_over(&fleet).unwrap();
     fleet.make_term(&edit);
@@ -451,11 +451,11 @@ fn full_machines_keep_their_records_and_new_ones_take_the_appends() {
         .values_mut()
         .for_each(|it| *it = Presence::Full);
     fleet.grow_to(5);
-    fleet.settle();
+    fleet.converge();
     let with_two = fleet.load_list();
 
     fleet.grow_to(6);
-    fleet.settle();
+    fleet.converge();
 
     let layout = &fleet.layout;
     let open = layout
@@ -481,7 +481,7 @@ fn a_wiped_machine_gets_a_new_unit_in_a_chain_that_waits_for_its_old_one() {
         .identity;
     fleet.facts.wiped.insert(lost);
 
-    fleet.settle();
+    fleet.converge();
 
     assert_eq!(fleet.layout.unit(lost), None);
     assert_eq!(
