@@ -1,5 +1,5 @@
-"""The chart in deploy/helm under Kubernetes' API server, controllers and scheduler. Its pods run in namespaces, and must
-keep all keys and records through a rolling restart, the loss of a volume, and changes of their number. Needs root.
+"""The chart in deploy/helm under Kubernetes' API server, controllers and scheduler. Its pods run in namespaces,
+and must keep all keys and records through a rolling restart, the loss of a volume, and scaling. Needs root.
 
     tests/clients/run.sh MILONGA helm_chart
 """

@@ -101,7 +101,7 @@ class Kubelet:
         self.control, self.network, self.image, self.hosts = control, network, image, hosts
         self.namespace, self.path = namespace, f"/api/v1/namespaces/{namespace}"
         self.pods, self.stopped = {}, threading.Event()
-        # Sampled in every round, for tests of rolling restarts.
+        # The number of ready pods after each round.
         self.ready_counts = []
 
     def __enter__(self):
@@ -279,7 +279,8 @@ class Probe:
     def __init__(self, pod, spec):
         ports = {port["name"]: port["containerPort"] for port in pod.container["ports"]}
         self.url = f"http://{pod.machine.host}:{ports[spec['httpGet']['port']]}{spec['httpGet']['path']}"
-        self.spec, self.due, self.failures, self.verdict = spec, 0, 0, None
+        self.spec, self.log = spec, pod.log
+        self.due, self.failures, self.verdict = 0, 0, None
 
     def poll(self):
         """Returns true after a success, false after too many failures, and None before either."""
@@ -288,7 +289,10 @@ class Probe:
             try:
                 open_url(self.url, timeout=self.spec["timeoutSeconds"]).close()
                 self.failures, self.verdict = 0, True
-            except (OSError, http.client.HTTPException):
+            except (OSError, http.client.HTTPException) as error:
+                why = error.read().decode().strip() if isinstance(error, urllib.error.HTTPError) else error
+                with open(self.log, "a") as log:
+                    print(f"probe of {self.url} failed: {why}", file=log)
                 self.failures += 1
                 if self.failures >= self.spec["failureThreshold"]:
                     self.verdict = False
