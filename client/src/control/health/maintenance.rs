@@ -8,7 +8,8 @@
 //! While any data of the cluster is missing, no unit is emptied automatically: it may hold the last
 //! copy.
 //!
-//! A unit that has restarted takes its free place back without waiting, unless it keeps failing.
+//! A unit that has restarted takes its free place back without waiting, unless it keeps failing. So
+//! does any unit of a machine that serves: no spare takes its place, so waiting would cost a copy.
 //! While a chain is below `min-replicas`, as many units as appends need return without waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use crate::control::copy::reset::{ResetError, reset_unit};
 use crate::control::copy::rewind::{ReturnError, rewind_and_list};
 use crate::control::copy::sole_copies::describe_sound;
 use crate::control::health::describe::{describe_soon, describe_writable, is_empty};
+use crate::control::machines::survey::describe_machine;
 use crate::log::Log;
 
 /// The first pause.
@@ -64,7 +66,8 @@ pub(crate) async fn maintain(log: &Log) {
     }
 }
 
-/// Gives removed units their places back as soon as they have restarted. Never ends.
+/// Gives removed units their places back as soon as they have restarted, or their machine serves.
+/// Never ends.
 async fn return_restarted(log: &Log) {
     // Units that were tried, and are left to the ordinary return.
     let mut waiting = BTreeSet::new();
@@ -82,7 +85,8 @@ async fn return_restarted(log: &Log) {
         let untried = untried.filter(|unit| !waiting.contains(&unit.identity));
         let restarted = join_all(untried.map(|unit| async move {
             let now = describe_soon(log, unit, ServerKind::LogUnit).await?;
-            (now.incarnation != unit.incarnation).then_some(unit)
+            let has_restarted = now.incarnation != unit.incarnation;
+            (has_restarted || is_on_serving_machine(log, layout, unit).await).then_some(unit)
         }));
         for unit in restarted.await.into_iter().flatten() {
             let began = log.host().clock.now();
@@ -92,13 +96,22 @@ async fn return_restarted(log: &Log) {
                     waiting.insert(unit.identity);
                 }
                 Err(error) => {
-                    tracing::info!(%error, unit = %unit.name, "a restarted unit cannot return yet");
+                    tracing::info!(%error, unit = %unit.name, "a unit that answers cannot return yet");
                     log.pause(PAUSE_MIN + log.host().clock.now().since(began))
                         .await;
                 }
             }
         }
     }
+}
+
+/// False for a machine that stops: its units still answer for a moment after the hand-over.
+async fn is_on_serving_machine(log: &Log, layout: &Layout, unit: &ServerEntry) -> bool {
+    let Some(machine) = layout.machines.host_of(unit) else {
+        return false;
+    };
+    let description = describe_machine(log, machine).await;
+    description.is_ok_and(|it| it.is_serving)
 }
 
 /// Takes a restarted unit back, and copies what it has missed. False if it has to wait like others.
