@@ -179,6 +179,19 @@ impl fmt::Display for SegmentRow {
     }
 }
 
+/// The issue of a log whose end is unknown. If the cluster `waits` for servers, no term is advised.
+fn missing_end(probe: &ClusterProbe, waits: bool, error: &Unavailable) -> ClusterIssue {
+    let fix = if probe.lacks_sequencer() {
+        "start one of the sequencers"
+    } else if probe.needs_new_term() && !waits {
+        "wait for a caretaker, or run `milonga cluster rebuild-sequencer`"
+    } else {
+        "start the servers named here"
+    };
+    let what = format!("has no confirmed end: {error}");
+    issue("no-end", "the log", what, fix)
+}
+
 impl ClusterStatus {
     /// Reads the newest layout, and asks all its servers. Silent servers are issues, not errors.
     ///
@@ -222,19 +235,7 @@ impl ClusterStatus {
             .any(|issue| ["waits", "too-few-units"].contains(&issue.code));
         issues.retain(|issue| !waits || !["half-done", "restarted"].contains(&issue.code));
         if let Err(error) = &end {
-            let fix = if probe.lacks_sequencer() {
-                "start one of the sequencers"
-            } else if probe.needs_new_term() && !waits {
-                "wait for a caretaker, or run `milonga cluster rebuild-sequencer`"
-            } else {
-                "start the servers named here"
-            };
-            issues.push(issue(
-                "no-end",
-                "the log",
-                format!("has no confirmed end: {error}"),
-                fix,
-            ));
+            issues.push(missing_end(&probe, waits, error));
         }
         issues.extend(wrong_clocks(layout, &probe));
         issues.extend(lost_positions(&layout.found_lost, &probe));

@@ -116,7 +116,7 @@ impl Placer {
                 self.refused_at.insert(machine, log.host().clock.now());
             }
             Err(StepError::Term(error)) => {
-                tracing::info!(%error, "servers could not be placed yet")
+                tracing::info!(%error, "servers could not be placed yet");
             }
         }
         true
