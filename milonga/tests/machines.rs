@@ -282,6 +282,22 @@ fn a_rolling_restart_is_a_hand_over_and_a_return_for_each_machine() {
     fleet.check(1);
 }
 
+/// Regression: its unit had not restarted, so the chain lacked a copy for a minute.
+#[test]
+fn a_machine_that_was_frozen_gets_its_place_back_without_waiting() {
+    let mut fleet = Fleet::of(3);
+    let frozen = Pid::from_child(fleet.children[3].as_ref().unwrap());
+    kill_process(frozen, Signal::STOP).unwrap();
+    fleet.run(1, &["log", "append", "meanwhile"]).done();
+
+    kill_process(frozen, Signal::CONT).unwrap();
+
+    fleet.check(1);
+    let terms = fleet.run(1, &["cluster", "layouts", "-o", "json"]).done();
+    assert!(terms.out.contains("keeps its records"), "{terms:?}");
+    assert_eq!(fleet.stop(3, Signal::TERM), Some(0));
+}
+
 #[test]
 fn a_fourth_machine_takes_a_share_and_gives_it_back() {
     let mut fleet = Fleet::of(3);
@@ -364,6 +380,27 @@ fn machines_with_certificates_from_outside_wait_for_node_init() {
 }
 
 #[test]
+fn a_backup_begins_a_new_cluster_that_other_machines_join() {
+    let mut fleet = Fleet::of(1);
+    let backup = fleet.path("backup");
+    fleet.run(1, &["cluster", "backup", &backup]).done();
+    fleet.wipe(1);
+
+    fleet.start(2, &["--restore", &backup]);
+    fleet.join(3, 2);
+    fleet.join(4, 3);
+    fleet.check(4);
+    fleet.wipe(2);
+    fleet.stop(3, Signal::KILL);
+    let again = fleet.try_start(3, &["--restore", &backup]);
+    fleet.start(3, &[]);
+
+    again.refused(4, &["belongs to a cluster already"]);
+    let read = fleet.run(3, &["log", "read", "0.."]).done();
+    assert!(read.out.contains("first"), "{read:?}");
+}
+
+#[test]
 fn flags_that_cannot_work_are_refused_before_anything_is_made() {
     let fleet = Fleet::new();
     let dir = fleet.path("1");
@@ -376,6 +413,7 @@ fn flags_that_cannot_work_are_refused_before_anything_is_made() {
     start("127.0.0.1:0", &[]).refused(2, &["fixed port"]);
     start(&own, &["--name", "db.example"]).refused(2, &["machine name"]);
     start(&own, &["--etcd", &own, "--etcd-option", "colour=red"]).refused(2, &["--colour"]);
+    start(&own, &["--restore", "backup", "--join", "token"]).refused(2, &["leave out"]);
     start(&own, &["--peers", "db-2:7000"]).refused(2, &["--join"]);
 
     assert_eq!(std::fs::read_dir(fleet.dir(1)).unwrap().count(), 0);

@@ -51,7 +51,7 @@ pub use health::supervisor::{changes, maintain, replace_failed_units};
 pub use health::watchdog::{CheckOutcome, ClusterWatchdog};
 pub use machines::membership::{
     MembershipError, MembershipPreview, admit_machine, ask_machine, enrol_machine, find_machine,
-    found_cluster, plan_machine_state, relocate_machine, set_machine_state,
+    found_cluster, plan_machine_state, prepare_first_machine, relocate_machine, set_machine_state,
 };
 pub use machines::placer::place_servers;
 pub use machines::restart::{HandOverError, check_machine_ready, hand_over};

@@ -13,7 +13,6 @@ pub(crate) mod write_mode;
 
 use std::path::{Path, PathBuf};
 
-use milonga_admin::restore::PendingRestore;
 use milonga_client::Log;
 use milonga_host::Transport;
 use milonga_wire::WriteMode;
@@ -31,7 +30,7 @@ use self::supervisor::DevSupervisor;
 use self::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
 use crate::output::{line, notice};
-use crate::serve::local_path::local_path;
+use crate::serve::front_ends::restore::BackupToRestore;
 
 /// Options of `milonga dev`.
 #[derive(Debug, clap::Args)]
@@ -46,20 +45,8 @@ pub(crate) struct DevOptions {
     /// Runs all servers as threads of this process.
     #[arg(long)]
     in_process: bool,
-    /// Starts a new cluster with the log of this backup.
-    #[arg(long, value_name = "BACKUP", value_parser = local_path())]
-    #[arg(help_heading = "Starting from a backup")]
-    restore: Option<PathBuf>,
-    /// Restores only positions below this one.
-    #[arg(long, value_name = "POSITION", requires = "restore")]
-    #[arg(help_heading = "Starting from a backup")]
-    to: Option<u64>,
-    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
-    /// Otherwise records that have become too old since the backup are deleted at once. No space is
-    /// freed until you delete the cursor `milonga/restore`.
-    #[arg(long, requires = "restore")]
-    #[arg(help_heading = "Starting from a backup")]
-    keep_all: bool,
+    #[command(flatten)]
+    backup: BackupToRestore,
     #[command(flatten)]
     front_ends: FrontendAddresses,
     /// `None` for the existing cluster, or the default shape.
@@ -74,10 +61,7 @@ impl DevOptions {
     pub(crate) async fn run_until_signal(self, dir: &Path) -> Outcome {
         let shutdown = crate::serve::catch_signals()?;
         // A backup that is refused must leave no new directory behind.
-        let backup = self
-            .restore
-            .map(|backup| PendingRestore::open(&backup, self.to, self.keep_all))
-            .transpose()?;
+        let backup = self.backup.open()?;
         let mut supervisor = DevSupervisor::open(
             dir,
             self.in_process,

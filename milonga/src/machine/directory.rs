@@ -53,8 +53,8 @@ pub(super) enum Stage {
     /// No cluster is known to list it.
     #[default]
     New,
-    /// It begins a cluster.
-    Founding { writes: WriteMode },
+    /// It begins a cluster, which `restores` a backup or is empty.
+    Founding { writes: WriteMode, restores: bool },
     /// It may have used a token, with this secret.
     Joining { secret: String },
     /// A layout has listed it. It never begins a cluster again.

@@ -10,6 +10,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_admin::restore::PendingRestore;
 use milonga_certs::CertificatePair;
 use milonga_client::control::ask_machine;
 use milonga_client::{Log, Options, ServerFailure};
@@ -84,6 +85,35 @@ pub(super) async fn prepare(
     let files = certificates.files();
     directory.keep_current(certificates, &clock)?;
     Ok(files)
+}
+
+/// Opens the backup that a new cluster begins with. A log that is partly restored is never served,
+/// and `--restore` never passes without effect.
+pub(super) fn open_backup(
+    settings: &MachineSettings,
+    directory: &MachineDirectory,
+) -> Outcome<Option<PendingRestore>> {
+    let path = directory.path().display();
+    let stage = &directory.state().stage;
+    let is_restoring = matches!(stage, Stage::Founding { restores: true, .. });
+    if !settings.backup.is_given() {
+        if is_restoring {
+            return Err(Failure::conflict(format!(
+                "{path} has begun to restore a backup; pass `--restore` again, or use an empty directory"
+            )));
+        }
+    } else if settings.join.as_deref().is_some_and(|it| !it.is_empty())
+        || settings.outside_files().is_some()
+    {
+        return Err(Failure::usage(
+            "`--restore` begins a new cluster with an authority of its own; leave out `--join`, `--certs` and `--cert`",
+        ));
+    } else if !is_restoring && directory.state().member.is_some() {
+        return Err(Failure::conflict(format!(
+            "{path} belongs to a cluster already; start it without `--restore`, or restore into an empty directory"
+        )));
+    }
+    settings.backup.open()
 }
 
 /// Refuses flags that contradict the directory.
@@ -181,7 +211,8 @@ async fn found(
         );
     }
     let writes = settings.writes.unwrap_or(DEFAULT_WRITES);
-    directory.update(|state| state.stage = Stage::Founding { writes })?;
+    let restores = settings.backup.is_given();
+    directory.update(|state| state.stage = Stage::Founding { writes, restores })?;
     let certs = directory.certs();
     let cluster =
         milonga_certs::create_authority(&certs, clock, &Random::real(), AUTHORITY_DAYS, true)?;

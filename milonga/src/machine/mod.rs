@@ -28,10 +28,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use milonga_admin::restore::PendingRestore;
 use milonga_client::control::{self, MembershipError, NotReady};
 use milonga_client::{ClusterConfig, Log, Options, Unavailable};
 use milonga_host::{CredentialFiles, ServerHandle};
-use milonga_wire::{Address, DecidedLayout, MachineServer, MachineState, Role};
+use milonga_wire::{Address, DecidedLayout, MachineServer, MachineState, Role, WriteMode};
 use sd_notify::NotifyState;
 
 use self::directory::{MachineDirectory, Stage};
@@ -43,6 +44,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{ignore_closed_stdout, line};
 use crate::serve::admin::{self, MetricsRegistry, ReadinessCheck};
 use crate::serve::client_thread::ClientThread;
+use crate::serve::front_ends::restore::restore_with_topics;
 use crate::serve::node::Node;
 use crate::serve::{self, systemd};
 
@@ -70,6 +72,7 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let front_ends = FrontendThreads::plan(&settings, &address)?;
     let metrics = MetricsRegistry::install()?;
     let mut directory = MachineDirectory::open(&settings.dir)?;
+    let backup = first_start::open_backup(&settings, &directory)?;
     let files = first_start::prepare(&settings, &address, &front_ends, &mut directory).await?;
     // Until here a signal ends the process at once: nothing is served yet.
     let shutdown = serve::catch_signals()?;
@@ -83,7 +86,7 @@ pub(crate) async fn run(settings: MachineSettings) -> Outcome {
     let outcome = tokio::select! {
         biased;
         _ = shutdown.requested(&host.tasks) => Ok(()),
-        outcome = machine.serve() => outcome,
+        outcome = machine.serve(backup) => outcome,
     };
     systemd::notify(&[NotifyState::Stopping]);
     machine.stop().await;
@@ -164,7 +167,10 @@ impl Machine {
     }
 
     /// Takes part in the cluster until that removes this machine.
-    async fn serve(&mut self) -> Outcome {
+    async fn serve(&mut self, backup: Option<PendingRestore>) -> Outcome {
+        if let Stage::Founding { writes, .. } = self.directory.state().stage {
+            self.begin_cluster(writes, backup).await?;
+        }
         self.enter_cluster().await?;
         let config = self.client_config();
         self.front_ends.start(&config)?;
@@ -213,15 +219,30 @@ impl Machine {
         Ok(())
     }
 
-    /// Begins the cluster, or waits until that lists this machine at its address.
-    async fn enter_cluster(&mut self) -> Outcome {
-        if let Stage::Founding { writes } = self.directory.state().stage
-            && self.servers.layout().is_none()
-        {
+    /// Begins the cluster, or ends an attempt that was interrupted.
+    async fn begin_cluster(&self, writes: WriteMode, backup: Option<PendingRestore>) -> Outcome {
+        let cluster = self.node.caller.cluster;
+        if let Some(mut backup) = backup {
+            // No caretaker runs yet, so this client makes the terms that it needs.
+            let seeds = vec![MachineServer::Layout.address_on(&self.address)];
+            let (host, caller) = (self.node.host.clone(), self.node.caller.clone());
+            let options = Options {
+                maintain: false,
+                ..Options::default()
+            };
+            let log = Log::new(host, caller, seeds, options);
+            let genesis = control::prepare_first_machine(&log, &self.address, writes).await?;
+            tracing::info!(%cluster, "restoring the backup into a new cluster");
+            Box::pin(restore_with_topics(&mut backup, &log, &genesis, &|_, _| {})).await?;
+        } else if self.servers.layout().is_none() {
             control::found_cluster(&self.log, &self.address, writes).await?;
-            let cluster = self.node.caller.cluster;
             tracing::info!(%cluster, "began a new cluster");
         }
+        Ok(())
+    }
+
+    /// Waits until the cluster lists this machine at its address.
+    async fn enter_cluster(&mut self) -> Outcome {
         let mut waiting = WaitingNotice::new(&self.log);
         loop {
             let error = match self.enrol().await {

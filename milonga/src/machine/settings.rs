@@ -11,6 +11,7 @@ use milonga_wire::{Address, ServerName, WriteMode};
 
 use crate::dev::write_mode::write_mode;
 use crate::failure::{Failure, Outcome};
+use crate::serve::front_ends::restore::BackupToRestore;
 use crate::serve::local_path::local_path;
 use crate::serve::settings::parse_admin;
 
@@ -61,6 +62,8 @@ pub(crate) struct MachineSettings {
     /// Most connections from the clients of one name, to all servers of this machine.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     client_connections: Option<u32>,
+    #[command(flatten)]
+    pub(super) backup: BackupToRestore,
     #[command(flatten)]
     pub(super) front_ends: FrontendSettings,
     #[command(flatten)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use milonga_host::{BoxFuture, join_all};
 use milonga_wire::{
     Address, Chain, ClusterSettings, DecidedLayout, Identity, InvalidLayout, Layout, LayoutOrigin,
-    LayoutReply, LayoutRequest, MachineTable, Position, Segment, ServerEntry, ServerKind,
-    ServerName, Spread, Term, TermCause, WriteMode,
+    LayoutReply, LayoutRequest, MachineEntry, MachineState, MachineTable, Position, Segment,
+    ServerEntry, ServerKind, ServerName, Spread, Term, TermCause, WriteMode,
 };
 
 use crate::cluster::calls::{ServerFailure, unexpected};
@@ -235,6 +235,23 @@ fn check_spread(layout: &Layout) -> Result<(), InitError> {
     ))
 }
 
+/// The machines that run any of `servers`. With one, the cluster is a cluster of machines.
+fn list_machines(servers: &BTreeMap<Address, ServerEntry>) -> MachineTable {
+    let mut table = MachineTable::default();
+    for server in servers.values().filter(|it| it.address.server().is_some()) {
+        if let Some((name, _)) = server.name.on_machine()
+            && table.get(&name).is_none()
+        {
+            table.entries.push(MachineEntry {
+                name,
+                address: server.address.without_path(),
+                state: MachineState::Active,
+            });
+        }
+    }
+    table
+}
+
 fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, ServerEntry>) -> Layout {
     let listed = |addresses: &[Address]| {
         addresses
@@ -274,7 +291,7 @@ fn first_layout(log: &Log, genesis: &Genesis, servers: &BTreeMap<Address, Server
         placeholders: vec![],
         lost: vec![],
         found_lost: vec![],
-        machines: MachineTable::default(),
+        machines: list_machines(servers),
         removed: vec![],
         settings: ClusterSettings {
             spread: genesis.spread,

@@ -16,11 +16,11 @@ use milonga_wire::{
     WriteMode,
 };
 
-use crate::cluster::calls::{ServerFailure, unexpected};
+use crate::cluster::calls::ServerFailure;
 use crate::cluster::retry::{Backoff, Unavailable};
 use crate::control::change::drive::make_layout;
 use crate::control::change::error::ChangeError;
-use crate::control::change::genesis::{Genesis, InitError, init_with};
+use crate::control::change::genesis::{Genesis, InitError, init};
 use crate::control::change::plan::LayoutEdit;
 use crate::control::machines::assign::LOAD_MAX;
 use crate::control::machines::placement::{MachineFacts, Presence, next_step};
@@ -111,13 +111,22 @@ pub fn found_cluster<'a>(
     address: &'a Address,
     writes: WriteMode,
 ) -> BoxFuture<'a, Result<DecidedLayout, InitError>> {
+    Box::pin(async move { init(log, &prepare_first_machine(log, address, writes).await?).await })
+}
+
+/// Opens a log unit on the blank machine at `address`, and returns the servers with which
+/// [`found_cluster`] begins. A restore can begin with them, too.
+///
+/// # Errors
+/// [`ServerFailure`].
+pub fn prepare_first_machine<'a>(
+    log: &'a Log,
+    address: &'a Address,
+    writes: WriteMode,
+) -> BoxFuture<'a, Result<Genesis, ServerFailure>> {
     Box::pin(async move {
-        let described = ask_machine(log, address, MachineRequest::Describe).await?;
-        let MachineReply::Described(machine) = described else {
-            return Err(unexpected(address).into());
-        };
         ask_machine(log, address, MachineRequest::OpenUnit { number: 1 }).await?;
-        let genesis = Genesis {
+        Ok(Genesis {
             layout_servers: vec![MachineServer::Layout.address_on(address)],
             sequencer: MachineServer::Sequencer.address_on(address),
             standbys: vec![],
@@ -126,16 +135,7 @@ pub fn found_cluster<'a>(
             stripe_width: STRIPE_WIDTH,
             writes,
             spread: Spread::default(),
-        };
-        let list_machine = |layout: &mut Layout| {
-            layout.origin.why = format!("{} begins the cluster", machine.name);
-            layout.machines.entries = vec![MachineEntry {
-                name: machine.name,
-                address: address.clone(),
-                state: MachineState::Active,
-            }];
-        };
-        init_with(log, &genesis, list_machine).await
+        })
     })
 }
 

@@ -1,5 +1,6 @@
 //! Combines the restore of a log with that of Kafka's topics, which have a retention of their own.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use milonga_admin::Observer;
@@ -12,6 +13,38 @@ use milonga_wire::DecidedLayout;
 use crate::failure::Outcome;
 use crate::output::notice;
 use crate::serve::front_ends::topics::namespace_admin;
+use crate::serve::local_path::local_path;
+
+/// The flags with which a new cluster begins with a backup.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct BackupToRestore {
+    /// Starts a new cluster with the log of this backup.
+    #[arg(long, value_name = "BACKUP", value_parser = local_path())]
+    #[arg(help_heading = "Starting from a backup")]
+    restore: Option<PathBuf>,
+    /// Restores only positions below this one.
+    #[arg(long, value_name = "POSITION", requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
+    to: Option<u64>,
+    /// Turns off the retention of the restored log and `retention.ms` of its Kafka topics.
+    /// Otherwise records that have become too old since the backup are deleted at once. No space is
+    /// freed until you delete the cursor `milonga/restore`.
+    #[arg(long, requires = "restore")]
+    #[arg(help_heading = "Starting from a backup")]
+    keep_all: bool,
+}
+
+impl BackupToRestore {
+    pub(crate) fn is_given(&self) -> bool {
+        self.restore.is_some()
+    }
+
+    /// Reads and checks the backup, if one is given.
+    pub(crate) fn open(&self) -> Outcome<Option<PendingRestore>> {
+        let open = |dir: &PathBuf| PendingRestore::open(dir, self.to, self.keep_all);
+        Ok(self.restore.as_ref().map(open).transpose()?)
+    }
+}
 
 /// Runs `pending`, and prints its notices. Returns `None` if an earlier run had copied all records.
 pub(crate) async fn restore_with_topics(
