@@ -8,7 +8,7 @@ import collections
 import random
 
 from harness import payload, wait_until
-from harness.etcd import Etcd, grpc, prefix_range, rpc
+from harness.etcd import grpc, prefix_range, rpc
 from workers import OUTAGE_SECONDS_MAX, RETENTION_SECONDS, Unavailable, retry
 
 VALUE_BYTES = 80_000
@@ -29,9 +29,9 @@ def value_at(revision):
 class EtcdLoad:
     EVENTS = ["etcd: puts", "etcd: events watched", "etcd: compactions", "etcd: renewals"]
 
-    def __init__(self, cluster, workers, bytes_per_second):
+    def __init__(self, clients, workers, bytes_per_second):
         self.workers, self.put_seconds = workers, VALUE_BYTES / bytes_per_second
-        self.clients = [Etcd(cluster.add_front_end("etcd"), timeout=30) for _ in range(2)]
+        self.clients = clients
         self.lease = self.clients[0].grant(OUTAGE_SECONDS_MAX)
         self.first = self.clients[0].put({b"leader": b"me"}, self.lease)
         self.acknowledged = self.watched = self.compacted = self.next_compaction = self.first

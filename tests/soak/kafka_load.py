@@ -10,7 +10,7 @@ import time
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from harness import payload
-from harness.kafka import FOREVER, Kafka, NumberedTopic, flush, send
+from harness.kafka import FOREVER, NumberedTopic, flush, send
 from workers import OUTAGE_SECONDS_MAX, RETENTION_SECONDS, retry
 
 RECORD_BYTES = 20_000
@@ -169,8 +169,8 @@ class Transactions:
 class KafkaLoad:
     EVENTS = [f"kafka: {it}" for it in ["trims met", "topics deleted", "offsets committed", "transactions committed"]]
 
-    def __init__(self, cluster, workers, bytes_per_second):
-        self.workers, self.kafka = workers, Kafka(*(cluster.add_front_end("kafka") for _ in range(2)))
+    def __init__(self, kafka, workers, bytes_per_second):
+        self.workers, self.kafka = workers, kafka
         self.rate = rate = bytes_per_second / RECORD_BYTES
         self.topics = [KeptTopic("kept", 5), SizedTopic("sized", 0.3 * rate), CompactedTopic("compacted", 0.05 * rate)]
         self.topics += [ExpiringTopic(f"expiring-{number}", 0.2 * rate) for number in range(2)]

@@ -15,6 +15,8 @@ from faults import Faults
 from harness import MIB
 from harness.cluster import Cluster
 from harness.disk import require_disks
+from harness.etcd import Etcd
+from harness.kafka import Kafka
 from kafka_load import KafkaLoad
 from levels import Levels
 from native_load import NativeLoad
@@ -45,7 +47,12 @@ def soak(cluster, arguments):
     rate = RATE_MARGIN * arguments.overwrites * capacity / 3600
     workers = Workers()
     workers.say(f"seed {arguments.seed}, {rate / MIB:.1f} MiB/s, cluster in {cluster.dir}")
-    loads = [load(cluster, workers, share * rate) for load, share in SHARES.items()]
+    targets = {
+        EtcdLoad: [Etcd(cluster.add_front_end("etcd"), timeout=30) for _ in range(2)],
+        KafkaLoad: Kafka(*(cluster.add_front_end("kafka") for _ in range(2))),
+        NativeLoad: cluster,
+    }
+    loads = [load(targets[load], workers, share * rate) for load, share in SHARES.items()]
     faults, levels = Faults(cluster, workers, arguments.seed), Levels(cluster, workers)
     levels.sample()
     workers.repeat(3, levels.sample)
