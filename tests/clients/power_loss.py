@@ -14,23 +14,23 @@ import socket
 import tempfile
 import time
 from pathlib import Path
-from types import SimpleNamespace
 
 from confluent_kafka import Producer, libversion
 from confluent_kafka.admin import NewTopic
 
 from harness import wait_until
-from harness.kafka import Kafka
+from harness.kafka import SHORT_TIMEOUTS, Kafka
+from harness.machines import PORTS, MachineCluster, front_ends
 from harness.network import Network, require_namespaces
 
 TOPIC, PARTITIONS = "orders", 12
-PORT = 9092
+PORT = PORTS["kafka"]
 ROUND_SECONDS = 0.2
 # A producer asks a random broker for metadata, which may be the failed one. So one producer is not enough.
 PRODUCERS_PER_SETTINGS = 3
 SETTINGS = {
     "defaults": {},
-    "recommended": {"socket.timeout.ms": 10_000, "socket.connection.setup.timeout.ms": 5000},
+    "recommended": SHORT_TIMEOUTS,
     "frequent-metadata": {"topic.metadata.refresh.interval.ms": 3000},
 }
 # The wait depends on the time since the last heartbeat (up to 3 s) and until the next request for metadata (3 s).
@@ -68,8 +68,6 @@ class ApacheKafka:
 
 
 class Milonga:
-    """Each machine has a layout server, a sequencer, a log unit and a front end, as in docs/guide.md."""
-
     name = "milonga"
 
     def __init__(self, program):
@@ -77,30 +75,9 @@ class Milonga:
 
     def start(self, machines, folder):
         """Returns the process of each machine that serves Kafka's protocol."""
-
-        def run(*arguments):
-            machines[0].run([self.program, *arguments], cwd=folder)
-
-        ports = {"layout": 7001, "sequencer": 7011, "logunit": 7021}
-        layout, sequencers, units = ([f"{machine.host}:{port}" for machine in machines] for port in ports.values())
-        run("certs", "init")
-        run("certs", "issue", "--role", "control", "--name", "caretaker")
-        run("certs", "issue", "--role", "admin", "--name", "admin")
-        for machine, (role, port) in itertools.product(machines, ports.items()):
-            name = f"{role}-{machine.number}"
-            run("certs", "issue", "--role", role, "--name", name)
-            flags = ["--name", name, "--listen", f"{machine.host}:{port}", "--layout", ",".join(layout)]
-            if role != "sequencer":
-                flags += ["--dir", name]
-            if role == "layout":
-                flags += ["--caretaker-cert", "certs/caretaker.pem", "--caretaker-key", "certs/caretaker.key"]
-            serve(machine, folder, [self.program, role, *flags, "--certs", "certs"])
-        identity = 'ca = "certs/ca.pem"\ncert = "certs/admin.pem"\nkey = "certs/admin.key"\n'
-        (folder / "milonga.toml").write_text(f"layout = {layout}\n{identity}")
-        run("cluster", "init", "--wait", "--layout", ",".join(layout), "--chain", ",".join(units),
-            "--sequencer", sequencers[0], "--standby", sequencers[1], "--standby", sequencers[2])
-        front_end = [self.program, "kafka", "--plaintext", "--listen"]
-        return [serve(machine, folder, [*front_end, f"{machine.host}:{PORT}"]) for machine in machines]
+        cluster = MachineCluster(self.program, folder)
+        cluster.form(machines)
+        return [cluster.processes[machine] for machine in machines]
 
 
 class TimedProducer:
@@ -135,7 +112,7 @@ def serve(machine, folder, command):
 
 
 def connect(machines):
-    return Kafka(*(SimpleNamespace(address=f"{machine.host}:{PORT}") for machine in machines))
+    return Kafka(*front_ends(machines, "kafka"))
 
 
 def is_listening(machine):

@@ -8,6 +8,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from . import payload
 
 FOREVER = {"retention.ms": -1}
+# For machines that can lose their power: see "Failover" in docs/kafka.md.
+SHORT_TIMEOUTS = {"socket.timeout.ms": 10_000, "socket.connection.setup.timeout.ms": 5000}
 TIMEOUT_SECONDS = 240
 
 
@@ -16,7 +18,7 @@ class Kafka:
         servers = ",".join(front_end.address for front_end in front_ends)
         self.settings = {"bootstrap.servers": servers, "log_level": 2, "reconnect.backoff.max.ms": 1000}
         self.settings |= settings or {}
-        self.admin = AdminClient(self.settings | {"socket.timeout.ms": TIMEOUT_SECONDS * 1000})
+        self.admin = AdminClient({"socket.timeout.ms": TIMEOUT_SECONDS * 1000} | self.settings)
 
     def create(self, name, partitions, settings=None):
         config = {key: str(value) for key, value in (settings or {}).items()}

@@ -88,6 +88,16 @@ class Machine:
         ip("-n", self.router, "link", "set", self.link, "down")
         self.kill_processes()
 
+    @contextlib.contextmanager
+    def udp_blocked(self, direction, port):
+        """Makes the router drop datagrams for a port: those `from` this machine, or those `to` it."""
+        rule = [direction, self.host, "ipproto", "udp", "dport", str(port), "blackhole"]
+        ip("-n", self.router, "rule", "add", *rule)
+        try:
+            yield
+        finally:
+            ip("-n", self.router, "rule", "del", *rule)
+
     def kill_processes(self):
         """Kills the children of the started processes, too."""
         wait_until(lambda: not self.signal_processes(signal.SIGKILL), 30, f"the end of machine {self.number}")
