@@ -9,6 +9,8 @@
 # MirrorMaker and Kafka Streams Java 17 and Maven; the full disk root and e2fsprogs; the power loss root, iproute2,
 # Java 17 and Maven; the Helm chart root, iproute2, micromamba and openssl. The clients' packages come from their
 # registries and go to a temporary folder.
+# Java 17 and Maven; scaling root and iproute2.
+# The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
 # the history of Kafka's clients.
@@ -237,6 +239,9 @@ try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/ka
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" power_loss_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
+for writes in parallel chain; do
+    try_client "scaling_$writes" "$python $here/scaling.py $MILONGA --writes $writes" harness_packages
+done
 # These fail if a front end ended by itself.
 for number in 1 2 3 4; do front_end.sh kill "$number"; done
 [ -z "$failed" ]
