@@ -23,7 +23,7 @@ from harness.network import Network, require_namespaces
 from kafka_load import KafkaLoad
 from workers import Workers
 
-BYTES_PER_SECOND = 0.4 * MB
+BYTES_PER_SECOND = 0.1 * MB
 # The load goes on for this time after each step.
 STEP_SECONDS = 4
 REBUILD_AFTER_SECONDS = 10

@@ -11,6 +11,8 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 
+from . import wait_until
+
 PORTS = {"milonga": 7000, "etcd": 2379, "kafka": 9092}
 READY_SECONDS_MAX = 300
 
@@ -156,8 +158,13 @@ class MachineCluster:
 
     def unit_bytes(self, machine):
         """Returns the bytes that the log units of a machine hold."""
-        units = self.status()["units"]
-        return sum(unit["bytes"] for unit in units if unit["address"].startswith(f"{machine.host}:"))
+
+        def sizes():
+            units = self.status().get("units", [])
+            found = [unit["bytes"] for unit in units if unit["address"].startswith(f"{machine.host}:")]
+            return None not in found and found
+
+        return sum(wait_until(sizes, 60, f"the units of {self.name(machine)}"))
 
     def wait_until_healthy(self, seconds=READY_SECONDS_MAX):
         self.run("cluster", "status", "--wait", "--deadline", f"{seconds}s")
