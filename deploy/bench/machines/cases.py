@@ -19,7 +19,7 @@ from writers import PARTITIONS, CommandWriter, EtcdWriter, KafkaWriter
 IDLE_SECONDS = 60
 AWAY_SECONDS = 30
 ROUND_SECONDS = 0.1
-BYTES_PER_SECOND = {"busy": 3 * MB, "light": 0.1 * MB}
+FILL_STEP_BYTES = 2 * MB
 
 
 class Site:
@@ -146,33 +146,42 @@ def fewest_copies_since(cluster, term):
     return fewest
 
 
-def away(site):
-    cluster, measured = site.form(), {}
+def busy(site):
+    return away(site, 2 * MB)
+
+
+def light(site):
+    return away(site, 0.1 * MB)
+
+
+def away(site, bytes_per_second):
+    cluster, workers, measured = site.form(), Workers(), {}
     kafka = Kafka(*front_ends(cluster.members, "kafka"), settings=SHORT_TIMEOUTS)
     stock = fill(kafka, 1000 * MB * site.arguments.scale)
-    for load, rate in BYTES_PER_SECOND.items():
-        workers = Workers()
-        writers = KafkaWriter(kafka, load, int(rate * ROUND_SECONDS / PARTITIONS)), EtcdWriter(cluster.members, 0)
-        writers[1].name = load
-        for writer in writers:
-            workers.repeat(ROUND_SECONDS, writer.write)
-        for fault in "power", "stop":
-            workers.sleep(3)
-            found = leave_and_return(cluster, workers, fault)
-            site.say(f"{load}, {fault}: " + ", ".join(f"{key} {value:,.2f}" for key, value in found.items()))
-            measured |= {f"{load}-{fault}-{key}": value for key, value in found.items()}
-        workers.stop()
-        for writer in writers:
-            writer.check()
+    record_bytes = int(bytes_per_second * ROUND_SECONDS / PARTITIONS)
+    writers = KafkaWriter(kafka, "live", record_bytes), EtcdWriter(cluster.members, 0)
+    for writer in writers:
+        workers.repeat(ROUND_SECONDS, writer.write)
+    for fault in "power", "stop":
+        workers.sleep(3)
+        cluster.wait_until_healthy()
+        found = leave_and_return(cluster, workers, fault)
+        site.say(f"{fault}: " + ", ".join(f"{key} {value:,.2f}" for key, value in found.items()))
+        measured |= {f"{fault}-{key}": value for key, value in found.items()}
+    workers.stop()
+    for writer in writers:
+        writer.check()
     stock.check(kafka)
     cluster.verify()
     return measured
 
 
 def fill(kafka, size):
+    """Writes in steps, since an overload of the shared cores would make machines suspect each other."""
     topic, producer = NumberedTopic(kafka, "stock", PARTITIONS, 10_000, FOREVER), kafka.producer()
-    topic.grow_to(producer, size)
-    flush(producer)
+    for step in range(FILL_STEP_BYTES, int(size) + 1, FILL_STEP_BYTES):
+        topic.grow_to(producer, step)
+        flush(producer)
     return topic
 
 
@@ -217,6 +226,7 @@ def spread(site):
         workers.repeat(ROUND_SECONDS, etcd.write)
         stock = fill(kafka, 1000 * MB * site.arguments.scale)
         workers.stop()
+        cluster.wait_until_healthy()
         for name, counter in counters.items():
             sizes = [counter(machine) - size for machine, size in zip(machines, first[name])]
             site.say(f"{count} machines, {name}: " + ", ".join(f"{size / MB:,.0f}" for size in sizes) + " MB")

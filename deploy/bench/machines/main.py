@@ -60,11 +60,13 @@ CASES = {
         Row("form", "commands for three machines", "", most=5),
         Row("replace", "commands to replace a dead one", "", most=3),
     ],
-    cases.away: [
-        Row("busy-power-copied", "bytes copied for each byte missed, after a power cut", "×", most=1.2),
-        Row("busy-stop-copied", "the same after SIGTERM", "×", most=1.2),
-        Row("light-power-seconds", "time until fully back at light load, after a power cut", "s", most=5),
-        Row("light-stop-seconds", "the same after SIGTERM", "s", most=5),
+    cases.busy: [
+        Row("power-copied", "bytes copied for each byte missed, after a power cut", "×", most=1.2),
+        Row("stop-copied", "the same after SIGTERM", "×", most=1.2),
+    ],
+    cases.light: [
+        Row("power-seconds", "time until fully back at light load, after a power cut", "s", most=5),
+        Row("stop-seconds", "the same after SIGTERM", "s", most=5),
     ],
     cases.rolling: [
         Row("etcd", "longest wait of an etcd put", "s", multiple=0.05),
@@ -95,7 +97,7 @@ def parse_arguments():
     parser.add_argument("--after", metavar="PROGRAM", type=os.path.abspath, help="the build for `milonga start`")
     parser.add_argument("--etcd", metavar="PROGRAM", type=os.path.abspath, help="default: built with Go, once")
     parser.add_argument("--cases", default=",".join(named), help="default: %(default)s")
-    parser.add_argument("--scale", type=float, default=1, help="factor for the 1 GB of away and spread (default: 1)")
+    parser.add_argument("--scale", type=float, default=1, help="factor for the 1 GB of stored data (default: 1)")
     parser.add_argument("--keep", action="store_true", help="keeps the logs after a success, too")
     arguments = parser.parse_args()
     arguments.programs = {build: getattr(arguments, build) for build in BUILDS if getattr(arguments, build)}
