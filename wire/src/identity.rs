@@ -6,8 +6,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::MachineServer;
-
 /// Error of a name, id or address that cannot be parsed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{text}` is not a valid {what}; expected {expected}")]
@@ -297,6 +295,94 @@ impl FromStr for Address {
 }
 
 shared_text!(Address);
+
+/// Longest name of a machine, with its place. The names of its servers are longer.
+const NAME_BYTES_MAX: usize = 52;
+
+/// One of the servers of a machine. It is displayed as its path.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+pub enum MachineServer {
+    /// Its layout server.
+    Layout,
+    /// Its sequencer.
+    Sequencer,
+    /// Its log unit with this number, from 1.
+    Unit(u16),
+}
+
+impl MachineServer {
+    /// The server that `path` names.
+    pub fn of_path(path: &str) -> Option<Self> {
+        let server = match path {
+            "layout" => Self::Layout,
+            "sequencer" => Self::Sequencer,
+            _ => Self::Unit(path.strip_prefix("unit-")?.parse().ok()?),
+        };
+        (server.to_string() == path).then_some(server)
+    }
+
+    /// Its name on `machine`.
+    ///
+    /// # Panics
+    /// If `machine` was never checked with [`ServerName::check_machine`].
+    pub fn name_on(self, machine: &ServerName) -> ServerName {
+        let name = match machine.as_str().split_once('@') {
+            Some((name, place)) => format!("{name}.{self}@{place}"),
+            None => format!("{machine}.{self}"),
+        };
+        name.parse().expect("a machine's name leaves room")
+    }
+
+    /// Its address on the machine that listens at `machine`.
+    pub fn address_on(self, machine: &Address) -> Address {
+        let address = format!("{}/{self}", machine.socket());
+        address.parse().expect("it is a path")
+    }
+}
+
+impl fmt::Display for MachineServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Layout => f.write_str("layout"),
+            Self::Sequencer => f.write_str("sequencer"),
+            Self::Unit(number) => write!(f, "unit-{number}"),
+        }
+    }
+}
+
+impl ServerName {
+    /// The name without its place.
+    pub fn bare(&self) -> &str {
+        let text = self.as_str();
+        text.split_once('@').map_or(text, |(name, _)| name)
+    }
+
+    /// The machine and its server that this name stands for, as in `node-2.unit-1@eu.a`.
+    pub fn on_machine(&self) -> Option<(ServerName, MachineServer)> {
+        let bare = self.bare();
+        let (machine, path) = bare.split_once('.')?;
+        let server = MachineServer::of_path(path)?;
+        let place = &self.as_str()[bare.len()..];
+        Some((format!("{machine}{place}").parse().ok()?, server))
+    }
+
+    /// True if this is the name of one of the servers of `machine`.
+    pub fn is_on(&self, machine: &ServerName) -> bool {
+        self.on_machine().is_some_and(|(name, _)| name == *machine)
+    }
+
+    /// Checks that a machine can have this name.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if it has a dot before its place, or is too long.
+    pub fn check_machine(&self) -> Result<(), InvalidName> {
+        if self.as_str().len() <= NAME_BYTES_MAX && !self.bare().contains('.') {
+            return Ok(());
+        }
+        let expected = "a-z, 0-9 and `-`, and at most 52 letters together with the zone";
+        Err(InvalidName::new(self.as_str(), "machine name", expected))
+    }
+}
 
 #[cfg(test)]
 mod tests {

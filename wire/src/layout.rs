@@ -20,8 +20,8 @@ use crate::limits::{
     WINDOW_POSITIONS,
 };
 use crate::{
-    Address, ClusterId, Identity, Incarnation, InvalidName, MachineTable, Position, ServerName,
-    Span, Spread, Stripes, Term,
+    Address, ClusterId, Identity, Incarnation, InvalidName, MachineEntry, MachineTable, Position,
+    ServerName, Span, Spread, Stripes, Term,
 };
 
 /// Server, as listed in a layout.
@@ -636,6 +636,28 @@ impl DecidedLayout {
             return Err(wrong("too few layout servers accepted it at one rank"));
         }
         Ok(())
+    }
+}
+
+impl ServerEntry {
+    /// True if both are servers of one machine, and so fail together.
+    pub fn shares_machine(&self, other: &Self) -> bool {
+        let machine = self.name.on_machine();
+        machine.is_some_and(|(machine, _)| other.name.is_on(&machine))
+    }
+}
+
+impl MachineTable {
+    /// The machine that `server` runs on, unless it is a process of its own.
+    pub fn host_of(&self, server: &ServerEntry) -> Option<&MachineEntry> {
+        self.get(&server.name.on_machine()?.0)
+    }
+}
+
+impl Layout {
+    /// True if the cluster consists of machines, and so places its servers by itself.
+    pub fn has_machines(&self) -> bool {
+        !self.machines.entries.is_empty()
     }
 }
 

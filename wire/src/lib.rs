@@ -32,12 +32,14 @@ pub use description::{
     CaretakerStatus, ServerDescription, ServerKind, ServerState, SpaceClass, TokenRequests,
 };
 pub use entry::{BatchSlice, EntryHead, PositionHolder, Session, Stamp};
-pub use identity::{Address, ClusterId, Identity, Incarnation, InvalidName, ServerName, TraceId};
+pub use identity::{
+    Address, ClusterId, Identity, Incarnation, InvalidName, MachineServer, ServerName, TraceId,
+};
 pub use layout::{
     Acceptance, Chain, ChainSpans, ClusterMode, ClusterSettings, DecidedLayout, InvalidLayout,
     Layout, LayoutOrigin, Rank, Segment, ServerEntry, TermCause, WriteMode,
 };
-pub use machine::{MachineEntry, MachineServer, MachineState, MachineTable, UsedToken};
+pub use machine::{MachineEntry, MachineState, MachineTable, UsedToken};
 pub use message::layout::{
     HealthReport, LayoutReply, LayoutRequest, ProposalPromise, TermProgress, UnitProgress,
 };

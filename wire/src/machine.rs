@@ -13,10 +13,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Address, Identity, InvalidName, Layout, ServerEntry, ServerKind, ServerName};
-
-/// Longest name of a machine, with its place. The names of its servers are longer.
-const NAME_BYTES_MAX: usize = 52;
+use crate::{Address, Identity, MachineServer, ServerKind, ServerName};
 
 /// The machines of a cluster, as its layout lists them. Empty if operators place all servers.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -71,28 +68,13 @@ pub struct UsedToken {
     pub at_ms: u64,
 }
 
-/// One of the servers of a machine. It is displayed as its path.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-pub enum MachineServer {
-    /// Its layout server.
-    Layout,
-    /// Its sequencer.
-    Sequencer,
-    /// Its log unit with this number, from 1.
-    Unit(u16),
+impl fmt::Display for MachineState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 impl MachineServer {
-    /// The server that `path` names.
-    pub fn of_path(path: &str) -> Option<Self> {
-        let server = match path {
-            "layout" => Self::Layout,
-            "sequencer" => Self::Sequencer,
-            _ => Self::Unit(path.strip_prefix("unit-")?.parse().ok()?),
-        };
-        (server.to_string() == path).then_some(server)
-    }
-
     /// Its kind.
     pub fn kind(self) -> ServerKind {
         match self {
@@ -100,82 +82,6 @@ impl MachineServer {
             Self::Sequencer => ServerKind::Sequencer,
             Self::Unit(_) => ServerKind::LogUnit,
         }
-    }
-
-    /// Its name on `machine`.
-    ///
-    /// # Panics
-    /// If `machine` was never checked with [`ServerName::check_machine`].
-    pub fn name_on(self, machine: &ServerName) -> ServerName {
-        let name = match machine.as_str().split_once('@') {
-            Some((name, place)) => format!("{name}.{self}@{place}"),
-            None => format!("{machine}.{self}"),
-        };
-        name.parse().expect("a machine's name leaves room")
-    }
-
-    /// Its address on the machine that listens at `machine`.
-    pub fn address_on(self, machine: &Address) -> Address {
-        let address = format!("{}/{self}", machine.socket());
-        address.parse().expect("it is a path")
-    }
-}
-
-impl fmt::Display for MachineServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Layout => f.write_str("layout"),
-            Self::Sequencer => f.write_str("sequencer"),
-            Self::Unit(number) => write!(f, "unit-{number}"),
-        }
-    }
-}
-
-impl fmt::Display for MachineState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
-
-impl ServerName {
-    /// The name without its place.
-    pub fn bare(&self) -> &str {
-        let text = self.as_str();
-        text.split_once('@').map_or(text, |(name, _)| name)
-    }
-
-    /// The machine and its server that this name stands for, as in `node-2.unit-1@eu.a`.
-    pub fn on_machine(&self) -> Option<(ServerName, MachineServer)> {
-        let bare = self.bare();
-        let (machine, path) = bare.split_once('.')?;
-        let server = MachineServer::of_path(path)?;
-        let place = &self.as_str()[bare.len()..];
-        Some((format!("{machine}{place}").parse().ok()?, server))
-    }
-
-    /// True if this is the name of one of the servers of `machine`.
-    pub fn is_on(&self, machine: &ServerName) -> bool {
-        self.on_machine().is_some_and(|(name, _)| name == *machine)
-    }
-
-    /// Checks that a machine can have this name.
-    ///
-    /// # Errors
-    /// [`InvalidName`] if it has a dot before its place, or is too long.
-    pub fn check_machine(&self) -> Result<(), InvalidName> {
-        if self.as_str().len() <= NAME_BYTES_MAX && !self.bare().contains('.') {
-            return Ok(());
-        }
-        let expected = "a-z, 0-9 and `-`, and at most 52 letters together with the zone";
-        Err(InvalidName::new(self.as_str(), "machine name", expected))
-    }
-}
-
-impl ServerEntry {
-    /// True if both are servers of one machine, and so fail together.
-    pub fn shares_machine(&self, other: &Self) -> bool {
-        let machine = self.name.on_machine();
-        machine.is_some_and(|(machine, _)| other.name.is_on(&machine))
     }
 }
 
@@ -191,24 +97,12 @@ impl MachineTable {
         self.entries.iter().find(|machine| machine.name == *name)
     }
 
-    /// The machine that `server` runs on, unless it is a process of its own.
-    pub fn host_of(&self, server: &ServerEntry) -> Option<&MachineEntry> {
-        self.get(&server.name.on_machine()?.0)
-    }
-
     /// Sets the state of the machine `name`, if it is listed.
     pub fn set_state(&mut self, name: &ServerName, state: MachineState) {
         let entries = self.entries.iter_mut();
         for machine in entries.filter(|machine| machine.name == *name) {
             machine.state = state;
         }
-    }
-}
-
-impl Layout {
-    /// True if the cluster consists of machines, and so places its servers by itself.
-    pub fn has_machines(&self) -> bool {
-        !self.machines.entries.is_empty()
     }
 }
 
