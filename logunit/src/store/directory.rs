@@ -183,7 +183,7 @@ pub(super) struct LastRewind {
 }
 
 impl LastRewind {
-    fn file_name(self) -> String {
+    pub(super) fn file_name(self) -> String {
         let Self {
             identity,
             former,

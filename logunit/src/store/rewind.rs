@@ -10,6 +10,8 @@
 //!   start ignores such a file if it comes back. A crash leaves the old identity with all entries
 //!   below `to`, or the new one with no record or junk above.
 
+use std::io::ErrorKind;
+
 use milonga_wire::{Identity, Position};
 
 use super::UnitStore;
@@ -33,9 +35,15 @@ impl UnitStore {
             to,
             newest: self.newest_file(),
         };
-        let saved = rewind.save(&*self.disk, self.rewind);
-        // The name may exist after an error, and a second one must not join it.
-        saved.map_err(|error| self.fail(&error))?;
+        if let Err(error) = rewind.save(&*self.disk, self.rewind) {
+            // The name may exist after an error, and a second one must not join it.
+            let names = self.disk.list();
+            let is_absent = names.is_ok_and(|names| !names.contains(&rewind.file_name()));
+            if error.kind() == ErrorKind::StorageFull && is_absent {
+                return Err(CommitError::Full.into());
+            }
+            return Err(self.fail(&error).into());
+        }
         self.rewind = Some(rewind);
         if self.state.end > to {
             // The index cannot take back junk and the tails of streams, also if an earlier attempt
