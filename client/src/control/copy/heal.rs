@@ -8,6 +8,7 @@
 //! has no authority over the range, so a wrong copy does no harm; it is listed only if it holds
 //! every position (P6).
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +70,7 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
     } else {
         layout.spares.as_slice()
     };
+    let stays = |unit: &Identity| !leaving.contains(unit) && !draining.contains(unit);
     let mut gaps = vec![];
     for segment in layout.segments.iter().filter(|s| s.end.is_some()) {
         let mut named: BTreeSet<Identity> = segment
@@ -76,8 +78,11 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
             .iter()
             .flat_map(|chain| chain.units.iter().copied())
             .collect();
+        let closed_only = LazyCell::new(|| closed_only_after(layout, segment));
         for (number, chain) in segment.chains.iter().enumerate() {
-            if chain.unreachable {
+            let holding = chain.units.iter().filter(|unit| stays(unit)).count();
+            let missing = replicas.saturating_sub(holding);
+            if chain.unreachable || missing == 0 {
                 continue;
             }
             let shares = |unit: &Identity| chain.units.contains(unit);
@@ -85,13 +90,10 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
                 .iter()
                 .find(|other| other.units.iter().any(shares))
                 .unwrap_or(&open[number % open.len()]);
-            let stays = |unit: &Identity| !leaving.contains(unit) && !draining.contains(unit);
-            let holding = chain.units.iter().filter(|unit| stays(unit)).count();
-            let missing = replicas.saturating_sub(holding);
             let wanted: Vec<&ServerEntry> = layout
                 .units_of(beside)
                 .chain(spares)
-                .chain(closed_only_after(layout, segment))
+                .chain(closed_only.iter().copied())
                 .filter(|unit| stays(&unit.identity))
                 .collect();
             let mut held: Vec<&ServerEntry> = layout
@@ -122,11 +124,8 @@ pub(crate) fn gaps_without(layout: &Layout, leaving: &BTreeSet<Identity>) -> Vec
 
 /// Without a spare, the units that only closed segments after `segment` list. With a copy of
 /// `segment`, they can free a unit for the open chain.
-fn closed_only_after<'a>(
-    layout: &'a Layout,
-    segment: &'a Segment,
-) -> impl Iterator<Item = &'a ServerEntry> {
-    let later: BTreeSet<Identity> = layout
+fn closed_only_after<'a>(layout: &'a Layout, segment: &Segment) -> Vec<&'a ServerEntry> {
+    let mut later: BTreeSet<Identity> = layout
         .segments
         .iter()
         .filter(|it| it.start > segment.start)
@@ -134,9 +133,12 @@ fn closed_only_after<'a>(
         .flat_map(|chain| &chain.units)
         .copied()
         .collect();
-    layout.units.iter().filter(move |unit| {
-        layout.spares.is_empty() && is_closed_only(layout, unit) && later.contains(&unit.identity)
-    })
+    for unit in layout.open_segment().chains.iter().flat_map(|it| &it.units) {
+        later.remove(unit);
+    }
+    let is_wanted =
+        |unit: &&ServerEntry| layout.spares.is_empty() && later.contains(&unit.identity);
+    layout.units.iter().filter(is_wanted).collect()
 }
 
 /// True if an open chain lacks a unit while there is a spare on another machine.
