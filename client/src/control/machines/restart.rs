@@ -27,6 +27,9 @@ use crate::log::Log;
 
 /// Pause before another attempt at a hand-over.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Time for which silent servers are asked again. The first call to a machine that has restarted
+/// fails, if it uses a connection from before.
+const SILENCE_WAIT: Duration = Duration::from_secs(3);
 
 /// The reason why a machine stops without a hand-over. Appends may wait until it is back.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -48,6 +51,8 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
     Box::pin(async move {
         let machine = &log.caller().name;
         let backoff = log.backoff();
+        let clock = &log.host().clock;
+        let began = clock.now();
         loop {
             let newest = log.shared.layouts.read().await.map_err(ChangeError::from)?;
             let layout = &newest.decided.layout;
@@ -63,6 +68,9 @@ pub fn hand_over(log: &Log) -> BoxFuture<'_, Result<(), HandOverError>> {
                     }
                 }
                 None if silent.is_empty() && is_worth_waiting(layout) => HandOverError::Needed,
+                None if !silent.is_empty() && clock.now().since(began) < SILENCE_WAIT => {
+                    HandOverError::Needed
+                }
                 None => return Err(HandOverError::Needed),
             };
             if backoff.is_over() {
