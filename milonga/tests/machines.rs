@@ -375,7 +375,7 @@ fn machines_with_certificates_from_outside_wait_for_node_init() {
     assert!(again.out.contains("has a cluster already"), "{again:?}");
     fleet
         .run(0, &["node", "token"])
-        .refused(1, &["certificate from outside"]);
+        .refused(4, &["certificate from outside"]);
     fleet.check(0);
 }
 

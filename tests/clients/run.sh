@@ -7,9 +7,7 @@
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
 # MirrorMaker and Kafka Streams Java 17 and Maven; the full disk root and e2fsprogs; the power loss root, iproute2,
-# Java 17 and Maven; the Helm chart root, iproute2, micromamba and openssl. The clients' packages come from their
-# registries and go to a temporary folder.
-# Java 17 and Maven; scaling root and iproute2.
+# Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of

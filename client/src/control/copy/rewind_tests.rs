@@ -257,7 +257,7 @@ async fn a_unit_that_fails_again_soon_waits_for_its_next_return() {
     let cluster = Cluster::new(1, 3, 1);
     let log = cluster.client(Role::Control);
     fill_up(&log, 0, 3).await;
-    for units in [3, 2] {
+    for units in [3, 3, 3, 2] {
         remove(&cluster, &log).await;
         start_again(&cluster);
         maintain_briefly(&log).await;

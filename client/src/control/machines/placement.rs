@@ -240,8 +240,8 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    /// Sends new records past full disks, if enough machines have room. The old ones stay where they
-    /// are: a copy would fill the next disk. False if there is nothing to do.
+    /// Sends new records past full disks, if enough machines have room. The old ones stay where
+    /// they are: a copy would fill the next disk. False if there is nothing to do.
     fn retire_full_chains(&self, step: &mut PlacementStep) -> bool {
         let replicas = usize::from(self.layout.settings.replicas);
         let is_full = |unit| self.facts.of(&self.names[self.homes[unit]]) == Presence::Full;

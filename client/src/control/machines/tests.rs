@@ -324,8 +324,9 @@ fn a_chain_that_takes_no_appends_gets_a_unit_without_a_grace_period() {
     let votes = |unit: &ServerEntry| voters.iter().any(|voter| voter.shares_machine(unit));
     let mut chains = fleet.layout.open_segment().chains.iter();
     let idle = |chain| fleet.layout.units_of(chain).filter(|it| !votes(it));
-    let chain = chains.find(|chain| idle(chain).count() == 2).unwrap();
+    let chain = chains.find(|chain| idle(chain).count() >= 2).unwrap();
     for machine in idle(chain)
+        .take(2)
         .map(|it| it.name.on_machine().unwrap().0)
         .collect::<Vec<_>>()
     {
