@@ -297,7 +297,7 @@ impl FromStr for Address {
 shared_text!(Address);
 
 /// Longest name of a machine, with its place. The names of its servers are longer.
-const NAME_BYTES_MAX: usize = 52;
+pub(crate) const MACHINE_NAME_BYTES_MAX: usize = 52;
 
 /// One of the servers of a machine. It is displayed as its path.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
@@ -376,7 +376,7 @@ impl ServerName {
     /// # Errors
     /// [`InvalidName`] if it has a dot before its place, or is too long.
     pub fn check_machine(&self) -> Result<(), InvalidName> {
-        if self.as_str().len() <= NAME_BYTES_MAX && !self.bare().contains('.') {
+        if self.as_str().len() <= MACHINE_NAME_BYTES_MAX && !self.bare().contains('.') {
             return Ok(());
         }
         let expected = "a-z, 0-9 and `-`, and at most 52 letters together with the zone";

@@ -109,6 +109,7 @@ impl MachineTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::MACHINE_NAME_BYTES_MAX;
 
     #[test]
     fn the_name_of_a_server_leads_back_to_its_machine() {
@@ -133,8 +134,8 @@ mod tests {
 
     #[test]
     fn the_longest_name_of_a_machine_leaves_room_for_its_servers() {
-        let longest: ServerName = "m".repeat(NAME_BYTES_MAX).parse().unwrap();
-        let longer: ServerName = "m".repeat(NAME_BYTES_MAX + 1).parse().unwrap();
+        let longest: ServerName = "m".repeat(MACHINE_NAME_BYTES_MAX).parse().unwrap();
+        let longer: ServerName = "m".repeat(MACHINE_NAME_BYTES_MAX + 1).parse().unwrap();
 
         assert_eq!(longest.check_machine(), Ok(()));
         assert!(longer.check_machine().is_err());
