@@ -129,8 +129,10 @@ async fn return_at_once(
     let Some(decided) = Box::pin(rewind_and_list(log, unit)).await? else {
         return Ok(false);
     };
-    // Other clients wait to see whether this one copies.
-    if decided.layout.origin.by == log.caller().name.as_str() {
+    // Other clients wait to see whether this one copies. If its healing does not wait, either, a
+    // second copy would send everything twice.
+    let is_author = decided.layout.origin.by == log.caller().name.as_str();
+    if is_author && scope_of(log) == CopyScope::Unclaimed {
         let why = format!("{} has copied what it missed", unit.name);
         heal_scope(log, &why, CopyScope::All).await?;
     }
