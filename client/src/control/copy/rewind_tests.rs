@@ -264,7 +264,9 @@ async fn a_unit_that_fails_again_soon_waits_for_its_next_return() {
         assert_eq!(open(&cluster).len(), units);
     }
 
-    maintain_for_a_while(&log).await;
+    // Three flaps double the waiting time three times.
+    let time = 10 * log.options.return_after;
+    let _ = log.host().clock.within(time, maintain(&log)).await;
 
     assert_eq!(copied(&cluster), [0_u64; 0]);
     is_back_and_agrees(&cluster, &log).await;

@@ -397,9 +397,19 @@ fn closed_segments_of_a_removed_chain_leave_a_machine_through_a_spare() {
 }
 
 #[test]
+fn a_hundred_machines_in_three_zones_join_and_one_of_them_dies() {
+    grow_in_three_zones_and_lose_one(102);
+}
+
+#[test]
+#[ignore = "slow: `.ci/nightly` runs it"]
 fn a_thousand_machines_in_three_zones_join_and_one_of_them_dies() {
+    grow_in_three_zones_and_lose_one(1_002);
+}
+
+fn grow_in_three_zones_and_lose_one(count: usize) {
     let mut fleet = Fleet::of(3, 3);
-    fleet.grow_to(1_002);
+    fleet.grow_to(count);
     fleet.converge();
     let loads = fleet.load_list();
 
@@ -407,7 +417,7 @@ fn a_thousand_machines_in_three_zones_join_and_one_of_them_dies() {
     fleet.end_grace();
     let terms = fleet.converge();
 
-    assert_eq!(loads, [3; 1_002]);
+    assert_eq!(loads, vec![3; count]);
     assert_eq!((terms, fleet.load_list().into_iter().max()), (2, Some(4)));
     assert!(is_fully_replicated(&fleet.layout));
     let zones = |servers: &mut dyn Iterator<Item = &ServerEntry>| {
