@@ -58,11 +58,9 @@ impl FsDisk {
     /// # Errors
     /// Errors of the operating system.
     pub fn read_only(path: &Path) -> io::Result<Self> {
-        let access = OFlags::RDONLY;
-        Ok(Self {
-            access,
-            ..Self::existing(path)?
-        })
+        let mut disk = Self::existing(path)?;
+        disk.access = OFlags::RDONLY;
+        Ok(disk)
     }
 
     fn open_at(&self, name: &str, flags: OFlags) -> io::Result<OwnedFd> {
@@ -82,6 +80,14 @@ impl FsDisk {
             }
             opened => regular_file(opened?, Path::new(name)),
         }
+    }
+}
+
+/// A child process has a copy of the descriptor between its fork and its exec. Closing this one
+/// alone would leave the directory locked for that time.
+impl Drop for FsDisk {
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.directory, FlockOperation::Unlock);
     }
 }
 
@@ -282,6 +288,18 @@ mod tests {
         let temporary = tempfile::tempdir().unwrap();
         let disk = FsDisk::at(&temporary.path().join("unit")).unwrap();
         (temporary, disk)
+    }
+
+    #[test]
+    fn a_lock_ends_with_its_owner_while_a_copy_of_the_descriptor_is_open() {
+        let (temporary, disk) = directory();
+        disk.lock().unwrap();
+        let _inherited = disk.directory.try_clone().unwrap();
+
+        drop(disk);
+
+        let next = FsDisk::at(&temporary.path().join("unit")).unwrap();
+        next.lock().unwrap();
     }
 
     /// A bad sector in a map would end a restore that can do without it. The first page of a
