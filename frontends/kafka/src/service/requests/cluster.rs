@@ -40,7 +40,7 @@ pub(super) async fn metadata(
         .membership
         .list_brokers(|it| it.topics.clone())
         .await;
-    let controller_id = controller_of(&brokers);
+    let controller_id = controller_of(&services.membership, &brokers);
     if context.is_librdkafka {
         // A new address makes librdkafka close its connection to a machine without power, and send
         // the requests in flight again. It may hang if the id disappears instead.
@@ -111,9 +111,11 @@ fn describe_topic(
     }
 }
 
-/// The front end that admin tools are sent to. Any would do.
-fn controller_of(brokers: &BTreeMap<i32, BrokerAddress>) -> i32 {
-    brokers.keys().next().copied().unwrap_or_default()
+/// The front end that admin tools are sent to. Any would do, but only this one is known to run:
+/// one that has failed stays listed until its heartbeat is overdue.
+fn controller_of(membership: &Membership, brokers: &BTreeMap<i32, BrokerAddress>) -> i32 {
+    let own = Some(membership.broker_id()).filter(|own| brokers.contains_key(own));
+    own.or(brokers.keys().next().copied()).unwrap_or_default()
 }
 
 /// Lists the front ends. Sarama asks so even if the request is not offered.
@@ -136,7 +138,7 @@ pub(super) async fn describe(
             .caller()
             .cluster
             .to_string(),
-        controller_id: controller_of(&brokers),
+        controller_id: controller_of(&context.services.membership, &brokers),
         brokers: brokers.into_iter().map(describe).collect(),
         ..Default::default()
     }

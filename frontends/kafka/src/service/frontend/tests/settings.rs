@@ -61,8 +61,8 @@ async fn a_topic_that_is_named_twice_is_described_once() {
 #[tokio::test(start_paused = true)]
 async fn the_description_of_the_cluster_lists_all_front_ends() {
     let cluster = Cluster::new(1, 2, 8, 1);
-    let front = front_end(&cluster, 1).await;
-    let _other = front_end(&cluster, 2).await;
+    let _other = front_end(&cluster, 1).await;
+    let front = front_end(&cluster, 2).await;
 
     let mut request = Writer::new(true);
     request.bool(false);
@@ -73,7 +73,7 @@ async fn the_description_of_the_cluster_lists_all_front_ends() {
     assert_eq!(response.nullable_string().unwrap(), None);
     let own = front.log().caller().cluster.to_string();
     assert_eq!(response.string().unwrap(), own);
-    assert_eq!(response.i32().unwrap(), 0, "the controller");
+    assert_eq!(response.i32().unwrap(), 1, "it is the controller");
     let listed = response.array(|body| {
         let broker = (body.i32()?, body.string()?, body.i32()?);
         body.nullable_string().and(body.end()).map(|()| broker)
