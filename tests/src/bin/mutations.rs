@@ -20,9 +20,9 @@ const TEST_MS_MAX: u64 = 300_000;
 #[command(after_help = "Example: mutations --only H30")]
 struct Arguments {
     /// Only guards whose description, test or package contains this text, or that prevent this
-    /// hazard.
+    /// hazard. May be given several times.
     #[arg(long, value_name = "TEXT")]
-    only: Option<String>,
+    only: Vec<String>,
     /// Also simulates without each guard, until an invariant is violated or after so many seconds,
     /// and prints a table of the results.
     #[arg(long, value_name = "SECONDS")]
@@ -37,9 +37,11 @@ struct Arguments {
 
 impl Arguments {
     fn wants(&self, mutation: &Mutation) -> bool {
-        let Some(only) = &self.only else { return true };
         let texts = [&mutation.guard, &mutation.test, &mutation.package];
-        mutation.hazards.contains(only) || texts.into_iter().any(|text| text.contains(only))
+        let matches = |only: &String| {
+            mutation.hazards.contains(only) || texts.iter().any(|text| text.contains(only))
+        };
+        self.only.is_empty() || self.only.iter().any(matches)
     }
 }
 
