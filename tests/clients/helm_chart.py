@@ -153,7 +153,9 @@ def scale_up(release):
     before = [release.pod(number) for number in range(3)]
     release.apply_secret(4)
     release.helm("upgrade", "--reuse-values", "--set=replicas=4")
-    wait_until(lambda: "anti-affinity" in release.kubectl("get", "events"), WAIT_SECONDS, "a pod without a node")
+    # Its events keep the first reason, which is a volume that is not bound yet.
+    reasons = ("get", "pods", "-o", "jsonpath={.items[*].status.conditions[*].message}")
+    wait_until(lambda: "anti-affinity" in release.kubectl(*reasons), WAIT_SECONDS, "a pod without a node")
     release.control.add_node("node-3")
     release.kubectl("rollout", "status", f"statefulset/{RELEASE}", f"--timeout={WAIT_SECONDS}s")
     release.check_machines(4)
