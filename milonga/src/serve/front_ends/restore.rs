@@ -62,11 +62,10 @@ pub(crate) async fn restore_with_topics(
     let kafka = namespace_admin::parts(&objects).await;
     if pending.keeps_all() {
         let kept = Box::pin(keep_old_records(&objects, restored.layout.is_none())).await;
-        if let Err(why) = kept {
-            notice(format_args!(
-                "warning: Kafka's topics may have kept their `retention.ms` ({why}); repeat the command before a front end deletes their old records"
-            ));
-        }
+        // An error, since a machine would go on to start its front end.
+        kept.map_err(|why| {
+            why.about("Kafka's topics may have kept their `retention.ms`; repeat the command before a front end deletes their old records")
+        })?;
     }
     // A build without the feature `kafka` gets an error if there are topics.
     let may_have_topics = !kafka.is_ok_and(|parts| parts.is_empty());
