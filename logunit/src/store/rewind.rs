@@ -10,8 +10,7 @@
 //!   start ignores such a file if it comes back. A crash leaves the old identity with all entries
 //!   below `to`, or the new one with no record or junk above.
 
-use std::io::ErrorKind;
-
+use milonga_host::disk::is_full;
 use milonga_wire::{Identity, Position};
 
 use super::UnitStore;
@@ -39,7 +38,7 @@ impl UnitStore {
             // The name may exist after an error, and a second one must not join it.
             let names = self.disk.list();
             let is_absent = names.is_ok_and(|names| !names.contains(&rewind.file_name()));
-            if error.kind() == ErrorKind::StorageFull && is_absent {
+            if is_full(&error) && is_absent {
                 return Err(CommitError::Full.into());
             }
             return Err(self.fail(&error).into());
