@@ -17,8 +17,8 @@ pub(crate) const DEV_DIR: &str = "milonga-dev";
 
 /// Deadline if the cluster's `milonga dev` is stopped: it may be starting.
 const STOPPED_DEADLINE: Duration = Duration::from_secs(2);
-/// Time to deliver the last packets.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Time to send the last packets. While a server is down, every command waits this long at its end.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The cluster that the command line selects, and connections to it.
 #[derive(Clone, Default)]
