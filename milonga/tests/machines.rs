@@ -91,7 +91,14 @@ impl Fleet {
 
     /// Runs a start that must fail.
     fn try_start(&self, number: usize, flags: &[&str]) -> Ran {
-        self.command(number, number, flags).output().unwrap().into()
+        let mut command = self.command(number, number, flags);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let stdout = BufReader::new(child.stdout.take().unwrap());
+        if stdout.lines().any(|line| line.unwrap() == "ready") {
+            child.kill().unwrap();
+        }
+        child.wait_with_output().unwrap().into()
     }
 
     fn token(&self, from: usize) -> String {
@@ -415,6 +422,7 @@ fn flags_that_cannot_work_are_refused_before_anything_is_made() {
     start(&own, &["--etcd", &own, "--etcd-option", "colour=red"]).refused(2, &["--colour"]);
     start(&own, &["--restore", "backup", "--join", "token"]).refused(2, &["leave out"]);
     start(&own, &["--peers", "db-2:7000"]).refused(2, &["--join"]);
+    start(&own, &["--join", ""]).refused(2, &["token is empty"]);
 
     assert_eq!(std::fs::read_dir(fleet.dir(1)).unwrap().count(), 0);
 }

@@ -72,6 +72,11 @@ pub(super) async fn prepare(
     let (cluster, name) = match (directory.state().member.clone(), token) {
         (Some(member), _) => member,
         (None, Some(token)) => join(settings, address, directory, &token).await?,
+        (None, None) if settings.join.is_some() && !settings.new_cluster => {
+            return Err(Failure::usage(
+                "the token is empty; pass one from `milonga node token`, or leave out `--join` and MILONGA_JOIN to begin a new cluster",
+            ));
+        }
         (None, None) => found(settings, directory, &socket, &clock).await?,
     };
     directory.update(|state| state.member = Some((cluster, name.clone())))?;
