@@ -254,7 +254,7 @@ pub enum OpenBackupError {
     File(#[from] BackupFileError),
     /// No backup into this directory has finished.
     #[error(
-        "there is no finished backup in {0}; repeat `milonga cluster backup` with this directory"
+        "there is no finished backup in {0}; check the path, or repeat `milonga cluster backup` with this directory"
     )]
     Unfinished(PathBuf),
     /// The summary describes another store than this one.

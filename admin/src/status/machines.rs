@@ -115,14 +115,38 @@ pub(super) fn explain_by_machines(
     });
     let mut seen = BTreeSet::new();
     issues.retain(|issue| !lacks_copies(issue) || seen.insert(issue.code));
-    for issue in issues.iter_mut().filter(|issue| lacks_copies(issue)) {
-        "wait for the caretakers to copy it; `milonga node list` shows whether enough machines are up"
-            .clone_into(&mut issue.fix);
+    let is_any_full = issues.iter().any(|issue| issue.code == "disk-full");
+    for issue in issues.iter_mut() {
+        if let Some(fix) = fix_with_machines(issue.code, is_any_full) {
+            fix.clone_into(&mut issue.fix);
+        }
     }
     let first = down
         .iter()
         .map(|machine| machine_down(layout, rows, machine, short && is_explained));
     issues.splice(0..0, first);
+}
+
+/// The fix of an issue whose usual one changes chains: placement would undo that.
+fn fix_with_machines(code: &str, is_any_full: bool) -> Option<&'static str> {
+    Some(match code {
+        "short-chain" | "short-range" if is_any_full => {
+            "make room on the full disk, or add a machine with `milonga node token`"
+        }
+        "short-chain" | "short-range" => {
+            "wait for the caretakers to copy it; `milonga node list` shows whether enough machines are up"
+        }
+        "too-few-units" => {
+            "start the machines that `milonga node list` shows as down, or add one with `milonga node token`"
+        }
+        "disk-full" => {
+            "trim or delete one of the largest streams in `milonga stream list`, add space or inodes, or add a machine with `milonga node token`"
+        }
+        "disk-failed" => {
+            "check its disk, then restart its machine; or replace that: add one with `milonga node token`, then run `milonga node remove NAME`"
+        }
+        _ => return None,
+    })
 }
 
 fn machine_down(

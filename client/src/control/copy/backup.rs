@@ -77,7 +77,7 @@ pub enum RestoreError {
     Init(#[from] InitError),
     /// The cluster has a log already.
     #[error(
-        "these servers belong to a cluster with a log; expected blank ones, or those of an interrupted restore of this backup to this position"
+        "these servers belong to a cluster with a log; expected blank ones, or those of an interrupted restore of this backup to this position; repeat that restore as it was begun, or use empty directories"
     )]
     Taken,
     /// The backup cannot be read.
