@@ -13,11 +13,13 @@
 //! - `certificates.rs` issues and renews the machine's own certificates.
 //! - `servers.rs` runs the servers, `service.rs` answers for the machine, and `front_ends.rs` has a
 //!   thread for each front end.
+//! - `local_calls.rs` spares the servers the way through QUIC to their own layout server.
 
 mod certificates;
 mod directory;
 mod first_start;
 mod front_ends;
+mod local_calls;
 mod servers;
 mod service;
 pub(crate) mod settings;

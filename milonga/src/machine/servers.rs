@@ -21,6 +21,7 @@ use milonga_wire::{
 use tokio::sync::watch;
 
 use super::directory::MachineDirectory;
+use super::local_calls::LocalCalls;
 use super::settings::MachineSettings;
 use crate::failure::{Failure, Outcome};
 use crate::serve::audit::AuditedService;
@@ -76,10 +77,13 @@ impl MachineServers {
         let config = LayoutConfig::new(MachineServer::Layout.name_on(name), &settings.layout);
         let layout_server = LayoutService::start(&node.host, Arc::new(disk), *cluster, &config)
             .map_err(|error| Failure::from(error).about(path.display()))?;
+        let own_address = MachineServer::Layout.address_on(address);
+        let own_server = Arc::downgrade(&layout_server);
+        let host = LocalCalls::host(&node.host, &node.caller, own_address, own_server);
         let sequencer_name = MachineServer::Sequencer.name_on(name);
         let config = SequencerConfig::new(sequencer_name, seeds.clone(), &settings.sequencer);
         let servers = Arc::new(Self {
-            host: node.host.clone(),
+            host: host.clone(),
             caller: node.caller.clone(),
             credentials: node.credentials.clone(),
             dir: directory.path().to_owned(),
@@ -87,7 +91,7 @@ impl MachineServers {
             unit_settings: settings.unit.clone(),
             seeds,
             layout_server,
-            sequencer: Sequencer::start(node.host.clone(), *cluster, &config),
+            sequencer: Sequencer::start(host, *cluster, &config),
             caretaker_status: watch::Sender::default(),
             routes: Mutex::default(),
             units: Mutex::default(),
