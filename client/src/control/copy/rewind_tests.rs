@@ -92,6 +92,57 @@ async fn a_restarted_unit_returns_at_once_and_copies_only_what_it_missed() {
     }
 }
 
+/// Regression: its one attempt to return at once was made while it could not write.
+#[tokio::test(start_paused = true)]
+async fn a_restarted_unit_returns_as_soon_as_it_can_write() {
+    let cluster = Cluster::new(1, 3, 1);
+    let log = cluster.client(Role::Control);
+    fill_up(&log, 0, 20).await;
+    remove(&cluster, &log).await;
+    start_again(&cluster);
+    cluster.fail_disk(UNIT);
+    let restart = async {
+        log.pause(Duration::from_millis(750)).await;
+        start_again(&cluster);
+    };
+
+    tokio::join!(biased; maintain_briefly(&log), restart);
+
+    is_back_and_agrees(&cluster, &log).await;
+}
+
+/// Regression: the machine that took the unit back began a second copy beside its first.
+#[tokio::test(start_paused = true)]
+async fn a_slow_copy_to_a_returned_unit_is_made_once() {
+    for role in [Role::Control, Role::Machine] {
+        let cluster = Cluster::new(1, 3, 1);
+        // A new layout would start another maintenance beside that of the test.
+        let options = Options {
+            maintain: false,
+            ..Options::default()
+        };
+        let log = cluster.client_with(role, options);
+        fill_up(&log, 0, 20).await;
+        remove(&cluster, &log).await;
+        fill_up(&log, 20, 24).await;
+        start_again(&cluster);
+        let gate = Gate::new();
+        cluster.rule(once(UNIT, "copy", Fault::Hold(gate.clone())));
+        let delay = async {
+            let clock = &log.host().clock;
+            let arrived = clock.within(Duration::from_millis(790), gate.arrived());
+            arrived.await.expect("no other client is waited for");
+            log.pause(Duration::from_millis(400)).await;
+            gate.open();
+        };
+
+        tokio::join!(biased; maintain_briefly(&log), delay);
+
+        assert_eq!(copied(&cluster), [20, 21, 22, 23], "{role}");
+        is_back_and_agrees(&cluster, &log).await;
+    }
+}
+
 /// H7: both have a record there, so only the start of the next term tells them apart. The unit's is
 /// dead by then, and must not leave a tombstone either.
 #[tokio::test(start_paused = true)]
@@ -156,7 +207,9 @@ async fn a_late_write_does_not_slip_in_between_the_comparison_and_the_rewind() {
     cluster.rule(once(UNIT, "rewind", Fault::Hold(rewind.clone())));
 
     let (returned, ()) = tokio::join!(biased; rewind_and_list(&log, &removed), async {
-        rewind.arrived().await;
+        let clock = &log.host().clock;
+        let arrived = clock.within(Duration::from_secs(60), rewind.arrived()).await;
+        arrived.expect("the unit is rewound");
         late.open();
         assert!(writer.await.unwrap().unwrap() > Position(1));
         rewind.open();

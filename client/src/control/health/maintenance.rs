@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use milonga_host::sync::Mutex;
 use milonga_host::{Host, Moment, join_all};
 use milonga_wire::{Identity, Layout, Role, ServerEntry, ServerKind, Span, Term, TermCause};
 
@@ -50,6 +51,9 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a pause looks at the newest known layout.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The last term in which this client has taken a unit back at once.
+type OwnReturn = Mutex<Option<Term>>;
+
 /// True if [`maintain`] has something to do.
 pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
     needs_healing(layout) || !layout.removed.is_empty()
@@ -58,17 +62,18 @@ pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
 /// Heals until nothing more can be done.
 pub(crate) async fn maintain(log: &Log) {
     // Appends must not wait for a copy, which may take hours.
+    let own_return = Mutex::new(None);
     tokio::select! {
         biased;
-        () = heal_and_return(log) => {}
+        () = heal_and_return(log, &own_return) => {}
         () = refill_stopped_chains(log) => {}
-        () = Box::pin(return_restarted(log)) => {}
+        () = Box::pin(return_restarted(log, &own_return)) => {}
     }
 }
 
 /// Gives removed units their places back as soon as they have restarted, or their machine serves.
 /// Never ends.
-async fn return_restarted(log: &Log) {
+async fn return_restarted(log: &Log, own_return: &OwnReturn) {
     // Units that were tried, and are left to the ordinary return.
     let mut waiting = BTreeSet::new();
     loop {
@@ -90,9 +95,15 @@ async fn return_restarted(log: &Log) {
         }));
         for unit in restarted.await.into_iter().flatten() {
             let began = log.host().clock.now();
+            // Both may change at any moment, so the unit is tried again.
+            if describe_writable(log, unit, layout.term).await.is_none()
+                || may_hold_missed_data(log, layout, unit).await
+            {
+                continue;
+            }
             match return_at_once(log, layout, unit).await {
-                Ok(true) => {}
-                Ok(false) | Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => {
+                Ok(Some(term)) => *own_return.lock() = Some(term),
+                Ok(None) | Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => {
                     waiting.insert(unit.identity);
                 }
                 Err(error) => {
@@ -114,29 +125,18 @@ async fn is_on_serving_machine(log: &Log, layout: &Layout, unit: &ServerEntry) -
     description.is_ok_and(|it| it.is_serving)
 }
 
-/// Takes a restarted unit back, and copies what it has missed. False if it has to wait like others.
+/// Takes a restarted unit back, and returns the term that lists it; `None` if it has to wait like
+/// others. [`heal_and_return`] copies what it has missed.
 async fn return_at_once(
     log: &Log,
     layout: &Layout,
     unit: &ServerEntry,
-) -> Result<bool, ReturnError> {
-    if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX
-        || describe_writable(log, unit, layout.term).await.is_none()
-        || may_hold_missed_data(log, layout, unit).await
-    {
-        return Ok(false);
+) -> Result<Option<Term>, ReturnError> {
+    if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX {
+        return Ok(None);
     }
-    let Some(decided) = Box::pin(rewind_and_list(log, unit)).await? else {
-        return Ok(false);
-    };
-    // Other clients wait to see whether this one copies. If its healing does not wait, either, a
-    // second copy would send everything twice.
-    let is_author = decided.layout.origin.by == log.caller().name.as_str();
-    if is_author && scope_of(log) == CopyScope::Unclaimed {
-        let why = format!("{} has copied what it missed", unit.name);
-        heal_scope(log, &why, CopyScope::All).await?;
-    }
-    Ok(true)
+    let decided = Box::pin(rewind_and_list(log, unit)).await?;
+    Ok(decided.map(|decided| decided.layout.term))
 }
 
 /// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
@@ -168,20 +168,23 @@ async fn pause_in_term(log: &Log, term: Term, time: Duration) {
     }
 }
 
-/// The machine that made the newest layout copies at once, and the others wait to see whether it
-/// does. Other clients may share one name, so all of them wait.
-fn scope_of(log: &Log) -> CopyScope {
+/// The author of the newest layout copies at once, and the others wait to see whether it does.
+/// Clients other than machines may share one name, so they are sure only of their own returns.
+fn scope_of(log: &Log, own_return: Option<Term>) -> CopyScope {
     let caller = log.caller();
-    let known = log.shared.layouts.known();
-    let is_author = known.is_some_and(|known| known.layout.origin.by == caller.name.as_str());
-    if is_author && caller.role == Role::Machine {
+    let is_author = log.shared.layouts.known().is_some_and(|known| {
+        known.layout.origin.by == caller.name.as_str()
+            && (caller.role == Role::Machine || own_return == Some(known.layout.term))
+    });
+    if is_author {
         CopyScope::All
     } else {
         CopyScope::Unclaimed
     }
 }
 
-async fn heal_and_return(log: &Log) {
+/// The only task of a maintenance that copies.
+async fn heal_and_return(log: &Log, own_return: &OwnReturn) {
     let known_term = || {
         log.shared
             .layouts
@@ -201,7 +204,8 @@ async fn heal_and_return(log: &Log) {
             term = known_term();
             pause = PAUSE_MIN;
         }
-        let healed = heal_scope(log, "the cluster was under-replicated", scope_of(log)).await;
+        let scope = scope_of(log, *own_return.lock());
+        let healed = heal_scope(log, "the cluster was under-replicated", scope).await;
         let returns = return_removed(log, &mut answering_since).await;
         let known = log.shared.layouts.known();
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
