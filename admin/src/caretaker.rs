@@ -1,7 +1,8 @@
 //! The caretaker: a control client that keeps the cluster healthy. It runs beside a layout server,
 //! in the binary and in the simulator alike.
 //!
-//! It checks the cluster twice a second, and at once when a client suspects a server. It starts a
+//! It checks the cluster at once when a client suspects a server, and twice a second after any
+//! trouble. While there is none, the caretakers together make about one check a second. It starts a
 //! new term after a failure, a restart or an unfinished term, heals under-replicated ranges, fills
 //! reported holes, updates lagging layout servers, writes due snapshots, trims the log, and moves
 //! the sequencer to the region of most clients. In a cluster of machines it places the servers. It
@@ -124,7 +125,7 @@ impl Caretaker {
 
     async fn supervise(&mut self, goes_on: &(dyn Fn() -> bool + Sync)) {
         while goes_on() {
-            let pause = self.log.host().random.jittered(ClusterWatchdog::INTERVAL);
+            let pause = self.log.host().random.jittered(self.watchdog.pause());
             let clock = &self.log.host().clock;
             let reports = clock.within(pause, self.reports.next()).await;
             let (suspects, holes) = split_reports(reports.into_iter().flatten());

@@ -558,13 +558,15 @@ impl Log {
     }
 
     /// Reports to the layout servers what this client may not repair itself. One that accepts it is
-    /// enough.
+    /// enough. Each report begins at the next server, since one may lack a caretaker that is free.
     pub(crate) fn report(&self, report: HealthReport) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(decided) = self.shared.layouts.known() else {
                 return;
             };
-            for server in &decided.layout.layout_servers {
+            let servers = &decided.layout.layout_servers;
+            let first = self.shared.supervision.count_report() % servers.len();
+            for server in servers[first..].iter().chain(&servers[..first]) {
                 let request = LayoutRequest::Report(report.clone());
                 if self
                     .calls

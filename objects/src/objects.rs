@@ -26,7 +26,7 @@ use milonga_client::{End, Log, Subscription, Unavailable};
 use milonga_host::sync::{Mutex, MutexGuard};
 use milonga_host::{BoxFuture, Host, Moment, run_unpaused};
 use milonga_wire::{Backpointers, Position, SpaceClass, Span, StreamId, StreamLink};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Object;
@@ -78,6 +78,8 @@ struct LoadedObjects {
     registry: Arc<ObjectRegistry>,
     replay_state: Arc<Mutex<ReplayState>>,
     round_ended: Notify,
+    /// Changes with any map that has leases.
+    leased_maps: watch::Sender<()>,
     /// Locked while records are applied.
     player: tokio::sync::Mutex<Player>,
     /// Has the streams of the player.
@@ -199,6 +201,7 @@ impl Objects {
             registry,
             replay_state,
             round_ended: Notify::new(),
+            leased_maps: watch::Sender::new(()),
             subscription: player.playback.subscribe(),
             followers: Arc::default(),
             player: tokio::sync::Mutex::new(player),
@@ -315,6 +318,11 @@ impl Objects {
     pub fn age(&self) -> Option<Duration> {
         let confirmed = self.shared.rounds.lock().confirmed?;
         Some(self.log().host().clock.now().since(confirmed))
+    }
+
+    /// Wakes the tasks that expire the leases of maps.
+    pub(crate) fn leased_maps(&self) -> &watch::Sender<()> {
+        &self.shared.leased_maps
     }
 
     /// Checks whether the next transaction may begin with the local state. Its checks then decide

@@ -36,6 +36,7 @@ mod lease_search;
 mod leases;
 mod needs;
 mod pin;
+mod shared_sync;
 mod size;
 mod snapshot_lock;
 mod snapshots;

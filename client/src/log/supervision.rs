@@ -3,7 +3,7 @@
 //! When a server dies, each operation in flight notices. One of them attempts a change of layout,
 //! one report goes to the caretakers, and one task restores full replication.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use milonga_host::Moment;
@@ -18,6 +18,7 @@ pub(crate) struct Supervision {
     /// All terms below this one were seen, or skipped.
     first_unseen_term: AtomicU64,
     is_maintaining: AtomicBool,
+    reports_sent: AtomicUsize,
     last_outage: Mutex<Option<(Term, Moment)>>,
     /// Held while last copies are read before a removed unit is emptied.
     pub(crate) scan_turn: tokio::sync::Mutex<()>,
@@ -37,6 +38,11 @@ impl Supervision {
     /// operation's failure may have been handled.
     pub(crate) fn attempts_ended(&self) -> u64 {
         self.attempts_ended.load(Ordering::Relaxed)
+    }
+
+    /// Counts a report to the layout servers, and returns the number of earlier ones.
+    pub(crate) fn count_report(&self) -> usize {
+        self.reports_sent.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn count_attempt(&self) {

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use milonga_client::{End, EntryKind};
+use milonga_host::PollInterval;
 use milonga_wire::{Backpointers, Position, Span, StreamId, Term};
 
 use crate::directory::DirectoryEntry;
@@ -26,9 +27,11 @@ use crate::{Lock, Map, Object, Objects, PlayError, Queue, View};
 
 use super::MEMORY;
 use super::lease_search::{LeaseSearch, bytes_of};
+use super::shared_sync::SharedSync;
 
-/// Interval between two rounds.
+/// Interval between two rounds, and the same while no lock or queue has a lease.
 const PAUSE: Duration = Duration::from_secs(1);
+const QUIET_PAUSE: Duration = Duration::from_secs(3);
 /// Rounds after which the sizes of the maps are checked again.
 const SIZE_CHECK_ROUNDS: u32 = 64;
 /// Positions that a watch looks back at its start, to find recent leases before the search does,
@@ -69,16 +72,21 @@ impl LeaseWatch {
     /// Runs until it is dropped.
     pub async fn run(mut self) {
         let host = self.objects.log().host().clone();
+        let mut interval = PollInterval::new(PAUSE);
         loop {
-            host.clock.sleep(host.random.jittered(PAUSE)).await;
+            let pause = host.random.jittered(interval.pause());
+            host.clock.sleep(pause).await;
             if self.objects.log().is_mirror() {
                 // Its promotion is like a start.
                 self = Self::new(&self.objects);
                 continue;
             }
-            if let Err(error) = Box::pin(self.observe_leases()).await {
+            let observed = Box::pin(self.observe_leases()).await;
+            if let Err(error) = &observed {
                 tracing::debug!(%error, "could not check leases");
             }
+            let is_busy = observed.is_err() || !self.locks.is_empty() || !self.queues.is_empty();
+            interval.note_round(is_busy, QUIET_PAUSE);
         }
     }
 
@@ -155,7 +163,8 @@ impl LeaseWatch {
     /// Opens the objects with new leases, and those that the search has found.
     async fn open_new(&mut self) -> Result<(), PlayError> {
         let end = self.objects.log().end_of(&[leases_stream()]).await?;
-        let (leased, has_missed) = self.read_new_leases(&end).await?;
+        let (mut leased, has_missed) = self.read_new_leases(&end).await?;
+        leased.retain(|stream| !self.is_watched(*stream));
         if has_missed || !leased.is_empty() {
             let all = self.objects.all().await?;
             for (name, listed) in all.iter().filter(|(_, it)| leased.contains(&it.stream)) {
@@ -237,6 +246,12 @@ impl LeaseWatch {
         Ok(())
     }
 
+    fn is_watched(&self, stream: StreamId) -> bool {
+        self.locks.contains_key(&stream)
+            || self.maps.contains_key(&stream)
+            || self.queues.contains_key(&stream)
+    }
+
     fn watch(&mut self, listed: &DirectoryEntry) {
         let objects = &self.objects;
         let stream = listed.stream;
@@ -251,26 +266,6 @@ impl LeaseWatch {
             let queue = || (objects.host(stream), ObservedLeases::default());
             self.queues.entry(stream).or_insert_with(queue);
         }
-    }
-}
-
-/// Reads of one round. The first sync serves all objects that are loaded and have not stopped.
-#[derive(Default)]
-struct SharedSync {
-    is_done: bool,
-}
-
-impl SharedSync {
-    async fn read<O: Object, T>(
-        &mut self,
-        view: &View<O>,
-        read: impl FnOnce(&O) -> T,
-    ) -> Result<T, PlayError> {
-        if !self.is_done || view.read_local(|_| ()).is_err() {
-            view.sync().await?;
-            self.is_done = true;
-        }
-        view.read_local(read)
     }
 }
 

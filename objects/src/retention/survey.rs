@@ -11,6 +11,7 @@ use milonga_wire::{Position, Span, StreamId};
 
 use super::holds::StreamHolds;
 use super::needs::RUNTIME;
+use super::shared_sync::SharedSync;
 use super::{Retention, RetentionPolicy, RetentionState};
 use crate::codec::ObjectId;
 use crate::directory::{DirectoryEntry, DirectoryState};
@@ -74,10 +75,12 @@ impl RetentionPolicy {
     pub(super) async fn survey(&self) -> Result<StreamSurvey, PlayError> {
         let log = self.log();
         let watermark = log.watermark().await?;
-        let directory = self.objects().directory().read(Clone::clone).await?;
-        let policy = self.read(Clone::clone).await?;
-        let cursors = Cursors::of(self.objects());
-        let holds = cursors.read(|it| StreamHolds::new(it, &policy)).await?;
+        let (directory, cursors) = (self.objects().directory(), Cursors::of(self.objects()));
+        let mut round = SharedSync::default();
+        let directory = round.read(&directory, Clone::clone).await?;
+        let policy = round.read(self, Clone::clone).await?;
+        let holds = |cursors: &_| StreamHolds::new(cursors, &policy);
+        let holds = round.read(&cursors, holds).await?;
         let usage = log.stream_usage().await?.into_iter();
         // Trimmed records cannot be restored, so no single clock decides.
         let now_ms = if policy.wants_marks() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use milonga_client::Log;
 use milonga_client::control::{ProbedServer, probe_all};
-use milonga_host::BoxFuture;
+use milonga_host::{BoxFuture, PollInterval};
 use milonga_wire::{Position, Role, ServerKind, ServerState, Span, StreamId};
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +23,10 @@ use crate::{Cursors, Object, Objects, PlayError};
 /// Interval between two rounds, and its increase for each stream that the units list.
 const PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(250);
+/// Interval between two rounds while the log is quiet: no disk is full, no hole is open, no limit
+/// of age applies, and the stored bytes change by less than `QUIET_BYTES` in a round.
+const QUIET_PAUSE: Duration = Duration::from_secs(15);
+const QUIET_BYTES: u64 = 16 << 10;
 /// Shortest interval between two marks.
 const MARK_PAUSE_MS: u64 = 10_000;
 /// Records that a round itself may append. Growth by no more than these is not worth a mark.
@@ -46,7 +50,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct RetentionTask {
     policy: RetentionPolicy,
     snapshots: SnapshotWriter,
-    pause: Duration,
+    interval: PollInterval,
+    /// The number of streams at the last round, and their bytes.
+    streams: u32,
+    stored_bytes: u64,
     pins: ObservedLeases,
     pub(super) trimmer: StreamTrimmer,
     /// Stays loaded between rounds.
@@ -66,7 +73,9 @@ impl RetentionTask {
         Self {
             policy: RetentionPolicy::of(objects),
             snapshots: SnapshotWriter::new(objects),
-            pause: PAUSE,
+            interval: PollInterval::new(PAUSE),
+            streams: 0,
+            stored_bytes: 0,
             pins: ObservedLeases::default(),
             trimmed: Position::FIRST,
             trimmer: StreamTrimmer::new(&RetentionPolicy::of(objects)),
@@ -123,7 +132,8 @@ impl RetentionTask {
                 });
             }
             loop {
-                host.clock.sleep(host.random.jittered(self.pause)).await;
+                let pause = self.interval.pause() + PAUSE_PER_STREAM * self.streams;
+                host.clock.sleep(host.random.jittered(pause)).await;
                 // A mirror gets the snapshots and trims of its source.
                 if self.log().is_mirror() {
                     // An idle client would never learn of the promotion.
@@ -132,6 +142,7 @@ impl RetentionTask {
                 }
                 if let Err(error) = Box::pin(self.work()).await {
                     tracing::info!(%error, "retention work failed");
+                    self.interval.note_round(true, QUIET_PAUSE);
                 }
             }
         })
@@ -155,7 +166,7 @@ impl RetentionTask {
             // Failed appends must not stop the trims.
             let mut noted = self.expire_pins().await;
             let mut survey = self.policy.survey().await?;
-            self.pause = PAUSE + PAUSE_PER_STREAM * survey.usage.len() as u32;
+            self.adjust_interval(&survey, is_full);
             if self.snapshots.kinds.is_empty() {
                 noted = noted.and(self.write_mark(&survey, end).await);
             }
@@ -171,6 +182,18 @@ impl RetentionTask {
             }
             noted.and(written).and(Ok(result))
         })
+    }
+
+    fn adjust_interval(&mut self, survey: &StreamSurvey, is_full: bool) {
+        let stored_bytes = survey.usage.values().map(|usage| usage.bytes).sum();
+        let before = std::mem::replace(&mut self.stored_bytes, stored_bytes);
+        self.streams = survey.usage.len() as u32;
+        let has_hole = survey.watermark < self.earlier_end;
+        let is_busy = is_full
+            || has_hole
+            || survey.policy.wants_marks()
+            || stored_bytes.abs_diff(before) >= QUIET_BYTES;
+        self.interval.note_round(is_busy, QUIET_PAUSE);
     }
 
     /// The bytes that snapshots may take, if a disk is full.

@@ -20,7 +20,9 @@ use crate::{Object, ObjectPart, Objects, PartVersion, View};
 pub const NAME_BYTES_MAX: usize = 255;
 /// Prefix of the names of Milonga's own objects. Users' objects must not have it.
 pub const INTERNAL_PREFIX: &str = "milonga/";
-/// Pause between two checks of [`View::removed`].
+/// Age of the copies at which [`View::removed`] syncs them itself.
+const REMOVAL_AGE_MAX: Duration = Duration::from_secs(3);
+/// Its shortest pause between two syncs.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// An object with a name.
@@ -300,11 +302,23 @@ impl<O: Object> View<O> {
     }
 
     /// Waits until [`View::is_removed`] is true. Clients that open the name then get another
-    /// object.
+    /// object. It learns of that with the next read or change of any object in this process, and
+    /// else within about three seconds.
     pub async fn removed(&self) {
+        let directory = self.objects().directory();
+        let is_missing = |it: &DirectoryState| {
+            self.removal.is_some() && !it.created.contains_key(&self.stream())
+        };
         while !self.is_removed() {
-            self.log().host().clock.sleep(REMOVAL_PAUSE).await;
-            if let Err(error) = self.objects().directory().sync().await {
+            let age = self.objects().age().unwrap_or(REMOVAL_AGE_MAX);
+            let pause = REMOVAL_AGE_MAX.saturating_sub(age).max(REMOVAL_PAUSE);
+            let clock = &self.log().host().clock;
+            if clock
+                .within(pause, directory.wait_local(is_missing))
+                .await
+                .is_err()
+                && let Err(error) = directory.read_within(REMOVAL_AGE_MAX, |_| ()).await
+            {
                 tracing::debug!(%error, "the directory cannot be read");
             }
         }

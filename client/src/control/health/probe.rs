@@ -178,13 +178,21 @@ impl ClusterProbe {
 
     /// The descriptions of all servers that answered.
     pub fn answers(&self) -> impl Iterator<Item = &ServerDescription> {
+        self.servers().filter_map(ProbedServer::answer)
+    }
+
+    /// Tells whether every server answered.
+    pub(crate) fn all_answer(&self) -> bool {
+        self.servers().all(|server| server.answer().is_some())
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &ProbedServer> {
         self.layout_servers
             .iter()
             .chain([&self.sequencer])
             .chain(&self.standbys)
             .chain(&self.units)
             .chain(&self.spares)
-            .filter_map(ProbedServer::answer)
     }
 
     /// The log unit that the layout lists as `unit`.

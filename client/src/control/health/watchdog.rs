@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_host::{BoxFuture, Host, Moment};
-use milonga_wire::ServerName;
+use milonga_host::{BoxFuture, Host, Moment, PollInterval};
+use milonga_wire::{ServerName, Term};
 
 use crate::control::change::drive::reconfigure;
 use crate::control::change::layout_servers::catch_up;
@@ -17,6 +17,12 @@ use crate::control::health::probe::{ClusterFingerprint, ClusterProbe};
 use crate::control::health::supervisor::{maintain, replace_failed_units};
 use crate::log::Log;
 
+/// Pause between two checks after any trouble, before jitter.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The same without trouble, for each layout server. Each has a caretaker, so they take turns.
+const QUIET_INTERVAL: Duration = Duration::from_secs(1);
+/// Its limit, so that a single caretaker replaces a server within five seconds.
+const QUIET_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// Longest random pause before a new term, so that one of several caretakers is first.
 const JITTER_MAX: Duration = Duration::from_millis(400);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,26 +49,33 @@ pub enum CheckOutcome {
     Serving,
 }
 
-/// Keeps a cluster serving and fully replicated, if [`ClusterWatchdog::check`] is called every
-/// [`ClusterWatchdog::INTERVAL`]. Failures are logged, and a later check tries again.
+/// Keeps a cluster serving and fully replicated, if [`ClusterWatchdog::check`] is called after
+/// each [`ClusterWatchdog::pause`]. Failures are logged, and a later check tries again.
 pub struct ClusterWatchdog {
     log: Log,
+    interval: PollInterval,
+    /// The term of the last check, if that found nothing to do.
+    quiet_term: Option<Term>,
     failed: Option<FailedAttempt>,
     /// Number of damaged positions per unit that no other unit could replace.
     lost: BTreeMap<ServerName, u64>,
 }
 
 impl ClusterWatchdog {
-    /// Interval between two checks, before jitter.
-    pub const INTERVAL: Duration = Duration::from_millis(500);
-
     /// A watchdog that acts through `log`, which needs the control role.
     pub fn new(log: &Log) -> Self {
         Self {
             log: log.clone(),
+            interval: PollInterval::new(INTERVAL),
+            quiet_term: None,
             failed: None,
             lost: BTreeMap::new(),
         }
+    }
+
+    /// The pause before the next check, without jitter. It grows while checks find nothing to do.
+    pub fn pause(&self) -> Duration {
+        self.interval.pause()
     }
 
     /// Asks all servers for their state, and does what is missing. Copies go on in the background.
@@ -77,7 +90,9 @@ impl ClusterWatchdog {
     }
 
     async fn check_cluster(&mut self) -> CheckOutcome {
-        let Some(probe) = self.probe().await else {
+        let probe = self.probe().await;
+        self.adjust_interval(probe.as_ref());
+        let Some(probe) = probe else {
             return CheckOutcome::NoLayout;
         };
         maintain(&self.log);
@@ -103,6 +118,18 @@ impl ClusterWatchdog {
             self.start_term_unless_begun(&probe).await;
         }
         CheckOutcome::NeededTerm
+    }
+
+    /// Lengthens the pause if all servers serve the same term as at the last check. Without
+    /// trouble, a check only finds failures that no client has met: writers report the others.
+    fn adjust_interval(&mut self, probe: Option<&ClusterProbe>) {
+        let quiet = probe.filter(|probe| !probe.needs_new_term() && probe.all_answer());
+        let term = quiet.map(|probe| probe.term);
+        let before = std::mem::replace(&mut self.quiet_term, term);
+        let caretakers = quiet.map_or(0, |probe| probe.layout_servers.len() as u32);
+        let is_busy = term.is_none() || term != before;
+        let longest = QUIET_INTERVAL_MAX.min(QUIET_INTERVAL * caretakers);
+        self.interval.note_round(is_busy, longest);
     }
 
     /// Repairs, from replicas, the damaged records that a scrub or a reader found.
@@ -142,7 +169,7 @@ impl ClusterWatchdog {
     /// Probes all servers; `None` if the cluster is not initialised or has no quorum, which a
     /// caretaker cannot repair.
     async fn probe(&self) -> Option<ClusterProbe> {
-        let quick = self.log.with_deadline(Self::INTERVAL);
+        let quick = self.log.with_deadline(INTERVAL);
         let decided = quick.newest_layout().await.ok()?;
         Some(ClusterProbe::of(&self.log, &decided.layout, ANSWER_TIMEOUT).await)
     }
@@ -182,10 +209,44 @@ impl ClusterWatchdog {
 
 #[cfg(test)]
 mod tests {
-    use milonga_wire::Role;
+    use milonga_wire::{HealthReport, Role};
 
     use super::*;
     use crate::testing::{Cluster, Fault};
+
+    #[tokio::test(start_paused = true)]
+    async fn checks_become_rare_until_a_server_fails() {
+        let cluster = Cluster::with_layout_servers(1, 3, 1, 3);
+        let mut watchdog = ClusterWatchdog::new(&cluster.client(Role::Control));
+        let mut pauses_ms = vec![];
+
+        for round in 0..7 {
+            if round == 5 {
+                cluster.rule(|server, _| (server == "u-01").then_some(Fault::Down));
+            }
+            watchdog.check().await;
+            pauses_ms.push(watchdog.pause().as_millis());
+        }
+
+        assert_eq!(pauses_ms, [500, 1_000, 2_000, 3_000, 3_000, 500, 500]);
+    }
+
+    /// A layout server without a caretaker accepts reports, too.
+    #[tokio::test(start_paused = true)]
+    async fn repeated_reports_reach_every_layout_server() {
+        let cluster = Cluster::with_layout_servers(1, 3, 1, 3);
+        let log = cluster.client(Role::Writer);
+        let layout = &log.layout().await.unwrap().layout;
+
+        for _ in &layout.layout_servers {
+            let (server, why) = (layout.sequencer.name.clone(), String::new());
+            log.report(HealthReport::Suspect { server, why }).await;
+        }
+
+        for server in &layout.layout_servers {
+            assert_eq!(cluster.seen(server.name.as_str(), "report"), 1);
+        }
+    }
 
     /// Operators read the reason in `cluster layouts`, often days later.
     #[tokio::test(start_paused = true)]

@@ -24,6 +24,8 @@ use crate::state::keyspace::{Keyspace, KeyspaceUpdate, SortedKeys, UpdateEffect}
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Pause between two checks of the contact with the log, and of the leases.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two checks of the contact while nothing depends on the age of the copy.
+const QUIET_PAUSE: Duration = Duration::from_millis(1_500);
 /// Age of its copy above which a serializable read syncs first, if the log is near: about the lag
 /// of a follower in etcd.
 const FOLLOWER_LAG: Duration = Duration::from_millis(2);
@@ -141,6 +143,11 @@ impl Replica {
             return PAUSE;
         }
         *self.sync_time.lock() = took;
+        // With a near log, reads sync the copy themselves. Only leases are timed by it.
+        let has_leases = self.view.read_stale(Keyspace::has_client_leases);
+        if is_near && self.stale_max.is_none() && !has_leases {
+            return QUIET_PAUSE;
+        }
         // Reads of a copy with a longest age need not wait for a newer one: the next sync takes as
         // long as this one.
         let due = |age: Duration| (age / 2).saturating_sub(took).max(PAUSE_MIN);

@@ -115,6 +115,7 @@ pub(super) async fn serve_requests(
         let Ok(Some(frame)) = frame else {
             return Ok(());
         };
+        services.follower.note_request();
         // The request may have waited in the socket while this process was suspended. Without
         // the log, answers would name this front end as a leader.
         if period.is_none() || services.follower.online_period() != period {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_host::{Moment, pause_while_quiet};
 use milonga_objects::{FollowGuard, PlayError};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
@@ -15,6 +15,8 @@ use crate::state::catalog::{BrokerAddress, Catalog};
 
 /// Pause between two checks of the contact with the log.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Pause of frequent background work while no client sends a request. The next request ends it.
+pub(crate) const QUIET_PAUSE: Duration = Duration::from_millis(2_500);
 /// Time without the log after which clients go to other front ends.
 pub(crate) const OFFLINE_AFTER: Duration = Duration::from_secs(8);
 
@@ -27,6 +29,8 @@ pub(crate) struct LogFollower {
     synced: Mutex<Option<Moment>>,
     /// Number of times that it has synced again after [`OFFLINE_AFTER`] without the log.
     outages: watch::Sender<u64>,
+    /// Changes with each request of a client.
+    requests: watch::Sender<()>,
     /// Has a token for each fetch that waits for records.
     waiting_fetches: TaskTracker,
 }
@@ -36,6 +40,7 @@ impl LogFollower {
         Self {
             synced: Mutex::new(None),
             outages: watch::Sender::new(0),
+            requests: watch::Sender::new(()),
             waiting_fetches: TaskTracker::new(),
             namespace,
             address,
@@ -47,6 +52,7 @@ impl LogFollower {
         let weak = Arc::downgrade(self);
         let clock = self.namespace.clock().clone();
         *self.synced.lock() = Some(clock.now());
+        let mut requests = self.watch_requests();
         self.namespace.log().host().tasks.spawn(async move {
             let mut has_contact = true;
             while let Some(follower) = weak.upgrade() {
@@ -55,7 +61,9 @@ impl LogFollower {
                     tracing::warn!(%error, "the log cannot be followed; clients are sent away");
                 }
                 has_contact = checked.is_ok();
-                clock.sleep(PAUSE).await;
+                drop(follower);
+                let longest = if has_contact { QUIET_PAUSE } else { PAUSE };
+                pause_while_quiet(&clock, &mut requests, PAUSE, longest).await;
             }
         });
     }
@@ -69,6 +77,16 @@ impl LogFollower {
         let synced = (*self.synced.lock())?;
         let is_online = now.since(synced) < OFFLINE_AFTER;
         is_online.then(|| *self.outages.borrow())
+    }
+
+    /// Notes a client's request, which ends quiet pauses.
+    pub(crate) fn note_request(&self) {
+        self.requests.send_replace(());
+    }
+
+    /// A receiver that is notified of each request.
+    pub(crate) fn watch_requests(&self) -> watch::Receiver<()> {
+        self.requests.subscribe()
     }
 
     /// A receiver that is notified at the end of each outage.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_client::Log;
+use milonga_host::pause_while_quiet;
 use milonga_objects::Objects;
 
 use crate::service::change_sources::open_map;
 use crate::service::cleaner::Cleaner;
 use crate::service::feeds::Feeds;
 use crate::service::groups::Groups;
-use crate::service::log_follower::LogFollower;
+use crate::service::log_follower::{LogFollower, QUIET_PAUSE};
 use crate::service::membership::{Membership, StartError};
 use crate::service::namespace::Namespace;
 use crate::service::namespace_admin;
@@ -119,10 +120,10 @@ impl Services {
             services.transactions.abort_timed_out().await;
             services.feeds.update();
         });
-        self.repeat(PAUSE, |services| async move {
+        self.repeat_while_used(PAUSE, QUIET_PAUSE, |services| async move {
             services.namespace.reload_transactions().await;
         });
-        self.repeat(SNAPSHOT_CHECK, |services| async move {
+        self.repeat_while_used(SNAPSHOT_CHECK, QUIET_PAUSE, |services| async move {
             services.snapshots.write_due().await;
         });
         self.repeat(CLOSING, |services| async move {
@@ -141,11 +142,25 @@ impl Services {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.repeat_while_used(pause, Duration::ZERO, work);
+    }
+
+    /// Like [`Services::repeat`], but with pauses of up to `longest` while no request arrives.
+    fn repeat_while_used<F>(
+        self: &Arc<Self>,
+        pause: Duration,
+        longest: Duration,
+        work: fn(Arc<Self>) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
         let weak = Arc::downgrade(self);
+        let mut requests = self.follower.watch_requests();
         let host = self.namespace.log().host().clone();
         self.namespace.log().host().tasks.spawn(async move {
             loop {
-                host.clock.sleep(host.random.jittered(pause)).await;
+                let shortest = host.random.jittered(pause);
+                pause_while_quiet(&host.clock, &mut requests, shortest, longest).await;
                 let Some(services) = weak.upgrade() else {
                     return;
                 };

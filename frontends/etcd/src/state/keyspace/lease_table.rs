@@ -49,6 +49,11 @@ impl Keyspace {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
+    /// True if any lease is not that of a front end.
+    pub(crate) fn has_client_leases(&self) -> bool {
+        self.leases.values().any(|lease| lease.member.is_none())
+    }
+
     /// The front ends that serve these keys.
     pub(crate) fn members(&self) -> impl Iterator<Item = &MemberInfo> {
         self.leases

@@ -26,6 +26,7 @@ use crate::service::change_sources::open_map;
 use crate::service::cleaner::Cleaner;
 use crate::service::groups::Groups;
 use crate::service::groups::MemberName;
+use crate::service::log_follower::QUIET_PAUSE;
 use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
@@ -454,7 +455,7 @@ async fn members_stay_when_their_coordinator_ends() {
     let one = front_end(&cluster, 1).await;
     let other = front_end(&cluster, 2).await;
     let clock = one.log().host().clock.clone();
-    clock.sleep(SECOND).await;
+    clock.sleep(QUIET_PAUSE + SECOND).await;
     let (first, second) = match one.groups().coordinator("g").1.port {
         1 => (one, other),
         _ => (other, one),
@@ -1312,9 +1313,9 @@ async fn a_copy_of_the_log_lists_no_front_ends_of_the_original() {
     assert_eq!(listed_by(&second).await, [3, 4]);
 
     // The front ends of the original have kept running, and it takes over again.
-    source.host().clock.sleep(SECOND * 2).await;
+    source.host().clock.sleep(QUIET_PAUSE + SECOND * 2).await;
     promote(&source, Some(&mirror)).await.unwrap();
-    source.host().clock.sleep(SECOND * 3).await;
+    source.host().clock.sleep(QUIET_PAUSE + SECOND * 3).await;
     assert_eq!(listed_by(&theirs.0).await, [1, 2]);
 }
 

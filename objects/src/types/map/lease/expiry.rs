@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use milonga_host::{Clock, Moment, Random};
+use milonga_host::{Clock, Moment, Random, pause_while_quiet};
 use milonga_wire::{Role, SpaceClass, StreamId};
+use tokio::sync::watch;
 
 use crate::codec::{ObjectId, update};
 use crate::map::{MapState, MapUpdate};
@@ -19,7 +20,7 @@ use crate::replay::any_object::{AnyObject, ObjectKind};
 use crate::types::lease_renewal::LEASE_MIN;
 use crate::types::observed_leases::{LastRenewal, ObservedLeases};
 
-/// Longest pause between two checks of the local copy.
+/// Pause between two checks of a local copy that changes.
 const PAUSE: Duration = LEASE_MIN.checked_div(3).expect("three is not zero");
 /// Checks of the log per lifetime of the shortest lease.
 const CHECKS_PER_LEASE: u32 = 3;
@@ -32,6 +33,7 @@ struct LeaseExpiry {
     clock: Clock,
     random: Random,
     observed: ObservedLeases,
+    changes: watch::Receiver<()>,
     /// Time of the last check of the log.
     checked: Moment,
 }
@@ -52,6 +54,7 @@ impl Objects {
                 .collect()
         };
         for map in leased {
+            self.leased_maps().send_replace(());
             self.spawn_for(&map, || run_expiry(self, map.clone()));
         }
     }
@@ -79,6 +82,7 @@ fn run_expiry(objects: &Objects, map: ObjectId) -> impl Future<Output = ()> + Se
         clock: host.clock.clone(),
         random: host.random.clone(),
         observed: ObservedLeases::default(),
+        changes: objects.leased_maps().subscribe(),
         checked: host.clock.now(),
     };
     async move { while expiry.check().await {} }
@@ -96,13 +100,15 @@ impl LeaseExpiry {
             return false;
         };
         self.observed.observe(self.clock.now(), leases);
-        self.clock.sleep(self.random.jittered(PAUSE)).await;
+        let interval = self.observed.shortest_lifetime().unwrap_or_default() / CHECKS_PER_LEASE;
+        let due = self.checked.plus(interval);
+        let shortest = self.random.jittered(PAUSE);
+        let longest = due.since(self.clock.now());
+        pause_while_quiet(&self.clock, &mut self.changes, shortest, longest).await;
         let Some(objects) = self.objects.upgrade() else {
             return false;
         };
-        let began = self.clock.now();
-        let shortest = self.observed.shortest_lifetime();
-        if began.since(self.checked) < shortest.unwrap_or_default() / CHECKS_PER_LEASE {
+        if self.clock.now() < due {
             return true;
         }
         let synced = objects.sync_for(&self.map).await;
