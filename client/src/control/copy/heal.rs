@@ -266,7 +266,7 @@ pub fn heal<'a>(
     log: &'a Log,
     why: &'a str,
 ) -> BoxFuture<'a, Result<Option<Arc<DecidedLayout>>, ChangeError>> {
-    Box::pin(async move { heal_scope(log, why, CopyScope::All).await })
+    Box::pin(async move { heal_scope(log, why, &|_| CopyScope::All).await })
 }
 
 /// The copies to make: all that are missing, or only those that no other client is making.
@@ -277,11 +277,11 @@ pub(crate) enum CopyScope {
     Unclaimed,
 }
 
-/// [`heal`], with some of the copies only.
+/// [`heal`], with only the copies that `scope_of` chooses for the layout in which they are made.
 pub(crate) async fn heal_scope(
     log: &Log,
     why: &str,
-    scope: CopyScope,
+    scope_of: &(dyn Fn(&Layout) -> CopyScope + Sync),
 ) -> Result<Option<Arc<DecidedLayout>>, ChangeError> {
     let mut newest = log.shared.layouts.read().await?.decided;
     let mut healed = None;
@@ -309,7 +309,7 @@ pub(crate) async fn heal_scope(
         leave.extend(used.or_else(|| find_unit_to_free(layout, &failed)));
     }
     for gap in gaps_without(layout, &failed.union(&leave).copied().collect()) {
-        match copy_gap(log, &newest, &gap, scope).await {
+        match copy_gap(log, &newest, &gap, scope_of(layout)).await {
             Ok(true) => list.push((gap.segment, gap.chain, gap.unit.identity)),
             Ok(false) => leave.clear(),
             Err(error) => {

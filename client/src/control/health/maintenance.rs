@@ -51,8 +51,8 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a pause looks at the newest known layout.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The last term in which this client has taken a unit back at once.
-type OwnReturn = Mutex<Option<Term>>;
+/// The cause of the last term in which this client has tried to take a unit back at once.
+type OwnReturn = Mutex<Option<TermCause>>;
 
 /// True if [`maintain`] has something to do.
 pub(crate) fn needs_maintenance(layout: &Layout) -> bool {
@@ -101,9 +101,10 @@ async fn return_restarted(log: &Log, own_return: &OwnReturn) {
             {
                 continue;
             }
+            *own_return.lock() = Some(TermCause::UnitReturned(unit.name.clone()));
             match return_at_once(log, layout, unit).await {
-                Ok(Some(term)) => *own_return.lock() = Some(term),
-                Ok(None) | Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => {
+                Ok(true) => {}
+                Ok(false) | Err(ReturnError::Reset(ResetError::HasSoleCopies(..))) => {
                     waiting.insert(unit.identity);
                 }
                 Err(error) => {
@@ -125,18 +126,17 @@ async fn is_on_serving_machine(log: &Log, layout: &Layout, unit: &ServerEntry) -
     description.is_ok_and(|it| it.is_serving)
 }
 
-/// Takes a restarted unit back, and returns the term that lists it; `None` if it has to wait like
-/// others. [`heal_and_return`] copies what it has missed.
+/// Takes a restarted unit back; false if it has to wait like others. [`heal_and_return`] copies
+/// what it has missed.
 async fn return_at_once(
     log: &Log,
     layout: &Layout,
     unit: &ServerEntry,
-) -> Result<Option<Term>, ReturnError> {
+) -> Result<bool, ReturnError> {
     if count_flaps(log, layout, unit).await > QUICK_FLAPS_MAX {
-        return Ok(None);
+        return Ok(false);
     }
-    let decided = Box::pin(rewind_and_list(log, unit)).await?;
-    Ok(decided.map(|decided| decided.layout.term))
+    Ok(Box::pin(rewind_and_list(log, unit)).await?.is_some())
 }
 
 /// Returns removed units at once whenever appends have stopped for lack of them. Never ends.
@@ -168,14 +168,13 @@ async fn pause_in_term(log: &Log, term: Term, time: Duration) {
     }
 }
 
-/// The author of the newest layout copies at once, and the others wait to see whether it does.
+/// The author of a layout copies at once, and the others wait to see whether it does.
 /// Clients other than machines may share one name, so they are sure only of their own returns.
-fn scope_of(log: &Log, own_return: Option<Term>) -> CopyScope {
-    let caller = log.caller();
-    let is_author = log.shared.layouts.known().is_some_and(|known| {
-        known.layout.origin.by == caller.name.as_str()
-            && (caller.role == Role::Machine || own_return == Some(known.layout.term))
-    });
+fn scope_of(log: &Log, layout: &Layout, own_return: &OwnReturn) -> CopyScope {
+    let (caller, origin) = (log.caller(), &layout.origin);
+    let is_own_return = own_return.lock().as_ref() == Some(&origin.cause);
+    let is_author =
+        origin.by == caller.name.as_str() && (caller.role == Role::Machine || is_own_return);
     if is_author {
         CopyScope::All
     } else {
@@ -204,8 +203,8 @@ async fn heal_and_return(log: &Log, own_return: &OwnReturn) {
             term = known_term();
             pause = PAUSE_MIN;
         }
-        let scope = scope_of(log, *own_return.lock());
-        let healed = heal_scope(log, "the cluster was under-replicated", scope).await;
+        let scope = |layout: &Layout| scope_of(log, layout, own_return);
+        let healed = heal_scope(log, "the cluster was under-replicated", &scope).await;
         let returns = return_removed(log, &mut answering_since).await;
         let known = log.shared.layouts.known();
         if !known.is_some_and(|known| needs_maintenance(&known.layout)) {
