@@ -20,3 +20,4 @@ pub mod fuzzing;
 pub(crate) mod messages;
 pub(crate) mod request;
 pub(crate) mod schema;
+pub(crate) mod topic_id;

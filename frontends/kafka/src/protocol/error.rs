@@ -70,6 +70,8 @@ pub(crate) enum KafkaError {
     NotEnoughReplicas = 19,
     /// The time of a record is further from the present than its topic allows.
     InvalidTimestamp = 32,
+    /// No topic has this id, or it was deleted.
+    UnknownTopicId = 100,
 }
 
 /// A refused change of a topic. Admin tools show the message.

@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
+use crate::protocol::topic_id::{TopicId, TopicKey};
+use crate::state::partitioner::murmur2;
 use crate::state::settings::{CHANGES, is_retention};
 use crate::state::time_marks::{TimeMark, TimeMarks};
 
@@ -45,6 +47,11 @@ pub(crate) struct TopicEntry {
 }
 
 impl TopicEntry {
+    /// The id of this topic, whose name is `name`.
+    pub(crate) fn id(&self, name: &str) -> TopicId {
+        topic_id(name, self.created)
+    }
+
     /// Checks that it may be given more partitions, so many in all.
     pub(crate) fn check_growth(&self, partitions: i32) -> Result<(), KafkaError> {
         // A new partition of a change feed would not know the last change fed.
@@ -272,6 +279,8 @@ pub(crate) struct Catalog {
     /// `None` until the first front end starts.
     owner: Option<OwningCluster>,
     pub(crate) topics: BTreeMap<String, TopicEntry>,
+    /// The names of all `topics`.
+    names_by_id: BTreeMap<TopicId, String>,
     /// Topics whose creation was refused, with the position of the last refusal.
     refused: BTreeMap<String, Position>,
     /// All front ends ever registered: an address keeps its broker id.
@@ -281,6 +290,17 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
+    /// The name and the entry of the topic that a client has named.
+    pub(crate) fn find_topic(&self, key: &TopicKey) -> Result<(&str, &TopicEntry), KafkaError> {
+        let name = match key {
+            TopicKey::Name(name) => name,
+            TopicKey::Id(id) => self.names_by_id.get(id).ok_or(KafkaError::UnknownTopicId)?,
+        };
+        let found = self.topics.get_key_value(name);
+        let (name, topic) = found.ok_or(KafkaError::UnknownTopic)?;
+        Ok((name, topic))
+    }
+
     /// Live front ends, by broker id.
     pub(crate) fn brokers(&self) -> impl Iterator<Item = (i32, &BrokerAddress, Position)> {
         let all = (0..).zip(&self.brokers);
@@ -377,6 +397,7 @@ impl Catalog {
             settings,
         };
         self.refused.remove(&name);
+        self.names_by_id.insert(topic.id(&name), name.clone());
         self.topics.insert(name, topic);
         Ok(())
     }
@@ -527,7 +548,8 @@ impl Object for Catalog {
                 self.create(at, name, partitions, BTreeMap::new())?;
             }
             CatalogUpdate::DeleteTopic { name } => {
-                self.topics.remove(&name).ok_or(KafkaError::UnknownTopic)?;
+                let topic = self.topics.remove(&name).ok_or(KafkaError::UnknownTopic)?;
+                self.names_by_id.remove(&topic.id(&name));
                 for group in self.groups.values_mut() {
                     group.offsets.retain(|(topic, _), _| *topic != name);
                 }
@@ -628,11 +650,14 @@ impl Object for Catalog {
             topics,
             refused,
         } = from.read_required()?;
+        let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
+        let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
         let mut restored = Self {
             owner,
             times,
             brokers,
-            topics: read_entries(from, topics)?,
+            names_by_id: ids.collect(),
+            topics,
             refused: read_entries(from, refused)?,
             groups: BTreeMap::new(),
         };
@@ -654,6 +679,16 @@ fn read_entries<K: DeserializeOwned + Ord, V: DeserializeOwned>(
     count: u64,
 ) -> Result<BTreeMap<K, V>, ImageError> {
     (0..count).map(|_| from.read_required()).collect()
+}
+
+/// The id of the topic `name` that was `created` at a position.
+///
+/// The name is part of it, since a restored log issues positions again. The first bits are fixed:
+/// Kafka reserves small ids, and its tools take one whose text begins with `-` for a flag.
+pub(crate) fn topic_id(name: &str, created: Position) -> TopicId {
+    const PREFIX: i64 = 0x3228_0000 << 32;
+    let hash = i64::from(murmur2(name.as_bytes())) & 0xffff_ffff;
+    TopicId(PREFIX | hash, created.0.cast_signed())
 }
 
 /// Name of a partition, unique among all topics.

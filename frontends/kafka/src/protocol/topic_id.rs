@@ -1,0 +1,63 @@
+//! Topic ids, and the fields in which newer requests name a topic by its id. Pure.
+//!
+//! Source: KIP-516.
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::codec::{Malformed, Reader, Writer};
+use crate::protocol::schema::{Field, TopicPartitions};
+
+/// The id of a topic. A later topic of the same name has another one. The default, all zeros,
+/// stands for no id in messages.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub(crate) struct TopicId(pub(crate) i64, pub(crate) i64);
+
+impl Field for TopicId {
+    fn read(from: &mut Reader, _: i16) -> Result<Self, Malformed> {
+        Ok(Self(from.i64()?, from.i64()?))
+    }
+
+    fn write(&self, to: &mut Writer, _: i16) {
+        to.i64(self.0);
+        to.i64(self.1);
+    }
+}
+
+/// A topic as a client has named it. The response must name it in the same way.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum TopicKey {
+    Name(String),
+    Id(TopicId),
+}
+
+/// Like [`TopicPartitions`], in a message that has ids in place of names from version `IDS_SINCE`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct KeyedPartitions<P, const IDS_SINCE: i16> {
+    pub(crate) topic: TopicKey,
+    pub(crate) partitions: Vec<P>,
+}
+
+impl<P: Field, const IDS_SINCE: i16> Field for KeyedPartitions<P, IDS_SINCE> {
+    fn read(from: &mut Reader, version: i16) -> Result<Self, Malformed> {
+        if version < IDS_SINCE {
+            let TopicPartitions { name, partitions } = TopicPartitions::read(from, version)?;
+            let topic = TopicKey::Name(name);
+            return Ok(Self { topic, partitions });
+        }
+        let topic = TopicKey::Id(TopicId::read(from, version)?);
+        let partitions = Vec::read(from, version)?;
+        from.end()?;
+        Ok(Self { topic, partitions })
+    }
+
+    fn write(&self, to: &mut Writer, version: i16) {
+        let is_id = matches!(self.topic, TopicKey::Id(_));
+        assert_eq!(is_id, version >= IDS_SINCE, "the version decides the key");
+        match &self.topic {
+            TopicKey::Name(name) => to.string(name),
+            TopicKey::Id(id) => id.write(to, version),
+        }
+        self.partitions.write(to, version);
+        to.end();
+    }
+}
