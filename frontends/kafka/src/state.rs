@@ -16,10 +16,12 @@ pub(crate) mod page;
 pub(crate) mod partition;
 pub(crate) mod partitioner;
 pub(crate) mod producers;
+pub(crate) mod replicas;
 pub(crate) mod retries;
 pub(crate) mod settings;
 pub(crate) mod snapshot_plan;
 #[cfg(test)]
 mod stored_tests;
 pub(crate) mod time_marks;
+pub(crate) mod topic_rules;
 pub(crate) mod transaction_table;

@@ -72,6 +72,8 @@ pub(crate) enum KafkaError {
     InvalidTimestamp = 32,
     /// No topic has this id, or it was deleted.
     UnknownTopicId = 100,
+    /// The client has asked for Kafka's controllers.
+    MismatchedEndpointType = 114,
 }
 
 /// A refused change of a topic. Admin tools show the message.

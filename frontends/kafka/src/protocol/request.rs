@@ -65,7 +65,7 @@ served! {
         records::FetchRequest => records::FetchResponse;
     ListOffsets = 2, versions 1..=5, flexible 6..,
         records::ListOffsetsRequest => records::ListOffsetsResponse;
-    Metadata = 3, versions 0..=8, flexible 9..,
+    Metadata = 3, versions 0..=13, flexible 9..,
         cluster::MetadataRequest => cluster::MetadataResponse;
     OffsetCommit = 8, versions 1..=7, flexible 8..,
         offsets::OffsetCommitRequest => offsets::OffsetCommitResponse;
@@ -113,8 +113,10 @@ served! {
         groups::DeleteGroupsRequest => groups::DeleteGroupsResponse;
     IncrementalAlterConfigs = 44, versions 0..=0, flexible 1..,
         settings::IncrementalAlterConfigsRequest => settings::AlterConfigsResponse;
-    DescribeCluster = 60, versions 0..=0, flexible 0..,
+    DescribeCluster = 60, versions 0..=2, flexible 0..,
         cluster::DescribeClusterRequest => cluster::DescribeClusterResponse;
+    DescribeTopicPartitions = 75, versions 0..=0, flexible 0..,
+        cluster::DescribeTopicPartitionsRequest => cluster::DescribeTopicPartitionsResponse;
 }
 
 /// A request whose header is read, and whose body is still encoded.

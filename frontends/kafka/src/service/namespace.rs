@@ -11,6 +11,7 @@ use crate::state::catalog::{
     Catalog, CatalogOutcome, CatalogUpdate, TopicEntry, folder_of, object_of,
 };
 use crate::state::partition::Partition;
+use crate::state::replicas::ReplicaCounts;
 use crate::state::transaction_table::TransactionTable;
 
 /// This front end's copies of the two objects that every namespace has.
@@ -91,6 +92,12 @@ impl Namespace {
     pub(crate) async fn log_replicas(&self) -> Result<u16, KafkaError> {
         let decided = self.log().layout().await.map_err(PlayError::from)?;
         Ok(decided.layout.settings.needed())
+    }
+
+    /// The copies that the log should make of each new record, and those that it makes.
+    pub(crate) async fn replica_counts(&self) -> ReplicaCounts {
+        let decided = self.log().layout().await;
+        decided.map_or(ReplicaCounts::SINGLE, |it| ReplicaCounts::of(&it.layout))
     }
 
     /// Waits until the catalogue or the transactions are removed, or lost by a forced trim. Front

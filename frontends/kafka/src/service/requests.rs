@@ -6,6 +6,7 @@ mod cluster;
 pub(crate) mod context;
 mod fetch;
 mod groups;
+mod metadata;
 mod offsets;
 pub(crate) mod produce;
 mod records;
@@ -49,8 +50,9 @@ pub(crate) async fn answer(
             let versions = cluster::list_versions(frame.header.is_served());
             frame.header.respond::<ApiVersionsRequest>(&versions)
         }
-        ApiKey::Metadata => call.serve(cluster::metadata).await?,
-        ApiKey::DescribeCluster => call.serve(cluster::describe).await?,
+        ApiKey::Metadata => call.serve(metadata::list).await?,
+        ApiKey::DescribeCluster => call.serve(metadata::describe_cluster).await?,
+        ApiKey::DescribeTopicPartitions => call.serve(metadata::describe_page).await?,
         ApiKey::FindCoordinator => call.serve(cluster::find_coordinator).await?,
         ApiKey::CreateTopics => call.serve(topics::create).await?,
         ApiKey::DeleteTopics => call.serve(topics::delete).await?,

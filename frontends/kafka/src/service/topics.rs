@@ -12,10 +12,11 @@ use crate::service::change_sources;
 use crate::service::feeds::Feeds;
 use crate::service::namespace::Namespace;
 use crate::state::catalog::{
-    Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, check_topic_name,
+    Catalog, CatalogUpdate, PARTITIONS_MAX, PartitionName, TOTAL_PARTITIONS_MAX, TopicEntry,
     folder_of,
 };
 use crate::state::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
+use crate::state::topic_rules::check_new_name;
 
 /// The fate of the settings that a change does not name.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -83,8 +84,8 @@ impl Topics {
         Ok(())
     }
 
-    /// Creates a topic with the defaults, unless it exists. Returns its number of partitions.
-    pub(crate) async fn create_on_use(&self, name: &str) -> Result<i32, KafkaError> {
+    /// Creates a topic with the defaults, unless it exists.
+    pub(crate) async fn create_on_use(&self, name: &str) -> Result<TopicEntry, KafkaError> {
         // The catalogue decides. This spares the log a record for each request of a waiting client.
         self.namespace
             .read_stale(|catalog| catalog.check_not_refused(name))?;
@@ -98,8 +99,8 @@ impl Topics {
             Ok(_) | Err(KafkaError::TopicExists) => {}
             Err(error) => return Err(error),
         }
-        let partitions = self.namespace.topic(name, |topic| topic.partitions);
-        partitions.ok_or(KafkaError::UnknownTopic)
+        let created = self.namespace.topic(name, TopicEntry::clone);
+        created.ok_or(KafkaError::UnknownTopic)
     }
 
     /// Tells all front ends that a topic was not created (KAFKA-12). Returns the client's answer:
@@ -111,7 +112,7 @@ impl Topics {
         refusal: AdminError,
     ) -> AdminError {
         // A client that cannot create it on first use must not prevent that for others.
-        let could_create = access.may_write(name) && check_topic_name(name).is_ok();
+        let could_create = access.may_write(name) && check_new_name(name).is_ok();
         if refusal.error == KafkaError::TopicExists || !could_create {
             return refusal;
         }
@@ -251,7 +252,7 @@ impl Topics {
         partitions: Option<i32>,
         settings: TopicSettings,
     ) -> Result<(i32, TopicSettings), AdminError> {
-        check_topic_name(name)?;
+        check_new_name(name)?;
         let partitions = partitions.unwrap_or(self.default_partitions.into());
         if !(1..=PARTITIONS_MAX).contains(&partitions)
             || settings.contains_key(CHANGES) && partitions > change_sources::PARTITIONS_MAX

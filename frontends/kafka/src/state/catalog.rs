@@ -28,7 +28,7 @@ pub(crate) const PARTITIONS_MAX: i32 = 10_000;
 /// Partitions of all topics. Each cleanup lists them, and so do responses with metadata.
 pub(crate) const TOTAL_PARTITIONS_MAX: i64 = 200_000;
 /// Bytes of the longest name of a topic. Kafka allows 249; names of objects are limited, too.
-const TOPIC_BYTES_MAX: usize = 200;
+pub(crate) const TOPIC_BYTES_MAX: usize = 200;
 
 /// Refused topics that are remembered.
 const REFUSED_MAX: usize = 100_000;

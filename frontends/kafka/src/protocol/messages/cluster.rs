@@ -1,7 +1,12 @@
 //! Messages with which clients find versions, front ends and topics. Pure.
 
 use super::OPERATIONS_OMITTED;
-use crate::protocol::schema::{Implied, messages};
+use crate::protocol::codec::{Malformed, Reader, Writer};
+use crate::protocol::schema::{Field, Implied, messages};
+use crate::protocol::topic_id::TopicId;
+
+/// The endpoint type of brokers. The other one is that of Kafka's controllers.
+pub(crate) const ENDPOINT_BROKERS: i8 = 1;
 
 messages! {
     struct ApiVersionsRequest {
@@ -27,6 +32,8 @@ messages! {
     struct MetadataRequest {
         #[versions(0)]
         empty_means_all: Implied,
+        #[versions(12..)]
+        accepts_null_names: Implied,
         /// Null asks for all topics.
         topics: Option<Vec<MetadataRequestTopic>>,
         #[versions(4..)]
@@ -38,7 +45,9 @@ messages! {
     }
 
     struct MetadataRequestTopic {
-        name: String,
+        #[versions(10..)]
+        topic_id: TopicId,
+        name: Option<String>,
     }
 
     struct MetadataResponse {
@@ -52,6 +61,8 @@ messages! {
         topics: Vec<MetadataTopic>,
         #[versions(8..=10)]
         cluster_authorized_operations: i32 = OPERATIONS_OMITTED,
+        #[versions(13..)]
+        error_code: i16,
     }
 
     struct MetadataBroker {
@@ -64,7 +75,9 @@ messages! {
 
     struct MetadataTopic {
         error_code: i16,
-        name: String,
+        name: Option<String>,
+        #[versions(10..)]
+        topic_id: TopicId,
         #[versions(1..)]
         is_internal: bool,
         partitions: Vec<MetadataPartition>,
@@ -84,14 +97,64 @@ messages! {
         offline_replicas: Vec<i32>,
     }
 
+    struct DescribeTopicPartitionsRequest {
+        /// An empty list asks for all topics.
+        topics: Vec<NamedTopic>,
+        response_partition_limit: i32,
+        cursor: Option<PartitionCursor>,
+    }
+
+    struct NamedTopic {
+        name: String,
+    }
+
+    /// The first partition of a page.
+    struct PartitionCursor {
+        topic_name: String,
+        partition: i32,
+    }
+
+    struct DescribeTopicPartitionsResponse {
+        throttle_time_ms: i32,
+        topics: Vec<DescribedTopic>,
+        next_cursor: Option<PartitionCursor>,
+    }
+
+    struct DescribedTopic {
+        error_code: i16,
+        name: Option<String>,
+        topic_id: TopicId,
+        is_internal: bool,
+        partitions: Vec<DescribedPartition>,
+        topic_authorized_operations: i32 = OPERATIONS_OMITTED,
+    }
+
+    struct DescribedPartition {
+        error_code: i16,
+        partition: i32,
+        leader_id: i32,
+        leader_epoch: i32,
+        replica_nodes: Vec<i32>,
+        isr_nodes: Vec<i32>,
+        eligible_leader_replicas: Vec<i32>,
+        last_known_elr: Vec<i32>,
+        offline_replicas: Vec<i32>,
+    }
+
     struct DescribeClusterRequest {
         include_cluster_authorized_operations: bool,
+        #[versions(1..)]
+        endpoint_type: i8 = ENDPOINT_BROKERS,
+        #[versions(2..)]
+        include_fenced_brokers: bool,
     }
 
     struct DescribeClusterResponse {
         throttle_time_ms: i32,
         error_code: i16,
         error_message: Option<String>,
+        #[versions(1..)]
+        endpoint_type: i8 = ENDPOINT_BROKERS,
         cluster_id: String,
         controller_id: i32,
         brokers: Vec<DescribedBroker>,
@@ -103,6 +166,8 @@ messages! {
         host: String,
         port: i32,
         rack: Option<String>,
+        #[versions(2..)]
+        is_fenced: bool,
     }
 
     struct FindCoordinatorRequest {
@@ -121,6 +186,22 @@ messages! {
         node_id: i32,
         host: String,
         port: i32,
+    }
+}
+
+/// A structure that may be null follows a byte, which is negative for null.
+impl Field for Option<PartitionCursor> {
+    fn read(from: &mut Reader, version: i16) -> Result<Self, Malformed> {
+        let is_present = from.i8()? >= 0;
+        let cursor = is_present.then(|| PartitionCursor::read(from, version));
+        cursor.transpose()
+    }
+
+    fn write(&self, to: &mut Writer, version: i16) {
+        to.i8(if self.is_some() { 1 } else { -1 });
+        if let Some(cursor) = self {
+            cursor.write(to, version);
+        }
     }
 }
 

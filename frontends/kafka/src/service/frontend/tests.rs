@@ -47,6 +47,7 @@ use crate::state::producers::SendOrder;
 
 mod histories;
 mod interrupted;
+mod metadata;
 mod offsets;
 mod producers;
 mod resources;

@@ -1,0 +1,341 @@
+//! Requests with which clients find front ends, topics and the leaders of partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use milonga_wire::Role;
+
+use crate::protocol::error::KafkaError;
+use crate::protocol::messages::cluster::{
+    DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse, DescribedBroker, DescribedPartition, DescribedTopic,
+    ENDPOINT_BROKERS, MetadataBroker, MetadataPartition, MetadataRequest, MetadataRequestTopic,
+    MetadataResponse, MetadataTopic, PartitionCursor,
+};
+use crate::protocol::topic_id::{TopicId, TopicKey};
+use crate::service::access::Access;
+use crate::service::membership::Membership;
+use crate::service::requests::context::RequestContext;
+use crate::service::services::Services;
+use crate::state::catalog::{BrokerAddress, Catalog, TopicEntry, name_of};
+use crate::state::replicas::ReplicaCounts;
+use crate::state::topic_rules::missing_topic;
+
+/// Partitions in one answer to `DescribeTopicPartitions`, as in Kafka.
+pub(super) const PAGE_PARTITIONS_MAX: i32 = 2_000;
+
+/// Kafka's operations, as bits of the sets that a client is authorized for.
+const READ: i32 = 1 << 3;
+const WRITE: i32 = 1 << 4;
+const CREATE: i32 = 1 << 5;
+const DELETE: i32 = 1 << 6;
+const ALTER: i32 = 1 << 7;
+const DESCRIBE: i32 = 1 << 8;
+const DESCRIBE_CONFIGS: i32 = 1 << 10;
+const ALTER_CONFIGS: i32 = 1 << 11;
+const IDEMPOTENT_WRITE: i32 = 1 << 12;
+
+/// The facts about a topic that responses have.
+struct TopicOutline {
+    name: String,
+    id: TopicId,
+    partitions: i32,
+}
+
+impl TopicOutline {
+    fn new(name: &str, topic: &TopicEntry) -> Self {
+        Self {
+            name: name.to_owned(),
+            id: topic.id(name),
+            partitions: topic.partitions,
+        }
+    }
+}
+
+/// A topic, or else the key that was asked for and the reason.
+type TopicLookup = Result<TopicOutline, (TopicKey, KafkaError)>;
+
+/// Lists front ends and topics. Creates topics that are asked for by name and do not exist.
+pub(super) async fn list(
+    context: RequestContext<'_>,
+    request: MetadataRequest,
+) -> MetadataResponse {
+    let services = context.services;
+    let keys: Option<BTreeSet<_>> = request
+        .topics
+        .filter(|asked| !(asked.is_empty() && request.empty_means_all.holds()))
+        .map(|asked| asked.into_iter().map(key_of).collect());
+    let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
+    let (brokers, mut found) = services.membership.list_brokers(find).await;
+    if request.allow_auto_topic_creation {
+        for lookup in &mut found {
+            if let Err((TopicKey::Name(name), KafkaError::UnknownTopic)) = lookup {
+                *lookup = create_on_use(context, name.clone()).await;
+            }
+        }
+    }
+    let placement = PartitionPlacement::new(services, &brokers).await;
+    let mut response = MetadataResponse {
+        cluster_id: Some(services.namespace.log().caller().cluster.to_string()),
+        controller_id: controller_of(&services.membership, &brokers),
+        brokers: list_brokers(context, brokers),
+        ..Default::default()
+    };
+    if request.include_cluster_authorized_operations {
+        response.cluster_authorized_operations = cluster_operations(context.access);
+    }
+    for lookup in found {
+        let mut listed = MetadataTopic::default();
+        match lookup {
+            Ok(topic) => {
+                let describe = |number| placement.describe(&topic.name, number);
+                listed.partitions = (0..topic.partitions).map(describe).collect();
+                if request.include_topic_authorized_operations {
+                    listed.topic_authorized_operations =
+                        topic_operations(context.access, &topic.name);
+                }
+                listed.topic_id = topic.id;
+                listed.name = Some(topic.name);
+            }
+            Err((TopicKey::Name(name), error)) => {
+                listed.error_code = error.code();
+                listed.name = Some(name);
+            }
+            Err((TopicKey::Id(id), error)) => {
+                listed.error_code = error.code();
+                listed.topic_id = id;
+                listed.name = (!request.accepts_null_names.holds()).then(String::new);
+            }
+        }
+        response.topics.push(listed);
+    }
+    response
+}
+
+/// An id counts before a name, as in Kafka: clients send an empty name beside it.
+fn key_of(topic: MetadataRequestTopic) -> TopicKey {
+    match topic.name {
+        Some(name) if topic.topic_id == TopicId::default() => TopicKey::Name(name),
+        Some(_) | None => TopicKey::Id(topic.topic_id),
+    }
+}
+
+/// Finds the topics with these keys, or else all, in the order of their keys.
+fn look_up(catalog: &Catalog, keys: Option<&BTreeSet<TopicKey>>) -> Vec<TopicLookup> {
+    let find = |key: &TopicKey| match (catalog.find_topic(key), key) {
+        (Ok((name, topic)), _) => Ok(TopicOutline::new(name, topic)),
+        (Err(_), TopicKey::Name(name)) => Err((key.clone(), missing_topic(name))),
+        (Err(error), TopicKey::Id(_)) => Err((key.clone(), error)),
+    };
+    let all = catalog.topics.iter();
+    match keys {
+        Some(keys) => keys.iter().map(find).collect(),
+        None => all
+            .map(|(name, it)| Ok(TopicOutline::new(name, it)))
+            .collect(),
+    }
+}
+
+async fn create_on_use(context: RequestContext<'_>, name: String) -> TopicLookup {
+    let created = if context.access.may_write(&name) {
+        context.services.topics.create_on_use(&name).await
+    } else {
+        Err(KafkaError::TopicForbidden)
+    };
+    match created {
+        Ok(topic) => Ok(TopicOutline::new(&name, &topic)),
+        Err(error) => Err((TopicKey::Name(name), error)),
+    }
+}
+
+fn list_brokers(
+    context: RequestContext<'_>,
+    mut brokers: BTreeMap<i32, BrokerAddress>,
+) -> Vec<MetadataBroker> {
+    let membership = &context.services.membership;
+    if context.is_librdkafka {
+        // A new address makes librdkafka close its connection to a machine without power, and send
+        // the requests in flight again. It may hang if the id disappears instead.
+        let running = brokers.get(&controller_of(membership, &brokers)).cloned();
+        for (id, address) in membership.stopped_brokers() {
+            brokers
+                .entry(id)
+                .or_insert(running.clone().unwrap_or(address));
+        }
+    }
+    let describe = |(node_id, address): (i32, BrokerAddress)| MetadataBroker {
+        node_id,
+        host: address.host,
+        port: address.port.into(),
+        rack: None,
+    };
+    brokers.into_iter().map(describe).collect()
+}
+
+/// Describes topics in the order of their names, up to a number of partitions (KIP-966).
+pub(super) async fn describe_page(
+    context: RequestContext<'_>,
+    request: DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let start = request.cursor.unwrap_or_default();
+    let keys: Option<BTreeSet<_>> = (!request.topics.is_empty()).then(|| {
+        let names = request.topics.into_iter().map(|topic| topic.name);
+        names.map(TopicKey::Name).collect()
+    });
+    let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
+    let (brokers, found) = context.services.membership.list_brokers(find).await;
+    let placement = PartitionPlacement::new(context.services, &brokers).await;
+    let mut room = request
+        .response_partition_limit
+        .clamp(1, PAGE_PARTITIONS_MAX);
+    let mut response = DescribeTopicPartitionsResponse::default();
+    let refuse = |name, error: KafkaError| DescribedTopic {
+        error_code: error.code(),
+        name: Some(name),
+        ..Default::default()
+    };
+    for lookup in found {
+        let topic = match lookup {
+            Ok(topic) if topic.name >= start.topic_name => topic,
+            Err((TopicKey::Name(name), error)) if name >= start.topic_name => {
+                response.topics.push(refuse(name, error));
+                continue;
+            }
+            Ok(_) | Err(_) => continue,
+        };
+        if start.partition < 0 {
+            let refused = refuse(topic.name, KafkaError::InvalidRequest);
+            response.topics.push(refused);
+            continue;
+        }
+        let is_continued = topic.name == start.topic_name;
+        let first = topic
+            .partitions
+            .min(if is_continued { start.partition } else { 0 });
+        let end = topic.partitions.min(first + room);
+        if room > 0 {
+            let describe = |number| placement.describe_in_page(&topic.name, number);
+            response.topics.push(DescribedTopic {
+                name: Some(topic.name.clone()),
+                topic_id: topic.id,
+                partitions: (first..end).map(describe).collect(),
+                topic_authorized_operations: topic_operations(context.access, &topic.name),
+                ..Default::default()
+            });
+        }
+        room -= end - first;
+        if end < topic.partitions {
+            response.next_cursor = Some(PartitionCursor {
+                topic_name: topic.name,
+                partition: end,
+            });
+            break;
+        }
+    }
+    response
+}
+
+/// The leaders and replicas of partitions.
+struct PartitionPlacement<'a> {
+    membership: &'a Membership,
+    brokers: Vec<i32>,
+    counts: ReplicaCounts,
+}
+
+impl<'a> PartitionPlacement<'a> {
+    async fn new(services: &'a Services, brokers: &BTreeMap<i32, BrokerAddress>) -> Self {
+        Self {
+            membership: &services.membership,
+            brokers: brokers.keys().copied().collect(),
+            counts: services.namespace.replica_counts().await,
+        }
+    }
+
+    /// Every front end serves every partition. Clients are spread over them.
+    fn describe(&self, topic: &str, partition: i32) -> MetadataPartition {
+        let (leader_id, _) = self.membership.owner_of(&name_of(topic, partition));
+        let (replica_nodes, isr_nodes) = self.counts.list(leader_id, &self.brokers);
+        MetadataPartition {
+            partition,
+            leader_id,
+            // A new leader has all records of the old one, so no client needs to look for a gap.
+            leader_epoch: 0,
+            replica_nodes,
+            isr_nodes,
+            ..Default::default()
+        }
+    }
+
+    fn describe_in_page(&self, topic: &str, partition: i32) -> DescribedPartition {
+        let described = self.describe(topic, partition);
+        DescribedPartition {
+            partition,
+            leader_id: described.leader_id,
+            leader_epoch: described.leader_epoch,
+            replica_nodes: described.replica_nodes,
+            isr_nodes: described.isr_nodes,
+            ..Default::default()
+        }
+    }
+}
+
+/// Lists the live front ends. None is fenced: one that has stopped holds nothing.
+pub(super) async fn describe_cluster(
+    context: RequestContext<'_>,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    if request.endpoint_type != ENDPOINT_BROKERS {
+        return DescribeClusterResponse {
+            error_code: KafkaError::MismatchedEndpointType.code(),
+            error_message: Some("a front end is a broker; use `bootstrap.servers`".to_owned()),
+            controller_id: -1,
+            ..Default::default()
+        };
+    }
+    let services = context.services;
+    let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
+    let describe = |(broker_id, address): (i32, BrokerAddress)| DescribedBroker {
+        broker_id,
+        host: address.host,
+        port: address.port.into(),
+        ..Default::default()
+    };
+    let mut response = DescribeClusterResponse {
+        cluster_id: services.namespace.log().caller().cluster.to_string(),
+        controller_id: controller_of(&services.membership, &brokers),
+        brokers: brokers.into_iter().map(describe).collect(),
+        ..Default::default()
+    };
+    if request.include_cluster_authorized_operations {
+        response.cluster_authorized_operations = cluster_operations(context.access);
+    }
+    response
+}
+
+/// The front end that admin tools are sent to. Any would do, but only this one is known to run:
+/// one that has failed stays listed until its heartbeat is overdue.
+fn controller_of(membership: &Membership, brokers: &BTreeMap<i32, BrokerAddress>) -> i32 {
+    let own = Some(membership.broker_id()).filter(|own| brokers.contains_key(own));
+    own.or(brokers.keys().next().copied()).unwrap_or_default()
+}
+
+fn topic_operations(access: &Access, topic: &str) -> i32 {
+    let mut operations = READ | DESCRIBE | DESCRIBE_CONFIGS;
+    if access.may_write(topic) {
+        operations |= WRITE;
+    }
+    if access.may_manage() {
+        operations |= CREATE | DELETE | ALTER | ALTER_CONFIGS;
+    }
+    operations
+}
+
+fn cluster_operations(access: &Access) -> i32 {
+    let mut operations = DESCRIBE | DESCRIBE_CONFIGS;
+    if access.may(Role::Writer) {
+        operations |= IDEMPOTENT_WRITE;
+    }
+    if access.may_manage() {
+        operations |= CREATE;
+    }
+    operations
+}

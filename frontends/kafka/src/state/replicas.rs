@@ -1,0 +1,61 @@
+//! The copies of the log, in the form in which Kafka's tools read replicas. Pure.
+//!
+//! - KAFKA-45 A partition lists a replica for each copy that the log should make of a new record,
+//!   and an in-sync replica for each copy that it makes. Tools and alerts compare these numbers
+//!   with each other, and with `min.insync.replicas`.
+
+use milonga_wire::Layout;
+
+/// Copies of each new record.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct ReplicaCounts {
+    pub(crate) wanted: usize,
+    pub(crate) in_sync: usize,
+}
+
+impl ReplicaCounts {
+    /// The counts to report while the layout is unknown.
+    pub(crate) const SINGLE: Self = Self {
+        wanted: 1,
+        in_sync: 1,
+    };
+
+    /// Every partition writes to all open chains, so the shortest one counts.
+    pub(crate) fn of(layout: &Layout) -> Self {
+        let chains = layout.open_segment().chains.iter();
+        let in_sync = chains.map(|chain| chain.units.len()).min().unwrap_or(1);
+        let wanted = in_sync.max(layout.settings.replicas.into());
+        Self { wanted, in_sync }
+    }
+
+    /// The replication factor of every topic.
+    pub(crate) fn factor(self) -> i16 {
+        i16::try_from(self.wanted).unwrap_or(i16::MAX)
+    }
+
+    /// The replicas of a partition, and those in sync. Clients accept only ids of brokers there, so
+    /// the live front ends stand for the copies: in turn, beginning with the leader.
+    pub(crate) fn list(self, leader: i32, brokers: &[i32]) -> (Vec<i32>, Vec<i32>) {
+        let higher = brokers.iter().filter(|id| **id > leader);
+        let lower = brokers.iter().filter(|id| **id < leader);
+        let turns = [&leader].into_iter().chain(higher).chain(lower).cycle();
+        let first = |count| turns.clone().take(count).copied().collect();
+        (first(self.wanted), first(self.in_sync))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// KAFKA-45.
+    #[test]
+    fn the_number_of_front_ends_does_not_change_the_number_of_replicas() {
+        let counts = ReplicaCounts {
+            wanted: 3,
+            in_sync: 2,
+        };
+        assert_eq!(counts.list(4, &[0, 1, 4, 5]), (vec![4, 5, 0], vec![4, 5]));
+        assert_eq!(counts.list(1, &[1]), (vec![1, 1, 1], vec![1, 1]));
+    }
+}
