@@ -74,6 +74,8 @@ pub(crate) enum KafkaError {
     UnknownTopicId = 100,
     /// The client has asked for Kafka's controllers.
     MismatchedEndpointType = 114,
+    /// A member of the group subscribes to the topic, so its offsets cannot be deleted.
+    SubscribedToTopic = 86,
 }
 
 /// A refused change of a topic. Admin tools show the message.

@@ -67,23 +67,23 @@ served! {
         records::ListOffsetsRequest => records::ListOffsetsResponse;
     Metadata = 3, versions 0..=13, flexible 9..,
         cluster::MetadataRequest => cluster::MetadataResponse;
-    OffsetCommit = 8, versions 1..=7, flexible 8..,
+    OffsetCommit = 8, versions 1..=10, flexible 8..,
         offsets::OffsetCommitRequest => offsets::OffsetCommitResponse;
-    OffsetFetch = 9, versions 1..=7, flexible 6..,
+    OffsetFetch = 9, versions 1..=10, flexible 6..,
         offsets::OffsetFetchRequest => offsets::OffsetFetchResponse;
-    FindCoordinator = 10, versions 0..=2, flexible 3..,
+    FindCoordinator = 10, versions 0..=6, flexible 3..,
         cluster::FindCoordinatorRequest => cluster::FindCoordinatorResponse;
-    JoinGroup = 11, versions 1..=5, flexible 6..,
+    JoinGroup = 11, versions 0..=9, flexible 6..,
         groups::JoinGroupRequest => groups::JoinGroupResponse;
-    Heartbeat = 12, versions 0..=3, flexible 4..,
+    Heartbeat = 12, versions 0..=4, flexible 4..,
         groups::HeartbeatRequest => groups::HeartbeatResponse;
-    LeaveGroup = 13, versions 0..=3, flexible 4..,
+    LeaveGroup = 13, versions 0..=5, flexible 4..,
         groups::LeaveGroupRequest => groups::LeaveGroupResponse;
-    SyncGroup = 14, versions 0..=3, flexible 4..,
+    SyncGroup = 14, versions 0..=5, flexible 4..,
         groups::SyncGroupRequest => groups::SyncGroupResponse;
-    DescribeGroups = 15, versions 0..=4, flexible 5..,
+    DescribeGroups = 15, versions 0..=6, flexible 5..,
         groups::DescribeGroupsRequest => groups::DescribeGroupsResponse;
-    ListGroups = 16, versions 0..=2, flexible 3..,
+    ListGroups = 16, versions 0..=5, flexible 3..,
         groups::ListGroupsRequest => groups::ListGroupsResponse;
     ApiVersions = 18, versions 0..=3, flexible 3..,
         cluster::ApiVersionsRequest => cluster::ApiVersionsResponse;
@@ -109,10 +109,12 @@ served! {
         settings::AlterConfigsRequest => settings::AlterConfigsResponse;
     CreatePartitions = 37, versions 0..=1, flexible 2..,
         topics::CreatePartitionsRequest => topics::CreatePartitionsResponse;
-    DeleteGroups = 42, versions 0..=1, flexible 2..,
+    DeleteGroups = 42, versions 0..=3, flexible 2..,
         groups::DeleteGroupsRequest => groups::DeleteGroupsResponse;
     IncrementalAlterConfigs = 44, versions 0..=0, flexible 1..,
         settings::IncrementalAlterConfigsRequest => settings::AlterConfigsResponse;
+    OffsetDelete = 47, versions 0..=0, flexible 1..,
+        offsets::OffsetDeleteRequest => offsets::OffsetDeleteResponse;
     DescribeCluster = 60, versions 0..=2, flexible 0..,
         cluster::DescribeClusterRequest => cluster::DescribeClusterResponse;
     DescribeTopicPartitions = 75, versions 0..=0, flexible 0..,
@@ -337,7 +339,19 @@ pub(super) mod tests {
             ),
             (
                 versions_with::<groups::JoinGroupRequest>(|it| it.requires_member_id),
-                4..=5,
+                4..=9,
+            ),
+            (
+                versions_with::<groups::JoinGroupRequest>(|it| it.can_skip_assignment),
+                9..=9,
+            ),
+            (
+                versions_with::<groups::DescribeGroupsRequest>(|it| it.knows_missing_groups),
+                6..=6,
+            ),
+            (
+                versions_with::<offsets::OffsetCommitRequest>(|it| it.knows_member_epochs),
+                9..=10,
             ),
             (
                 versions_with::<groups::LeaveGroupRequest>(|it| it.names_one_member),

@@ -1,7 +1,7 @@
 //! Groups at their coordinator. Its copy of a group may be lost at any time: only the saved state
 //! counts (KAFKA-4).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::state::catalog::{
     BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
-    SavedMember,
+    SavedGroup, SavedMember,
 };
 use crate::state::classic_group::{Admission, ClassicGroup, GroupState, JoinAnswer};
 
@@ -39,6 +39,15 @@ impl MemberName {
     fn check(&self, group: &ClassicGroup) -> Result<(), KafkaError> {
         group.check_member((&self.member, self.generation), self.instance.as_deref())
     }
+}
+
+/// A group in a list.
+pub(crate) struct GroupSummary {
+    pub(crate) name: String,
+    /// Kafka's name for the protocol between members and coordinator.
+    pub(crate) kind: &'static str,
+    pub(crate) protocol_type: String,
+    pub(crate) state: GroupState,
 }
 
 /// The coordinator of this front end's share of the consumer groups.
@@ -77,7 +86,8 @@ impl Groups {
         };
         let member = joins.id.clone();
         let random = self.namespace.log().host().random.next();
-        let fresh = format!("{}-{random:016x}", joins.client);
+        let prefix = joins.instance.as_ref().unwrap_or(&joins.client);
+        let fresh = format!("{prefix}-{random:016x}");
         match group.change(|group, now| group.join(now, (joins, protocol_type), fresh, requires_id))
         {
             Ok(Admission::Member(id)) => {
@@ -101,6 +111,12 @@ impl Groups {
             Ok(Admission::Pending(id)) => (id, Err(KafkaError::MemberIdRequired)),
             Err(error) => (member, Err(error)),
         }
+    }
+
+    /// The protocol type and the protocol of a member's generation.
+    pub(crate) async fn protocol(&self, name: &MemberName) -> Result<(String, String), KafkaError> {
+        let group = self.group(&name.group).await?;
+        group.change(|group, _| name.check(group).map(|()| group.protocol()))
     }
 
     /// Takes the assignments of a group's leader, and waits for the member's assignment.
@@ -174,17 +190,28 @@ impl Groups {
         Ok(group.change(|group, _| (group.describe(), group.state())))
     }
 
-    /// Name and protocol type of each saved group that falls to this front end.
-    pub(crate) async fn list(&self) -> Result<Vec<(String, String)>, KafkaError> {
-        let list = |catalog: &Catalog| -> Vec<_> {
-            catalog
-                .groups
-                .iter()
-                .map(|(name, group)| (name.clone(), group.generation.protocol_type.clone()))
-                .collect()
+    /// The saved groups that fall to this front end.
+    pub(crate) async fn list(&self) -> Result<Vec<GroupSummary>, KafkaError> {
+        let summarize = |(name, group): (&String, &SavedGroup)| GroupSummary {
+            name: name.clone(),
+            kind: "classic",
+            protocol_type: group.generation.protocol_type.clone(),
+            state: if group.generation.members.is_empty() {
+                GroupState::Empty
+            } else {
+                GroupState::Stable
+            },
         };
-        let mut groups = self.namespace.read(list).await?;
-        groups.retain(|(name, _)| self.coordinator(name).0 == self.membership.broker_id());
+        let list = |catalog: &Catalog| catalog.groups.iter().map(summarize).collect();
+        let mut groups: Vec<_> = self.namespace.read(list).await?;
+        groups.retain(|it| self.coordinator(&it.name).0 == self.membership.broker_id());
+        let handles = self.handles.lock().clone();
+        for summary in &mut groups {
+            // Rebalances are not saved.
+            if let Some(handle) = handles.get(&summary.name) {
+                summary.state = handle.change(|group, _| group.state());
+            }
+        }
         Ok(groups)
     }
 
@@ -200,7 +227,33 @@ impl Groups {
         self.namespace.change(&delete).await.map(drop)
     }
 
+    /// Deletes offsets of a group. Returns the topics whose offsets stay, since members subscribe
+    /// to them.
+    pub(crate) async fn delete_offsets(
+        &self,
+        access: &Access,
+        name: &str,
+        mut partitions: Vec<PartitionName>,
+    ) -> Result<BTreeSet<String>, KafkaError> {
+        if !access.may_manage() {
+            return Err(KafkaError::GroupForbidden);
+        }
+        let find = |catalog: &Catalog| {
+            let group = catalog.groups.get(name).ok_or(KafkaError::GroupNotFound)?;
+            group.subscribed_among(partitions.iter().map(|it| it.0.clone()).collect())
+        };
+        let subscribed = self.namespace.read(find).await??;
+        partitions.retain(|(topic, _)| !subscribed.contains(topic));
+        if !partitions.is_empty() {
+            let group = name.to_owned();
+            let delete = CatalogUpdate::DeleteOffsets { group, partitions };
+            self.namespace.change(&delete).await?;
+        }
+        Ok(subscribed)
+    }
+
     /// The offsets that a group has committed.
+    #[cfg(test)]
     pub(crate) async fn offsets(
         &self,
         name: &str,
@@ -224,6 +277,13 @@ impl Groups {
             return Ok(None);
         }
         let group = self.group(&name.group).await?;
+        let saved = || {
+            self.namespace
+                .read_stale(|catalog| catalog.generation_of(&name.group))
+        };
+        if saved().is_none() && group.change(|group, _| group.is_idle()) {
+            return Err(KafkaError::GroupNotFound);
+        }
         group.change(|group, now| {
             name.check(group)?;
             // Counts as a heartbeat, but only real heartbeats report a rebalance.
@@ -235,10 +295,7 @@ impl Groups {
                 .ok_or(KafkaError::RebalanceInProgress)
         })?;
         // A generation is not saved if the next rebalance begins before its assignments arrive.
-        let saved = self
-            .namespace
-            .read_stale(|catalog| catalog.generation_of(&name.group));
-        Ok(Some(name.generation.min(saved.unwrap_or_default())))
+        Ok(Some(name.generation.min(saved().unwrap_or_default())))
     }
 
     pub(crate) async fn commit_offsets(
@@ -246,9 +303,6 @@ impl Groups {
         name: MemberName,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
-        if name.group.is_empty() {
-            return Err(KafkaError::InvalidGroup);
-        }
         let received = self.namespace.catalog.played();
         let generation = self.check_offsets(&name, &offsets).await?;
         let commit = CatalogUpdate::Commit {

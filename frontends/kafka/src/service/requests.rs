@@ -7,6 +7,7 @@ pub(crate) mod context;
 mod fetch;
 mod groups;
 mod metadata;
+mod offset_fetch;
 mod offsets;
 pub(crate) mod produce;
 mod records;
@@ -73,7 +74,8 @@ pub(crate) async fn answer(
         ApiKey::DeleteGroups => call.serve(groups::delete).await?,
         ApiKey::OffsetCommit => call.serve(offsets::commit).await?,
         ApiKey::TxnOffsetCommit => call.serve(offsets::commit_in_transaction).await?,
-        ApiKey::OffsetFetch => call.serve(offsets::fetch).await?,
+        ApiKey::OffsetFetch => call.serve(offset_fetch::fetch).await?,
+        ApiKey::OffsetDelete => call.serve(offsets::delete).await?,
     };
     count_request(frame.header.api, clock.now().since(began));
     Ok(Answer {

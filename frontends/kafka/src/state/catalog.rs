@@ -159,6 +159,8 @@ impl SavedGeneration {
 pub(crate) struct CommittedOffset {
     /// May be negative: some clients commit numbers with a special meaning.
     pub(crate) offset: i64,
+    /// The leader epoch of the last record that was consumed, or -1, as the client has sent it.
+    pub(crate) leader_epoch: i32,
     pub(crate) metadata: String,
 }
 
@@ -171,6 +173,31 @@ pub(crate) struct SavedGroup {
     changed: Position,
     pub(crate) generation: SavedGeneration,
     pub(crate) offsets: BTreeMap<PartitionName, CommittedOffset>,
+}
+
+impl SavedGroup {
+    /// The topics among `asked` whose offsets a member may still need.
+    ///
+    /// # Errors
+    /// [`KafkaError::NonEmptyGroup`] if the group has members that are not consumers.
+    pub(crate) fn subscribed_among(
+        &self,
+        mut asked: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, KafkaError> {
+        let generation = &self.generation;
+        if !generation.members.is_empty() && generation.protocol_type != "consumer" {
+            return Err(KafkaError::NonEmptyGroup);
+        }
+        let mut subscribed = BTreeSet::new();
+        for member in &generation.members {
+            match ConsumerSubscription::parse(member.metadata(&generation.protocol)) {
+                Ok(subscription) => subscribed.extend(subscription.topics),
+                Err(_) => return Ok(asked),
+            }
+        }
+        asked.retain(|topic| subscribed.contains(topic));
+        Ok(asked)
+    }
 }
 
 /// Update of the catalogue, as encoded in the log.
@@ -240,6 +267,11 @@ pub(crate) enum CatalogUpdate {
     Adopt { cluster: ClusterId },
     /// Notes the time, by which groups and transactional ids expire.
     MarkTime(TimeMark),
+    /// Deletes offsets of a group, unless a member subscribes to one of their topics.
+    DeleteOffsets {
+        group: String,
+        partitions: Vec<PartitionName>,
+    },
 }
 
 /// Outcome of an update that was not refused.
@@ -503,15 +535,30 @@ impl Catalog {
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
         let saved = self.groups.entry(group).or_default();
-        let is_member = match generation {
-            Some(generation) => generation == saved.generation.number,
-            None => saved.generation.members.is_empty(),
-        };
-        if !is_member {
-            return Err(KafkaError::IllegalGeneration);
+        match generation {
+            Some(generation) if generation != saved.generation.number => {
+                return Err(KafkaError::IllegalGeneration);
+            }
+            None if !saved.generation.members.is_empty() => return Err(KafkaError::UnknownMember),
+            Some(_) | None => {}
         }
         saved.offsets.extend(offsets);
         saved.changed = at;
+        Ok(())
+    }
+
+    fn delete_offsets(&mut self, group: &str, names: &[PartitionName]) -> Result<(), KafkaError> {
+        let saved = self
+            .groups
+            .get_mut(group)
+            .ok_or(KafkaError::GroupNotFound)?;
+        let topics = names.iter().map(|(topic, _)| topic.clone()).collect();
+        if !saved.subscribed_among(topics)?.is_empty() {
+            return Err(KafkaError::SubscribedToTopic);
+        }
+        for name in names {
+            saved.offsets.remove(name);
+        }
         Ok(())
     }
 
@@ -602,6 +649,9 @@ impl Object for Catalog {
                 group,
                 unchanged_since,
             } => self.delete_group(&group, unchanged_since)?,
+            CatalogUpdate::DeleteOffsets { group, partitions } => {
+                self.delete_offsets(&group, &partitions)?;
+            }
             CatalogUpdate::CommitTransaction { group, offsets } => {
                 let saved = self.groups.entry(group).or_default();
                 saved.offsets.extend(offsets);
@@ -754,6 +804,7 @@ mod tests {
     fn commit(catalog: &mut Catalog, generation: Option<i32>, offset: i64) -> CatalogResult {
         let committed = CommittedOffset {
             offset,
+            leader_epoch: -1,
             metadata: String::new(),
         };
         let _ = catalog.create(Position(0), "t".to_owned(), 1, BTreeMap::new());
@@ -788,7 +839,7 @@ mod tests {
         );
         assert_eq!(
             commit(&mut catalog, None, 4),
-            Err(KafkaError::IllegalGeneration)
+            Err(KafkaError::UnknownMember)
         );
         assert_eq!(commit(&mut catalog, Some(2), -2), Ok(Applied));
         assert_eq!(catalog.groups["g"].offsets[&("t".to_owned(), 0)].offset, -2);

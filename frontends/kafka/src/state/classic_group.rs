@@ -60,6 +60,8 @@ pub(crate) struct JoinAnswer {
     pub(crate) generation: i32,
     pub(crate) protocol: String,
     pub(crate) leader: String,
+    /// The generation has its assignments already: a static member has restarted.
+    pub(crate) is_assigned: bool,
     /// For the leader, all members with their metadata.
     pub(crate) members: Vec<(String, Option<String>, Bytes)>,
 }
@@ -160,6 +162,11 @@ impl ClassicGroup {
             Phase::Preparing { .. } => GroupState::PreparingRebalance,
             Phase::Completing { .. } => GroupState::CompletingRebalance,
         }
+    }
+
+    /// The protocol type, and the protocol of the newest generation.
+    pub(crate) fn protocol(&self) -> (String, String) {
+        (self.protocol_type.clone(), self.protocol.clone())
     }
 
     /// Changes whenever clients may get an answer that they wait for.
@@ -270,7 +277,7 @@ impl ClassicGroup {
             .iter()
             .any(|(name, _)| others().all(|other| other.knows(name)));
         let is_same_type = others().next().is_none() || self.protocol_type == protocol_type;
-        (has_common && is_same_type)
+        (has_common && is_same_type && !protocol_type.is_empty())
             .then_some(())
             .ok_or(KafkaError::InconsistentProtocol)
     }
@@ -395,6 +402,7 @@ impl ClassicGroup {
             generation: self.generation,
             protocol: self.protocol.clone(),
             leader: self.leader.clone().unwrap_or_default(),
+            is_assigned: self.phase == Phase::Stable,
             members: members.collect(),
         }))
     }

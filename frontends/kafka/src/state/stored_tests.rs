@@ -109,6 +109,10 @@ fn the_catalogue_keeps_its_bytes() {
             time_ms: 9,
             end: FIRST,
         }),
+        CatalogUpdate::DeleteOffsets {
+            group: "f".into(),
+            partitions: vec![("t".into(), 2)],
+        },
     ];
 
     check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));
@@ -222,6 +226,7 @@ fn the_table_of_transactions_keeps_its_bytes() {
 fn offsets() -> Vec<(PartitionName, CommittedOffset)> {
     let offset = CommittedOffset {
         offset: 5,
+        leader_epoch: 4,
         metadata: "o".into(),
     };
     vec![(("t".into(), 1), offset)]

@@ -172,20 +172,38 @@ messages! {
 
     struct FindCoordinatorRequest {
         /// A group or a transactional id.
+        #[versions(0..=3)]
         key: String,
         #[versions(1..)]
         key_type: i8,
+        #[versions(4..)]
+        keys: Vec<String>,
     }
 
     struct FindCoordinatorResponse {
         #[versions(1..)]
         throttle_time_ms: i32,
+        #[versions(0..=3)]
         error_code: i16,
-        #[versions(1..)]
+        #[versions(1..=3)]
         error_message: Option<String>,
+        #[versions(0..=3)]
         node_id: i32,
+        #[versions(0..=3)]
         host: String,
+        #[versions(0..=3)]
         port: i32,
+        #[versions(4..)]
+        coordinators: Vec<FoundCoordinator>,
+    }
+
+    struct FoundCoordinator {
+        key: String,
+        node_id: i32 = -1,
+        host: String,
+        port: i32 = -1,
+        error_code: i16,
+        error_message: Option<String>,
     }
 }
 

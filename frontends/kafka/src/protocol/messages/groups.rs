@@ -11,14 +11,20 @@ messages! {
         /// A new member can take its id from a refusal, and join again with it.
         #[versions(4..)]
         requires_member_id: Implied,
+        /// A leader can be told to leave the assignments as they are.
+        #[versions(9..)]
+        can_skip_assignment: Implied,
         group_id: String,
         session_timeout_ms: i32,
-        rebalance_timeout_ms: i32,
+        #[versions(1..)]
+        rebalance_timeout_ms: i32 = -1,
         member_id: String,
         #[versions(5..)]
         group_instance_id: Option<String>,
         protocol_type: String,
         protocols: Vec<JoinGroupProtocol>,
+        #[versions(8..)]
+        reason: Option<String>,
     }
 
     struct JoinGroupProtocol {
@@ -32,8 +38,12 @@ messages! {
         throttle_time_ms: i32,
         error_code: i16,
         generation_id: i32 = -1,
+        #[versions(7..)]
+        protocol_type: Option<String>,
         protocol_name: String,
         leader: String,
+        #[versions(9..)]
+        skip_assignment: bool,
         member_id: String,
         members: Vec<JoinedMember>,
     }
@@ -51,6 +61,10 @@ messages! {
         member_id: String,
         #[versions(3..)]
         group_instance_id: Option<String>,
+        #[versions(5..)]
+        protocol_type: Option<String>,
+        #[versions(5..)]
+        protocol_name: Option<String>,
         assignments: Vec<MemberAssignment>,
     }
 
@@ -63,6 +77,10 @@ messages! {
         #[versions(1..)]
         throttle_time_ms: i32,
         error_code: i16,
+        #[versions(5..)]
+        protocol_type: Option<String>,
+        #[versions(5..)]
+        protocol_name: Option<String>,
         assignment: Bytes,
     }
 
@@ -93,6 +111,8 @@ messages! {
     struct LeavingMember {
         member_id: String,
         group_instance_id: Option<String>,
+        #[versions(5..)]
+        reason: Option<String>,
     }
 
     struct LeaveGroupResponse {
@@ -110,6 +130,9 @@ messages! {
     }
 
     struct DescribeGroupsRequest {
+        /// A group that does not exist gets an error, and not only the state `Dead`.
+        #[versions(6..)]
+        knows_missing_groups: Implied,
         groups: Vec<String>,
         #[versions(3..)]
         include_authorized_operations: bool,
@@ -123,6 +146,8 @@ messages! {
 
     struct DescribedGroup {
         error_code: i16,
+        #[versions(6..)]
+        error_message: Option<String>,
         group_id: String,
         group_state: String,
         protocol_type: String,
@@ -142,7 +167,12 @@ messages! {
         assignment: Bytes,
     }
 
-    struct ListGroupsRequest {}
+    struct ListGroupsRequest {
+        #[versions(4..)]
+        states_filter: Vec<String>,
+        #[versions(5..)]
+        types_filter: Vec<String>,
+    }
 
     struct ListGroupsResponse {
         #[versions(1..)]
@@ -154,6 +184,10 @@ messages! {
     struct ListedGroup {
         group_id: String,
         protocol_type: String,
+        #[versions(4..)]
+        group_state: String,
+        #[versions(5..)]
+        group_type: String,
     }
 
     struct DeleteGroupsRequest {
@@ -168,6 +202,8 @@ messages! {
     struct DeletedGroup {
         group_id: String,
         error_code: i16,
+        #[versions(3..)]
+        error_message: Option<String>,
     }
 
     struct ConsumerSubscription {

@@ -1,9 +1,16 @@
 //! Messages that commit and read the offsets of consumer groups. Pure.
 
-use crate::protocol::schema::{ByTopic, messages};
+use crate::protocol::schema::{ByTopic, Implied, messages};
+use crate::protocol::topic_id::KeyedPartitions;
+
+/// Entries for partitions, by the name of their topic or, from version 10, by its id.
+pub(crate) type ByTopicKey<P> = Vec<KeyedPartitions<P, 10>>;
 
 messages! {
     struct OffsetCommitRequest {
+        /// The client knows the errors of the `consumer` protocol, and that of a missing group.
+        #[versions(9..)]
+        knows_member_epochs: Implied,
         group_id: String,
         generation_id: i32,
         member_id: String,
@@ -11,7 +18,7 @@ messages! {
         group_instance_id: Option<String>,
         #[versions(2..=4)]
         retention_time_ms: i64 = -1,
-        topics: ByTopic<OffsetCommitPartition>,
+        topics: ByTopicKey<OffsetCommitPartition>,
     }
 
     struct OffsetCommitPartition {
@@ -28,7 +35,7 @@ messages! {
     struct OffsetCommitResponse {
         #[versions(3..)]
         throttle_time_ms: i32,
-        topics: ByTopic<PartitionResult>,
+        topics: ByTopicKey<PartitionResult>,
     }
 
     struct PartitionResult {
@@ -63,19 +70,56 @@ messages! {
         topics: ByTopic<PartitionResult>,
     }
 
-    struct OffsetFetchRequest {
+    struct OffsetDeleteRequest {
         group_id: String,
-        /// Null asks for all offsets of the group.
-        topics: Option<ByTopic<i32>>,
+        topics: ByTopic<i32>,
+    }
+
+    struct OffsetDeleteResponse {
+        error_code: i16,
+        throttle_time_ms: i32,
+        topics: ByTopic<PartitionResult>,
+    }
+
+    struct OffsetFetchRequest {
+        #[versions(0..=7)]
+        names_one_group: Implied,
+        #[versions(0..=7)]
+        group_id: String,
+        #[versions(0..=7)]
+        topics: Option<ByTopicKey<i32>>,
+        #[versions(8..)]
+        groups: Vec<OffsetFetchGroup>,
         #[versions(7..)]
         require_stable: bool,
+    }
+
+    struct OffsetFetchGroup {
+        #[versions(10..)]
+        has_topic_ids: Implied,
+        group_id: String,
+        #[versions(9..)]
+        member_id: Option<String>,
+        #[versions(9..)]
+        member_epoch: i32 = -1,
+        /// Null asks for all offsets of the group.
+        topics: Option<ByTopicKey<i32>>,
     }
 
     struct OffsetFetchResponse {
         #[versions(3..)]
         throttle_time_ms: i32,
-        topics: ByTopic<FetchedOffset>,
-        #[versions(2..)]
+        #[versions(0..=7)]
+        topics: ByTopicKey<FetchedOffset>,
+        #[versions(2..=7)]
+        error_code: i16,
+        #[versions(8..)]
+        groups: Vec<FetchedGroup>,
+    }
+
+    struct FetchedGroup {
+        group_id: String,
+        topics: ByTopicKey<FetchedOffset>,
         error_code: i16,
     }
 

@@ -45,6 +45,7 @@ use crate::state::page::{AbortedTransaction, BatchEntry, IndexPage};
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
+mod group_requests;
 mod histories;
 mod interrupted;
 mod metadata;
@@ -1268,6 +1269,7 @@ async fn front_ends_share_the_lag_of_a_group() {
         sent.unwrap();
         let read = CommittedOffset {
             offset: 1,
+            leader_epoch: -1,
             metadata: String::new(),
         };
         let read = vec![((topic.to_owned(), 0), read)];

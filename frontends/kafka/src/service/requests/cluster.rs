@@ -3,6 +3,7 @@
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::cluster::{
     ApiVersionRange, ApiVersionsResponse, FindCoordinatorRequest, FindCoordinatorResponse,
+    FoundCoordinator,
 };
 use crate::protocol::request::ApiKey;
 use crate::service::requests::context::RequestContext;
@@ -29,11 +30,33 @@ pub(super) async fn find_coordinator(
     context: RequestContext<'_>,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    let (node_id, address) = context.services.groups.coordinator(&request.key);
+    let find = |key: String| {
+        // The other types are for share groups.
+        if !matches!(request.key_type, 0 | 1) {
+            return FoundCoordinator {
+                key,
+                error_code: KafkaError::InvalidRequest.code(),
+                error_message: Some("only groups and transactions have coordinators".to_owned()),
+                ..Default::default()
+            };
+        }
+        let (node_id, address) = context.services.groups.coordinator(&key);
+        FoundCoordinator {
+            key,
+            node_id,
+            host: address.host,
+            port: address.port.into(),
+            ..Default::default()
+        }
+    };
+    let single = find(request.key);
     FindCoordinatorResponse {
-        node_id,
-        host: address.host,
-        port: address.port.into(),
+        error_code: single.error_code,
+        error_message: single.error_message,
+        node_id: single.node_id,
+        host: single.host,
+        port: single.port,
+        coordinators: request.keys.into_iter().map(find).collect(),
         ..Default::default()
     }
 }

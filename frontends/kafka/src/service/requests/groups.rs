@@ -12,7 +12,8 @@ use crate::protocol::messages::groups::{
     LeaveResult, ListGroupsRequest, ListGroupsResponse, ListedGroup, SyncGroupRequest,
     SyncGroupResponse,
 };
-use crate::service::groups::MemberName;
+use crate::service::access::Access;
+use crate::service::groups::{GroupSummary, MemberName};
 use crate::service::requests::context::RequestContext;
 use crate::state::catalog::{SavedGeneration, SavedMember};
 use crate::state::classic_group::GroupState;
@@ -42,17 +43,23 @@ pub(super) async fn join(
         .join(
             &request.group_id,
             member,
-            request.protocol_type,
+            request.protocol_type.clone(),
             requires_id,
         )
         .await;
-    let Ok(joined) = joined else {
+    let Ok(mut joined) = joined else {
         return JoinGroupResponse {
             error_code: KafkaError::group_code_of(&joined),
             member_id,
             ..Default::default()
         };
     };
+    // New assignments of a restarted leader would be ignored (KIP-814).
+    let skip_assignment = joined.is_assigned && joined.leader == member_id;
+    if skip_assignment && !request.can_skip_assignment.holds() {
+        joined.leader.clear();
+        joined.members.clear();
+    }
     let describe = |(member_id, group_instance_id, metadata)| JoinedMember {
         member_id,
         group_instance_id,
@@ -60,6 +67,8 @@ pub(super) async fn join(
     };
     JoinGroupResponse {
         generation_id: joined.generation,
+        protocol_type: Some(request.protocol_type),
+        skip_assignment,
         protocol_name: joined.protocol,
         leader: joined.leader,
         member_id,
@@ -83,11 +92,25 @@ pub(super) async fn sync(
         .into_iter()
         .map(|it| (it.member_id, it.assignment))
         .collect();
-    let assigned = context.services.groups.sync(member, assignments).await;
+    let groups = &context.services.groups;
+    let assigned = async {
+        let (protocol_type, protocol_name) = groups.protocol(&member).await?;
+        if request.protocol_type.is_some_and(|it| it != protocol_type)
+            || request.protocol_name.is_some_and(|it| it != protocol_name)
+        {
+            return Err(KafkaError::InconsistentProtocol);
+        }
+        Ok(SyncGroupResponse {
+            assignment: groups.sync(member, assignments).await?,
+            protocol_type: Some(protocol_type),
+            protocol_name: Some(protocol_name),
+            ..Default::default()
+        })
+    };
+    let assigned = assigned.await;
     SyncGroupResponse {
         error_code: KafkaError::group_code_of(&assigned),
-        assignment: assigned.unwrap_or_default(),
-        ..Default::default()
+        ..assigned.unwrap_or_default()
     }
 }
 
@@ -150,40 +173,86 @@ pub(super) async fn describe(
 ) -> DescribeGroupsResponse {
     let mut response = DescribeGroupsResponse::default();
     for group_id in BTreeSet::from_iter(request.groups) {
-        let found = context.services.groups.describe(&group_id).await;
+        let found = match context.services.groups.describe(&group_id).await {
+            Ok((_, GroupState::Dead)) if request.knows_missing_groups.holds() => {
+                Err(KafkaError::GroupNotFound)
+            }
+            other => other,
+        };
         let error_code = KafkaError::group_code_of(&found);
-        let (group, state) = found.unwrap_or((SavedGeneration::default(), GroupState::Dead));
+        let error_message = matches!(found, Err(KafkaError::GroupNotFound))
+            .then(|| format!("there is no classic group {group_id}"));
+        let (mut group, state) = found.unwrap_or((SavedGeneration::default(), GroupState::Dead));
+        if state != GroupState::Stable {
+            // The protocol and the assignments are about to change.
+            group = group.abridged();
+            group.protocol.clear();
+        }
         let members = group.members.into_iter().map(|member| DescribedMember {
             metadata: member.metadata(&group.protocol),
             member_id: member.id,
             group_instance_id: member.instance,
             client_id: member.client,
-            client_host: member.host,
+            client_host: format!("/{}", member.host),
             assignment: member.assignment,
         });
-        response.groups.push(DescribedGroup {
+        let mut described = DescribedGroup {
             error_code,
+            error_message,
             group_id,
             group_state: state.name().to_owned(),
             members: members.collect(),
             protocol_type: group.protocol_type,
             protocol_name: group.protocol,
             ..Default::default()
-        });
+        };
+        if request.include_authorized_operations {
+            described.authorized_operations = group_operations(context.access);
+        }
+        response.groups.push(described);
     }
     response
 }
 
+/// The operations on a group that a client is permitted, as a bit for each of Kafka's codes.
+pub(super) fn group_operations(access: &Access) -> i32 {
+    const READ_AND_DESCRIBE: i32 = (1 << 3) | (1 << 8) | (1 << 10);
+    const DELETE_AND_CONFIGURE: i32 = (1 << 6) | (1 << 11);
+    if access.may_manage() {
+        READ_AND_DESCRIBE | DELETE_AND_CONFIGURE
+    } else {
+        READ_AND_DESCRIBE
+    }
+}
+
 /// Lists the groups that this front end coordinates: tools ask all of them.
-pub(super) async fn list(context: RequestContext<'_>, _: ListGroupsRequest) -> ListGroupsResponse {
+pub(super) async fn list(
+    context: RequestContext<'_>,
+    request: ListGroupsRequest,
+) -> ListGroupsResponse {
     let groups = context.services.groups.list().await;
-    let describe = |(group_id, protocol_type)| ListedGroup {
-        group_id,
-        protocol_type,
+    let [states, kinds] = [request.states_filter, request.types_filter].map(|filter| {
+        let names = filter.iter().map(|it| it.trim().to_ascii_lowercase());
+        names.collect::<BTreeSet<_>>()
+    });
+    let passes = |filter: &BTreeSet<String>, name: &str| {
+        filter.is_empty() || filter.contains(&name.to_ascii_lowercase())
+    };
+    let is_asked = |it: &GroupSummary| passes(&states, it.state.name()) && passes(&kinds, it.kind);
+    let describe = |it: GroupSummary| ListedGroup {
+        group_id: it.name,
+        protocol_type: it.protocol_type,
+        group_state: it.state.name().to_owned(),
+        group_type: it.kind.to_owned(),
     };
     ListGroupsResponse {
         error_code: KafkaError::group_code_of(&groups),
-        groups: groups.into_iter().flatten().map(describe).collect(),
+        groups: groups
+            .into_iter()
+            .flatten()
+            .filter(is_asked)
+            .map(describe)
+            .collect(),
         ..Default::default()
     }
 }
@@ -202,6 +271,7 @@ pub(super) async fn delete(
         response.results.push(DeletedGroup {
             group_id,
             error_code: KafkaError::group_code_of(&deleted),
+            error_message: None,
         });
     }
     response

@@ -1,18 +1,16 @@
-//! Requests that commit and read the offsets of consumer groups.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Requests that commit and delete the offsets of consumer groups.
 
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::{
-    FetchedOffset, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest,
-    OffsetFetchResponse, PartitionResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+    PartitionResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use crate::protocol::schema::{ByTopic, TopicPartitions};
+use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
 use crate::service::groups::MemberName;
 use crate::service::requests::by_topic::{entries_in, map_each};
 use crate::service::requests::context::RequestContext;
-use crate::service::services::Services;
-use crate::state::catalog::{CommittedOffset, PartitionName};
+use crate::state::catalog::{Catalog, CommittedOffset, PartitionName};
 use crate::state::transaction_table::ProducerName;
 
 pub(super) async fn commit(
@@ -25,14 +23,70 @@ pub(super) async fn commit(
         generation: request.generation_id,
         instance: request.group_instance_id,
     };
-    let topics = map_each(request.topics, |_, it| {
-        (it.partition, committed_offset(it.offset, it.metadata))
+    let knows_member_epochs = request.knows_member_epochs.holds();
+    let commit = |offsets| async move {
+        match context
+            .services
+            .groups
+            .commit_offsets(member, offsets)
+            .await
+        {
+            Err(KafkaError::GroupNotFound) if !knows_member_epochs => {
+                Err(KafkaError::IllegalGeneration)
+            }
+            other => other,
+        }
+    };
+    let keys: Vec<_> = request.topics.iter().map(|it| it.topic.clone()).collect();
+    let names = find_names(context, &keys).await;
+    // No topic has the empty name, so nothing is committed for an id that was not found.
+    let named = request
+        .topics
+        .into_iter()
+        .zip(&names)
+        .map(|(it, name)| TopicPartitions {
+            name: name.clone().unwrap_or_default(),
+            partitions: it.partitions,
+        });
+    let topics = map_each(named.collect(), |_, it| {
+        (
+            it.partition,
+            committed_offset(it.offset, it.leader_epoch, it.metadata),
+        )
     });
-    let commit = |offsets| context.services.groups.commit_offsets(member, offsets);
-    OffsetCommitResponse {
-        topics: commit_known(context, topics, commit).await,
-        ..Default::default()
+    let results = commit_known(context, topics, commit).await;
+    let mut response = OffsetCommitResponse::default();
+    for ((topic, name), result) in keys.into_iter().zip(names).zip(results) {
+        let mut partitions = result.partitions;
+        if name.is_err() {
+            for partition in &mut partitions {
+                partition.error_code = KafkaError::group_code_of(&name);
+            }
+        }
+        response.topics.push(KeyedPartitions { topic, partitions });
     }
+    response
+}
+
+/// The name for each key. An old copy of the catalogue could take the id of a deleted topic for
+/// the next one of that name.
+async fn find_names(
+    context: RequestContext<'_>,
+    keys: &[TopicKey],
+) -> Vec<Result<String, KafkaError>> {
+    let find = |catalog: &Catalog| {
+        let name_of = |key: &TopicKey| match key {
+            TopicKey::Name(name) => Ok(name.clone()),
+            TopicKey::Id(_) => catalog.find_topic(key).map(|(name, _)| name.to_owned()),
+        };
+        keys.iter().map(name_of).collect()
+    };
+    let namespace = &context.services.namespace;
+    if keys.iter().all(|key| matches!(key, TopicKey::Name(_))) {
+        return namespace.read_stale(find);
+    }
+    let found = namespace.read(find).await;
+    found.unwrap_or_else(|error| vec![Err(error); keys.len()])
 }
 
 pub(super) async fn commit_in_transaction(
@@ -52,19 +106,29 @@ pub(super) async fn commit_in_transaction(
         instance: request.group_instance_id,
     };
     let topics = map_each(request.topics, |_, it| {
-        (it.partition, committed_offset(it.offset, it.metadata))
+        (
+            it.partition,
+            committed_offset(it.offset, it.leader_epoch, it.metadata),
+        )
     });
     let id = &request.transactional_id;
-    let add = |offsets| transactions.add_member_offsets(arrival, id, producer, member, offsets);
+    let add = |offsets| async move {
+        let added = transactions.add_member_offsets(arrival, id, producer, member, offsets);
+        match added.await {
+            Err(KafkaError::GroupNotFound) => Err(KafkaError::IllegalGeneration),
+            other => other,
+        }
+    };
     TxnOffsetCommitResponse {
         topics: commit_known(context, topics, add).await,
         ..Default::default()
     }
 }
 
-fn committed_offset(offset: i64, metadata: Option<String>) -> CommittedOffset {
+fn committed_offset(offset: i64, leader_epoch: i32, metadata: Option<String>) -> CommittedOffset {
     CommittedOffset {
         offset,
+        leader_epoch,
         metadata: metadata.unwrap_or_default(),
     }
 }
@@ -92,70 +156,36 @@ async fn commit_known<F: Future<Output = Result<(), KafkaError>>>(
     })
 }
 
-pub(super) async fn fetch(
+pub(super) async fn delete(
     context: RequestContext<'_>,
-    request: OffsetFetchRequest,
-) -> OffsetFetchResponse {
-    let found = read_offsets(context.services, &request).await;
-    let error_code = KafkaError::offsets_code_of(&found);
-    let (offsets, unstable) = found.unwrap_or_default();
-    let asked: Vec<_> = match &request.topics {
-        Some(topics) => entries_in(topics).collect(),
-        None => offsets
-            .keys()
-            .map(|(topic, number)| (topic.as_str(), number))
-            .collect(),
-    };
-    // Each topic and partition once: sarama keeps only the last entry of a topic.
-    let mut distinct: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
-    for (topic, number) in asked {
-        distinct.entry(topic).or_default().insert(*number);
-    }
-    let describe = |topic: &str, partition| {
-        let name = (topic.to_owned(), partition);
-        let found = offsets.get(&name);
-        FetchedOffset {
-            partition,
-            offset: found.map_or(-1, |it| it.offset),
-            metadata: Some(found.map(|it| it.metadata.clone()).unwrap_or_default()),
-            error_code: if unstable.contains(&name) {
-                KafkaError::UnstableOffset.code()
-            } else {
-                error_code
-            },
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    let services = context.services;
+    let names = || entries_in(&request.topics).map(|(topic, number)| (topic.to_owned(), *number));
+    let unknown = services.topics.find_unknown(names().collect()).await;
+    let known = names().filter(|name| !unknown.contains(name)).collect();
+    let deleted = services
+        .groups
+        .delete_offsets(context.access, &request.group_id, known)
+        .await;
+    let Ok(subscribed) = deleted else {
+        return OffsetDeleteResponse {
+            error_code: KafkaError::group_code_of(&deleted),
             ..Default::default()
-        }
+        };
     };
-    let topics = distinct
-        .into_iter()
-        .map(|(topic, numbers)| TopicPartitions {
-            name: topic.to_owned(),
-            partitions: numbers.into_iter().map(|it| describe(topic, it)).collect(),
-        });
-    OffsetFetchResponse {
-        topics: topics.collect(),
-        error_code,
+    let result = |topic: &str, partition| PartitionResult {
+        partition,
+        error_code: if unknown.contains(&(topic.to_owned(), partition)) {
+            KafkaError::UnknownTopic.code()
+        } else if subscribed.contains(topic) {
+            KafkaError::SubscribedToTopic.code()
+        } else {
+            0
+        },
+    };
+    OffsetDeleteResponse {
+        topics: map_each(request.topics, result),
         ..Default::default()
     }
-}
-
-/// The offsets of a group and, on request, those that a transaction is about to change.
-async fn read_offsets(
-    services: &Services,
-    request: &OffsetFetchRequest,
-) -> Result<
-    (
-        BTreeMap<PartitionName, CommittedOffset>,
-        BTreeSet<PartitionName>,
-    ),
-    KafkaError,
-> {
-    let group = &request.group_id;
-    // First: otherwise a commit between both reads would make the old offset look stable.
-    let unstable = if request.require_stable {
-        services.transactions.pending_offsets(group).await?
-    } else {
-        BTreeSet::new()
-    };
-    Ok((services.groups.offsets(group).await?, unstable))
 }

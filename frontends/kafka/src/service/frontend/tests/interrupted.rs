@@ -20,7 +20,11 @@ fn offset_of(partition: i32) -> (PartitionName, CommittedOffset) {
     let metadata = String::new();
     (
         ("t".to_owned(), partition),
-        CommittedOffset { offset, metadata },
+        CommittedOffset {
+            offset,
+            leader_epoch: -1,
+            metadata,
+        },
     )
 }
 

@@ -191,7 +191,14 @@ async fn a_commit_with_a_time_for_each_partition_counts() {
         .read(|catalog| catalog.groups["g"].offsets.values().next().cloned());
     let offset = 7;
     let metadata = "note".to_owned();
-    assert_eq!(saved.await, Ok(Some(CommittedOffset { offset, metadata })));
+    assert_eq!(
+        saved.await,
+        Ok(Some(CommittedOffset {
+            offset,
+            leader_epoch: -1,
+            metadata
+        }))
+    );
 }
 
 /// Some clients fill Kafka's limit of 100 MiB by default.
@@ -231,7 +238,14 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
         create(&front, topic).await;
         let offset = 5;
         let metadata = String::new();
-        let read = vec![((topic.to_owned(), 0), CommittedOffset { offset, metadata })];
+        let read = vec![(
+            (topic.to_owned(), 0),
+            CommittedOffset {
+                offset,
+                leader_epoch: -1,
+                metadata,
+            },
+        )];
         front
             .transactions()
             .add_offsets(

@@ -377,6 +377,7 @@ async fn a_full_disk_stops_only_producers() {
     let (id, generation) = join(&front).await;
     let read = CommittedOffset {
         offset: 1,
+        leader_epoch: -1,
         metadata: String::new(),
     };
     let offsets = vec![(("t".to_owned(), 0), read)];
@@ -633,7 +634,14 @@ async fn the_log_frees_all_that_topics_and_groups_do_not_keep() {
         .unwrap();
     for offset in 0..400 {
         let metadata = "m".repeat(4_000);
-        let read = vec![(("kept".to_owned(), 0), CommittedOffset { offset, metadata })];
+        let read = vec![(
+            ("kept".to_owned(), 0),
+            CommittedOffset {
+                offset,
+                leader_epoch: -1,
+                metadata,
+            },
+        )];
         front
             .groups()
             .commit_offsets(member("", -1), read)

@@ -48,6 +48,7 @@ async fn add(front: &Frontend, producer: ProducerName, partitions: i32) {
     added.await.unwrap();
     let offset = CommittedOffset {
         offset: 7,
+        leader_epoch: -1,
         metadata: String::new(),
     };
     let offsets = names(partitions).into_iter().map(|it| (it, offset.clone()));
