@@ -30,7 +30,7 @@ VALUES = ["", "abc", "-131073", "-3", "-2", "-1", "0", "0.5", "1", " 2 ", "+3", 
           "TRUE", "false", "zstd", "ZSTD", "none", "compact, delete", "delete,delete", "delete,", "CreateTime",
           "LogAppendTime", "*", "0:1, 1:2", "*,0:1"]
 # Milonga refuses some values of these that Kafka accepts.
-LIMITED = {"max.message.bytes", "message.timestamp.type", "min.insync.replicas"}
+LIMITED = {"max.message.bytes", "min.insync.replicas"}
 
 
 class System:

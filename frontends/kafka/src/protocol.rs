@@ -17,6 +17,7 @@ pub(crate) mod compression;
 pub(crate) mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+pub(crate) mod leader_epoch;
 pub(crate) mod messages;
 pub(crate) mod request;
 pub(crate) mod schema;

@@ -10,6 +10,7 @@ pub(crate) mod catalog;
 pub(crate) mod classic_group;
 pub(crate) mod compaction;
 pub(crate) mod copy_budget;
+pub(crate) mod fetch_sessions;
 pub(crate) mod index;
 pub(crate) mod lost_page;
 pub(crate) mod page;

@@ -1,5 +1,5 @@
 //! Record batches: the form in which clients send and get records. They stay as they came,
-//! compressed or not, except for a wrong latest time. Pure.
+//! compressed or not, except for a wrong latest time, or the time of the append. Pure.
 //!
 //! ```text
 //! 0 base offset · 8 length · 12 leader epoch · 16 version · 17 checksum · 21 attributes · 23 last offset
@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes};
 use crate::protocol::codec;
 use crate::protocol::compression;
 use crate::protocol::error::KafkaError;
+use crate::protocol::leader_epoch::LEADER_EPOCH;
 
 pub(super) const HEADER_BYTES: usize = 61;
 /// Bytes before the checksummed part.
@@ -29,6 +30,8 @@ const BATCH_AGE_MAX_MS: i64 = 60_000;
 const NO_TIME: i64 = -1;
 /// Bits of the attributes.
 const COMPRESSION: i16 = 0b111;
+/// All records have the latest time of the header, whatever they say themselves.
+const APPEND_TIME: i16 = 1 << 3;
 const TRANSACTIONAL: i16 = 1 << 4;
 const CONTROL: i16 = 1 << 5;
 
@@ -38,7 +41,7 @@ pub(crate) struct BatchHeader {
     /// Offsets that it covers: one for each record, unless a compaction removed some.
     pub(crate) records: u32,
     count: u32,
-    /// Latest time of its records, in milliseconds since 1970, by the producer's clock.
+    /// Latest time of its records, in milliseconds since 1970.
     pub(crate) latest_ms: i64,
     first_ms: i64,
     attributes: i16,
@@ -81,6 +84,10 @@ impl BatchHeader {
         self.attributes & COMPRESSION != 0
     }
 
+    fn has_append_time(&self) -> bool {
+        self.attributes & APPEND_TIME != 0
+    }
+
     /// True for a control batch: the marker that ends a transaction.
     pub(crate) fn is_control(&self) -> bool {
         self.attributes & CONTROL != 0
@@ -119,6 +126,8 @@ pub(crate) struct BatchLimits {
     /// Distances between the time of a record and the present.
     pub(crate) before_max_ms: Option<i64>,
     pub(crate) after_max_ms: Option<i64>,
+    /// True if records get the present time in place of their own.
+    pub(crate) sets_append_time: bool,
 }
 
 impl BatchLimits {
@@ -148,7 +157,8 @@ impl BatchRules {
         let header = BatchHeader::parse(batch).filter(BatchHeader::is_compressed);
         header.is_some_and(|header| {
             let plausible_ms = header.first_ms.max(self.now_ms - BATCH_AGE_MAX_MS);
-            self.limits.needs_records() || header.latest_ms < plausible_ms
+            let needs_times = !self.limits.sets_append_time && header.latest_ms < plausible_ms;
+            self.limits.needs_records() || needs_times
         })
     }
 
@@ -161,7 +171,7 @@ impl BatchRules {
     /// write, or not in a request like this one; [`KafkaError::BatchTooLarge`],
     /// [`KafkaError::InvalidRecord`] or [`KafkaError::InvalidTimestamp`] for one beyond its limits.
     pub(crate) fn prepare(self, batch: &Bytes) -> Result<Bytes, KafkaError> {
-        let header = BatchHeader::parse(batch).ok_or(KafkaError::CorruptBatch)?;
+        let header = BatchHeader::parse(batch).ok_or_else(|| refusal_of_malformed(batch))?;
         let stored = (&batch[UNCHECKED_BYTES - 4..UNCHECKED_BYTES]).get_u32();
         if crc32c::crc32c(&batch[UNCHECKED_BYTES..]) != stored {
             return Err(KafkaError::CorruptBatch);
@@ -197,6 +207,9 @@ impl BatchRules {
         {
             return Err(KafkaError::InvalidRecord);
         }
+        if limits.sets_append_time {
+            return Ok(with_append_time(batch, &header, self.now_ms));
+        }
         let latest_ms = records
             .iter()
             .map(|record| record.time_ms)
@@ -214,13 +227,28 @@ impl BatchRules {
     }
 }
 
+/// Tells several batches, which old clients could send together, from a damaged one.
+fn refusal_of_malformed(bytes: &[u8]) -> KafkaError {
+    let first = || {
+        let length = usize::try_from(bytes.get(8..12)?.get_i32()).ok()?;
+        let (first, rest) = bytes.split_at_checked(length + 12)?;
+        BatchHeader::parse(first).filter(|_| rest.len() >= HEADER_BYTES)
+    };
+    first().map_or(KafkaError::CorruptBatch, |_| KafkaError::InvalidRecord)
+}
+
+fn with_append_time(batch: &[u8], header: &BatchHeader, now_ms: i64) -> Bytes {
+    let attributes = (header.attributes | APPEND_TIME).to_be_bytes();
+    let time = now_ms.to_be_bytes();
+    with_checksum(&[&attributes, &batch[23..35], &time, &batch[43..]].concat())
+}
+
 /// The batch as readers get it, with its first offset, in two parts.
 pub(crate) fn with_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
     let mut place = Vec::with_capacity(PLACE_BYTES);
     place.extend_from_slice(&offset.to_be_bytes());
     place.extend_from_slice(&batch[8..12]);
-    // No leader epoch: front ends have none.
-    place.extend_from_slice(&(-1_i32).to_be_bytes());
+    place.extend_from_slice(&LEADER_EPOCH.to_be_bytes());
     [Bytes::from(place), batch.slice(PLACE_BYTES..)]
 }
 
@@ -263,7 +291,12 @@ pub(crate) fn keyed_records<'a>(
         let (mut record, behind) = rest.split_at_checked(length)?;
         rest = behind;
         record = record.get(1..)?;
-        let time_ms = header.first_ms.checked_add(varint(&mut record)?)?;
+        let own_ms = header.first_ms.checked_add(varint(&mut record)?)?;
+        let time_ms = if header.has_append_time() {
+            header.latest_ms
+        } else {
+            own_ms
+        };
         let number = u32::try_from(varint(&mut record)?).ok()?;
         if number >= header.records || all.last().is_some_and(|last| last.number >= number) {
             return None;
@@ -314,17 +347,31 @@ pub(crate) fn retain(batch: &[u8], records: &[KeyedRecord<'_>]) -> Bytes {
     with_checksum(&checked)
 }
 
-/// Offset delta and time of the first record at or after `time_ms`, from the delta `from` on. For a
-/// compressed batch that is `from`, with the batch's first time.
+/// Offset delta and time of the first record at or after `time_ms`, from the delta `from` on.
 pub(crate) fn first_since(batch: &[u8], time_ms: i64, from: u32) -> Option<(u32, i64)> {
+    let mut times = record_times(batch, from)?.into_iter();
+    times.find(|(_, record_ms)| *record_ms >= time_ms)
+}
+
+/// Offset delta and time of the first record with the greatest time, from the delta `from` on.
+pub(crate) fn newest(batch: &[u8], from: u32) -> Option<(u32, i64)> {
+    let times = record_times(batch, from)?.into_iter();
+    times.rev().max_by_key(|(_, time_ms)| *time_ms)
+}
+
+/// Offset deltas and times, from the delta `from` on. A batch that cannot be unpacked counts as
+/// one record at `from` with its latest time, so that a search skips none of its records.
+fn record_times(batch: &[u8], from: u32) -> Option<Vec<(u32, i64)>> {
     let header = BatchHeader::parse(batch)?;
-    if header.is_compressed() {
-        return Some((from, header.first_ms));
-    }
-    let records = keyed_records(&header, &batch[HEADER_BYTES..])?;
-    let mut kept = records.iter().filter(|record| record.number >= from);
-    let found = kept.find(|record| record.time_ms >= time_ms)?;
-    Some((found.number, found.time_ms))
+    let unpacked = unpack(batch);
+    let Some(records) = unpacked
+        .as_deref()
+        .and_then(|it| keyed_records(&header, it))
+    else {
+        return Some(vec![(from, header.latest_ms)]);
+    };
+    let kept = records.iter().filter(|record| record.number >= from);
+    Some(kept.map(|record| (record.number, record.time_ms)).collect())
 }
 
 /// Reads a zigzag varint.
@@ -530,7 +577,7 @@ pub(crate) mod tests {
         assert_eq!(check(&sent[..70]), Err(KafkaError::CorruptBatch));
         assert_eq!(
             check(&[&sent[..], &sent[..]].concat()),
-            Err(KafkaError::CorruptBatch)
+            Err(KafkaError::InvalidRecord)
         );
     }
 

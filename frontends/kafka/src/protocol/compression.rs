@@ -1,5 +1,5 @@
 //! Compressed batches. They are stored as produced, and decompressed only to check their keys or
-//! times, or to compact them. Pure.
+//! times, to search them, or to compact them. Pure.
 
 use std::io::{Read, Write};
 

@@ -59,7 +59,8 @@ pub(crate) enum KafkaError {
     UnstableOffset = 88,
     /// `acks` must be -1, 0 or 1.
     InvalidAcks = 21,
-    /// A record of a compacted topic has no key, or a compressed one is too large for its topic.
+    /// A record of a compacted topic has no key, a compressed one is too large for its topic, or a
+    /// request has several batches for a partition.
     InvalidRecord = 87,
     /// The topic's `cleanup.policy` does not allow it, or there would be too many partitions.
     PolicyViolation = 44,
@@ -76,6 +77,16 @@ pub(crate) enum KafkaError {
     MismatchedEndpointType = 114,
     /// A member of the group subscribes to the topic, so its offsets cannot be deleted.
     SubscribedToTopic = 86,
+    /// The client's leader epoch is below the partition's.
+    FencedLeaderEpoch = 74,
+    /// The client's leader epoch is above the partition's.
+    UnknownLeaderEpoch = 75,
+    /// This front end does not have the fetch session. Clients begin another.
+    UnknownFetchSession = 70,
+    /// A request of the fetch session was lost or repeated. Clients begin another.
+    InvalidFetchSessionEpoch = 71,
+    /// A fetch session names its topics either by name or by id.
+    FetchSessionTopicId = 106,
 }
 
 /// A refused change of a topic. Admin tools show the message.

@@ -92,6 +92,7 @@ fn read_batch(input: &[u8]) -> bool {
         ..BatchRules::default()
     };
     let limits = BatchLimits {
+        sets_append_time: false,
         needs_keys: true,
         bytes_max: Some(1 << 20),
         record_bytes_max: Some(1_000),

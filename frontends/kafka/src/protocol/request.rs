@@ -59,11 +59,11 @@ macro_rules! served {
 }
 
 served! {
-    Produce = 0, versions 3..=7, flexible 9..,
+    Produce = 0, versions 3..=13, flexible 9..,
         records::ProduceRequest => records::ProduceResponse;
-    Fetch = 1, versions 4..=11, flexible 12..,
+    Fetch = 1, versions 4..=18, flexible 12..,
         records::FetchRequest => records::FetchResponse;
-    ListOffsets = 2, versions 1..=5, flexible 6..,
+    ListOffsets = 2, versions 1..=11, flexible 6..,
         records::ListOffsetsRequest => records::ListOffsetsResponse;
     Metadata = 3, versions 0..=13, flexible 9..,
         cluster::MetadataRequest => cluster::MetadataResponse;
@@ -91,10 +91,12 @@ served! {
         topics::CreateTopicsRequest => topics::CreateTopicsResponse;
     DeleteTopics = 20, versions 0..=3, flexible 4..,
         topics::DeleteTopicsRequest => topics::DeleteTopicsResponse;
-    DeleteRecords = 21, versions 0..=1, flexible 2..,
+    DeleteRecords = 21, versions 0..=2, flexible 2..,
         records::DeleteRecordsRequest => records::DeleteRecordsResponse;
     InitProducerId = 22, versions 0..=4, flexible 2..,
         transactions::InitProducerIdRequest => transactions::InitProducerIdResponse;
+    OffsetForLeaderEpoch = 23, versions 2..=4, flexible 4..,
+        records::EpochEndsRequest => records::EpochEndsResponse;
     AddPartitionsToTxn = 24, versions 0..=1, flexible 3..,
         transactions::AddPartitionsToTxnRequest => transactions::AddPartitionsToTxnResponse;
     AddOffsetsToTxn = 25, versions 0..=1, flexible 3..,
@@ -331,7 +333,15 @@ pub(super) mod tests {
         for (found, expected) in [
             (
                 versions_with::<records::ProduceRequest>(|it| it.knows_storage_errors),
-                4..=7,
+                4..=13,
+            ),
+            (
+                versions_with::<records::ProduceRequest>(|it| it.implies_add_partition),
+                12..=13,
+            ),
+            (
+                versions_with::<records::FetchRequest>(|it| it.has_topic_ids),
+                13..=18,
             ),
             (
                 versions_with::<cluster::MetadataRequest>(|it| it.empty_means_all),

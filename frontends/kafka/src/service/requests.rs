@@ -6,12 +6,14 @@ mod cluster;
 pub(crate) mod context;
 mod fetch;
 mod groups;
+mod list_offsets;
 mod metadata;
 mod offset_fetch;
 mod offsets;
 pub(crate) mod produce;
 mod records;
 mod settings;
+pub(super) mod topic_keys;
 mod topics;
 mod transactions;
 
@@ -45,7 +47,8 @@ pub(crate) async fn answer(
             let fetch = call.serve(|context, request| fetch::fetch(context, request, &mut memory));
             Box::pin(fetch).await?
         }
-        ApiKey::ListOffsets => call.serve(records::list_offsets).await?,
+        ApiKey::ListOffsets => Box::pin(call.serve(list_offsets::list_offsets)).await?,
+        ApiKey::OffsetForLeaderEpoch => Box::pin(call.serve(list_offsets::find_epoch_ends)).await?,
         ApiKey::DeleteRecords => call.serve(records::delete).await?,
         ApiKey::ApiVersions => {
             let versions = cluster::list_versions(frame.header.is_served());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use milonga_client::Log;
 use milonga_host::pause_while_quiet;
+use milonga_host::sync::Mutex;
 use milonga_objects::Objects;
 
 use crate::service::change_sources::open_map;
@@ -21,6 +22,7 @@ use crate::service::response_budget::ResponseBudget;
 use crate::service::snapshots::Snapshots;
 use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
+use crate::state::fetch_sessions::FetchSessions;
 
 /// Pause between two rounds of frequent background work.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -46,6 +48,7 @@ pub(crate) struct Services {
     pub(crate) cleaner: Cleaner,
     snapshots: Snapshots,
     pub(crate) response_budget: ResponseBudget,
+    pub(crate) fetch_sessions: Mutex<FetchSessions>,
     pub(crate) quota: Option<ChargeClient>,
 }
 
@@ -103,6 +106,7 @@ impl Services {
             topics,
             cleaner,
             response_budget: ResponseBudget::new(),
+            fetch_sessions: Mutex::default(),
             quota: options.quota,
         });
         services.start_background_work();

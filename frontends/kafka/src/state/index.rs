@@ -181,6 +181,26 @@ impl BatchIndex {
         Ok(None)
     }
 
+    /// The batches that may have the record with the greatest time in a range of offsets: one that
+    /// begins below the range, since its newest record may lie there, and the newest of the rest.
+    pub(crate) fn newest_batches(
+        &self,
+        offsets: Range<u64>,
+        loaded: &LoadedPages,
+    ) -> Lookup<Vec<BatchEntry>> {
+        if offsets.is_empty() {
+            return Ok(vec![]);
+        }
+        let first = self.find(offsets.start, |_| true, loaded)?;
+        let cut = first.filter(|it| it.offset < offsets.start);
+        let from = cut.map_or(offsets.start, |it| it.end());
+        let newest = match self.summarize(from..offsets.end, loaded)? {
+            Some(rest) => self.find(from, |it| it.latest_ms >= rest.latest_ms, loaded)?,
+            None => None,
+        };
+        Ok(cut.into_iter().chain(newest).collect())
+    }
+
     /// The end of the oldest batches that have at most so many bytes together.
     pub(crate) fn end_within(&self, mut bytes: u64, loaded: &LoadedPages) -> Lookup<u64> {
         let mut end = 0;

@@ -302,16 +302,10 @@ impl Partition {
         self.producers.offset_of(header)
     }
 
-    /// The position in the log of the batch with `offset`, unless that was deleted.
-    pub(crate) fn position_of(
-        &self,
-        offset: u64,
-        loaded: &LoadedPages,
-    ) -> Lookup<Option<Position>> {
+    /// The batch with `offset`, unless that was deleted.
+    pub(crate) fn batch_at(&self, offset: u64, loaded: &LoadedPages) -> Lookup<Option<BatchEntry>> {
         let next = self.index.find(offset.max(self.start), |_| true, loaded)?;
-        Ok(next
-            .filter(|it| it.offset <= offset)
-            .map(|it| it.place.position))
+        Ok(next.filter(|it| it.offset <= offset))
     }
 
     /// The transactions that include this partition and have not ended, with their producers.

@@ -52,8 +52,7 @@ const SETTINGS: [(&str, &str, ValueKind, Support); 37] = [
         Limited(Number(0, 16 << 20), "a batch has at most 16 MiB")),
     ("message.timestamp.after.max.ms", "3600000", Number(0, LONG), Works),
     ("message.timestamp.before.max.ms", UNLIMITED, Number(0, LONG), Works),
-    ("message.timestamp.type", "CreateTime", OneOf(&["CreateTime", "LogAppendTime"]),
-        Limited(OneOf(&["CreateTime"]), "records keep the times of their producers")),
+    ("message.timestamp.type", "CreateTime", OneOf(&["CreateTime", "LogAppendTime"]), Works),
     ("min.cleanable.dirty.ratio", "0.5", Ratio, Works),
     ("min.compaction.lag.ms", "0", Number(0, LONG), Works),
     ("min.insync.replicas", "1", Number(1, INT), Works),
@@ -200,12 +199,16 @@ pub(crate) fn is_only_compacted(settings: &TopicSettings) -> bool {
 pub(crate) fn batch_limits(settings: &TopicSettings) -> BatchLimits {
     let limit = |name, unlimited| Some(number::<i64>(settings, name)).filter(|it| *it != unlimited);
     let record_bytes_max = limit("max.decompressed.message.bytes", RECORD_BYTES_MAX);
+    let time_type = settings.get("message.timestamp.type");
+    let sets_append_time = time_type.is_some_and(|it| it == "LogAppendTime");
+    let time_limit = |name| limit(name, LONG).filter(|_| !sets_append_time);
     BatchLimits {
         needs_keys: has_policy(settings, "compact"),
         bytes_max: Some(number(settings, "max.message.bytes")),
         record_bytes_max: record_bytes_max.and_then(|bytes| bytes.try_into().ok()),
-        before_max_ms: limit("message.timestamp.before.max.ms", LONG),
-        after_max_ms: limit("message.timestamp.after.max.ms", LONG),
+        before_max_ms: time_limit("message.timestamp.before.max.ms"),
+        after_max_ms: time_limit("message.timestamp.after.max.ms"),
+        sets_append_time,
     }
 }
 

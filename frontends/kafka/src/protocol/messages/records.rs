@@ -1,25 +1,61 @@
 //! Messages that write, read, find and delete records. Pure.
+//!
+//! Tagged fields that only brokers send to each other are skipped.
 
 use bytes::Bytes;
 
 use crate::protocol::schema::{ByTopic, ByteParts, Implied, messages};
+use crate::protocol::topic_id::KeyedPartitions;
 
 /// The value of `acks` that asks for all replicas.
 pub(crate) const ACKS_ALL: i16 = -1;
 /// The isolation level that hides open and aborted transactions.
 pub(crate) const READ_COMMITTED: i8 = 1;
-/// Special timestamps of `ListOffsets`.
-pub(crate) const LATEST: i64 = -1;
-pub(crate) const EARLIEST: i64 = -2;
+
+/// Entries for partitions, by topic. `Produce` and `Fetch` both have topic ids from version 13.
+pub(crate) type ProduceTopics<P> = Vec<KeyedPartitions<P, 13>>;
+pub(crate) type FetchTopics<P> = Vec<KeyedPartitions<P, 13>>;
+
+/// The meaning of a timestamp in `ListOffsets`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OffsetQuery {
+    Start,
+    End,
+    /// The first record at or after this time, in milliseconds since 1970.
+    Since(i64),
+    /// The first of the records with the greatest time.
+    Newest,
+    /// A bound of the records in remote storage, which no topic has.
+    Remote,
+}
+
+impl ListOffsetsRequest {
+    /// `None` for a negative timestamp that has no meaning in the version of this request.
+    pub(crate) fn query_of(&self, timestamp: i64) -> Option<OffsetQuery> {
+        match timestamp {
+            0.. => Some(OffsetQuery::Since(timestamp)),
+            -1 => Some(OffsetQuery::End),
+            -2 => Some(OffsetQuery::Start),
+            -3 if self.knows_max_timestamp.holds() => Some(OffsetQuery::Newest),
+            -4 if self.knows_local_start.holds() => Some(OffsetQuery::Start),
+            -5 if self.knows_remote_end.holds() => Some(OffsetQuery::Remote),
+            -6 if self.knows_pending_upload.holds() => Some(OffsetQuery::Remote),
+            ..0 => None,
+        }
+    }
+}
 
 messages! {
     struct ProduceRequest {
         #[versions(4..)]
         knows_storage_errors: Implied,
+        /// Transactions v2: a transactional batch adds its partition to the transaction.
+        #[versions(12..)]
+        implies_add_partition: Implied,
         transactional_id: Option<String>,
         acks: i16,
         timeout_ms: i32,
-        topics: ByTopic<ProducePartition>,
+        topics: ProduceTopics<ProducePartition>,
     }
 
     struct ProducePartition {
@@ -29,7 +65,7 @@ messages! {
     }
 
     struct ProduceResponse {
-        topics: ByTopic<ProducedPartition>,
+        topics: ProduceTopics<ProducedPartition>,
         /// Clients that support it send nothing for this long.
         throttle_time_ms: i32,
     }
@@ -41,10 +77,22 @@ messages! {
         log_append_time_ms: i64 = -1,
         #[versions(5..)]
         log_start_offset: i64 = -1,
+        #[versions(8..)]
+        record_errors: Vec<RecordError>,
+        #[versions(8..)]
+        error_message: Option<String>,
+    }
+
+    struct RecordError {
+        batch_index: i32,
+        message: Option<String>,
     }
 
     struct FetchRequest {
-        replica_id: i32,
+        #[versions(13..)]
+        has_topic_ids: Implied,
+        #[versions(0..=14)]
+        replica_id: i32 = -1,
         max_wait_ms: i32,
         min_bytes: i32,
         max_bytes: i32,
@@ -53,9 +101,9 @@ messages! {
         session_id: i32,
         #[versions(7..)]
         session_epoch: i32 = -1,
-        topics: ByTopic<FetchPartition>,
+        topics: FetchTopics<FetchPartition>,
         #[versions(7..)]
-        forgotten_topics: ByTopic<i32>,
+        forgotten_topics: FetchTopics<i32>,
         #[versions(11..)]
         rack_id: Option<String>,
     }
@@ -65,6 +113,9 @@ messages! {
         #[versions(9..)]
         current_leader_epoch: i32 = -1,
         fetch_offset: i64,
+        /// The leader epoch of the record before `fetch_offset`.
+        #[versions(12..)]
+        last_fetched_epoch: i32 = -1,
         #[versions(5..)]
         log_start_offset: i64 = -1,
         partition_max_bytes: i32,
@@ -77,7 +128,7 @@ messages! {
         /// With 0 there is no session, and every request names its partitions.
         #[versions(7..)]
         session_id: i32,
-        topics: ByTopic<FetchedPartition>,
+        topics: FetchTopics<FetchedPartition>,
     }
 
     struct FetchedPartition {
@@ -85,13 +136,20 @@ messages! {
         error_code: i16,
         high_watermark: i64,
         last_stable_offset: i64,
-        /// Clients reset to it if their offset is out of range.
         #[versions(5..)]
         log_start_offset: i64 = -1,
         aborted_transactions: Option<Vec<FetchedAbort>>,
         #[versions(11..)]
         preferred_read_replica: i32 = -1,
         records: ByteParts,
+        /// The end of `last_fetched_epoch`, if the client claims to have read beyond it.
+        #[versions(12.., tag = 0)]
+        diverging_epoch: EpochEnd,
+    }
+
+    struct EpochEnd {
+        epoch: i32 = -1,
+        end_offset: i64 = -1,
     }
 
     struct FetchedAbort {
@@ -100,17 +158,28 @@ messages! {
     }
 
     struct ListOffsetsRequest {
+        #[versions(7..)]
+        knows_max_timestamp: Implied,
+        #[versions(8..)]
+        knows_local_start: Implied,
+        #[versions(9..)]
+        knows_remote_end: Implied,
+        #[versions(11..)]
+        knows_pending_upload: Implied,
         replica_id: i32,
         #[versions(2..)]
         isolation_level: i8,
         topics: ByTopic<ListOffsetsPartition>,
+        /// Limits reads of remote storage.
+        #[versions(10..)]
+        timeout_ms: i32,
     }
 
     struct ListOffsetsPartition {
         partition: i32,
         #[versions(4..)]
         current_leader_epoch: i32 = -1,
-        /// Milliseconds since 1970, [`LATEST`] or [`EARLIEST`].
+        /// See [`ListOffsetsRequest::query_of`].
         timestamp: i64,
     }
 
@@ -127,6 +196,31 @@ messages! {
         offset: i64,
         #[versions(4..)]
         leader_epoch: i32 = -1,
+    }
+
+    /// `OffsetForLeaderEpoch`.
+    struct EpochEndsRequest {
+        #[versions(3..)]
+        replica_id: i32 = -2,
+        topics: ByTopic<EpochEndPartition>,
+    }
+
+    struct EpochEndPartition {
+        partition: i32,
+        current_leader_epoch: i32,
+        leader_epoch: i32,
+    }
+
+    struct EpochEndsResponse {
+        throttle_time_ms: i32,
+        topics: ByTopic<FoundEpochEnd>,
+    }
+
+    struct FoundEpochEnd {
+        error_code: i16,
+        partition: i32,
+        leader_epoch: i32,
+        end_offset: i64,
     }
 
     struct DeleteRecordsRequest {

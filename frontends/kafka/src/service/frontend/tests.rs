@@ -51,6 +51,7 @@ mod interrupted;
 mod metadata;
 mod offsets;
 mod producers;
+mod records;
 mod resources;
 mod settings;
 mod wide;

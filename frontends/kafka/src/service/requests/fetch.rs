@@ -9,16 +9,19 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::batch;
 use crate::protocol::error::KafkaError;
+use crate::protocol::leader_epoch::{LEADER_EPOCH, check_leader_epoch};
 use crate::protocol::messages::records::{
-    FetchPartition, FetchRequest, FetchResponse, FetchedAbort, FetchedPartition, READ_COMMITTED,
+    EpochEnd, FetchPartition, FetchRequest, FetchResponse, FetchTopics, FetchedAbort,
+    FetchedPartition, READ_COMMITTED,
 };
 use crate::protocol::schema::{ByTopic, ByteParts, TopicPartitions};
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::requests::by_topic::{answer_together, entries_in};
 use crate::service::requests::context::RequestContext;
+use crate::service::requests::topic_keys::{TopicTarget, named_entries, with_keys, with_names};
 use crate::service::services::Services;
 use crate::state::index::{LoadedPages, Lookup};
-use crate::state::page::BatchEntry;
+use crate::state::page::{BatchEntry, IndexPage};
 use crate::state::partition::Partition;
 
 /// Longest time that a fetch waits for records.
@@ -41,6 +44,8 @@ struct FoundPartition {
     aborted: Vec<(i64, u64)>,
     /// True if the response has no room for its other batches.
     has_more: bool,
+    /// True if the client claims to have read records beyond the end.
+    is_diverged: bool,
 }
 
 impl FoundPartition {
@@ -51,6 +56,7 @@ impl FoundPartition {
             bounds: [-1; 3],
             aborted: vec![],
             has_more: false,
+            is_diverged: false,
         }
     }
 
@@ -68,17 +74,51 @@ impl FoundPartition {
 /// the budget into `memory`.
 pub(super) async fn fetch(
     context: RequestContext<'_>,
-    request: FetchRequest,
+    mut request: FetchRequest,
     memory: &mut Option<OwnedSemaphorePermit>,
 ) -> FetchResponse {
     let services = context.services;
+    let host = services.namespace.log().host();
+    let sessions = &services.fetch_sessions;
+    let serve = async {
+        let turn = sessions
+            .lock()
+            .begin(&mut request, host.clock.now(), host.random.next())?;
+        let mut topics = read_partitions(services, request, memory).await;
+        if let Some(turn) = turn {
+            sessions.lock().finish(turn, &mut topics)?;
+        }
+        Ok((turn.map_or(0, |it| it.id), topics))
+    };
+    let served = serve.await;
+    let error_code = KafkaError::code_of(&served);
+    let (session_id, topics) = served.unwrap_or_default();
+    FetchResponse {
+        error_code,
+        session_id,
+        topics,
+        ..Default::default()
+    }
+}
+
+/// Answers for all partitions of a request.
+async fn read_partitions(
+    services: &Services,
+    mut request: FetchRequest,
+    memory: &mut Option<OwnedSemaphorePermit>,
+) -> FetchTopics<FetchedPartition> {
+    // A consumer that closes its session waits for this answer.
+    if request.topics.is_empty() {
+        return vec![];
+    }
     let membership = &services.membership;
     let catalog = &services.namespace.catalog;
     let clock = services.namespace.clock();
     if !membership.is_offline() && catalog.objects().age().is_none_or(|age| age > STALE_MAX) {
         let _ = clock.within(CHECK_INTERVAL, catalog.sync()).await;
     }
-    let names = entries_in(&request.topics).map(|(topic, it)| (topic, it.partition));
+    let (keys, topics) = with_names(services, std::mem::take(&mut request.topics)).await;
+    let names = named_entries(&topics).map(|(topic, it)| (topic, it.partition));
     services.partitions.open_all(names).await;
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
     let until = clock.now().plus(wait.min(WAIT_MAX));
@@ -86,10 +126,11 @@ pub(super) async fn fetch(
     let _following = services.follower.follow_closely();
     let found = loop {
         let share = services.response_budget.share();
-        let found = find_batches(services, &request, share).await;
+        let found = find_batches(services, &request, &topics, share).await;
         let partitions = || entries_in(&found).map(|(_, (_, found))| found);
         let bytes: usize = partitions().map(FoundPartition::bytes).sum();
-        let is_failed = membership.is_offline() || partitions().any(|it| it.batches.is_err());
+        let is_failed =
+            membership.is_offline() || partitions().any(|it| it.batches.is_err() || it.is_diverged);
         let left = until.since(clock.now());
         let has_more = partitions().any(|it| it.has_more);
         if bytes >= bytes_min.min(share) || has_more || is_failed || left.is_zero() {
@@ -103,10 +144,7 @@ pub(super) async fn fetch(
     };
     let read_committed = request.isolation_level == READ_COMMITTED;
     let read = |_: &str, (number, found)| read_batches(number, found, read_committed);
-    FetchResponse {
-        topics: answer_together(found, read).await,
-        ..Default::default()
-    }
+    with_keys(keys, answer_together(found, read).await)
 }
 
 /// Reads the batches that were found in a partition.
@@ -119,7 +157,12 @@ async fn read_batches(
         (Ok(batches), Some(handle)) if !batches.is_empty() => handle.stored_batches(batches).await,
         (batches, _) => batches.map(|_| vec![]),
     };
-    let [high_watermark, last_stable_offset, log_start_offset] = found.bounds;
+    let [high_watermark, last_stable_offset, log_start_offset] =
+        if read.is_ok() { found.bounds } else { [-1; 3] };
+    let diverging_epoch = found.is_diverged.then_some(EpochEnd {
+        epoch: LEADER_EPOCH,
+        end_offset: high_watermark,
+    });
     let aborted = found
         .aborted
         .iter()
@@ -139,33 +182,48 @@ async fn read_batches(
         log_start_offset,
         aborted_transactions: read_committed.then(|| aborted.collect()),
         records: ByteParts(parts.collect()),
+        diverging_epoch: diverging_epoch.unwrap_or_default(),
         ..Default::default()
     }
 }
 
-/// Only the first batch may exceed the client's limit: clients refuse larger responses. The last
+/// Only the first batch may exceed the client's limits: clients refuse larger responses. The last
 /// one may exceed `share`, or partitions with large batches would starve.
 async fn find_batches(
     services: &Services,
     request: &FetchRequest,
+    topics: &ByTopic<(TopicTarget, FetchPartition)>,
     share: usize,
 ) -> ByTopic<(i32, FoundPartition)> {
     let client_max = usize::try_from(request.max_bytes).unwrap_or_default();
     let read_committed = request.isolation_level == READ_COMMITTED;
     let mut all = vec![];
     let mut taken = 0;
-    for topic in &request.topics {
+    for topic in topics {
         let mut partitions = vec![];
-        for wanted in &topic.partitions {
-            let bytes_max = client_max.min(share).saturating_sub(taken);
-            let mut found = find_in(services, &topic.name, wanted, bytes_max, read_committed)
-                .await
-                .unwrap_or_else(|error| match error {
-                    KafkaError::UnknownTopic => FoundPartition::failed(error),
-                    // The client gets a code that makes it look for another front end.
-                    _ => FoundPartition::failed(KafkaError::NotReadable),
-                });
-            if taken > 0 && found.bytes() > client_max.saturating_sub(taken) {
+        for (target, wanted) in &topic.partitions {
+            let partition_max = usize::try_from(wanted.partition_max_bytes).unwrap_or_default();
+            let allowed = partition_max.min(client_max.saturating_sub(taken));
+            // The first batch is sent even if a limit is 0.
+            let bytes_max = allowed
+                .min(share.saturating_sub(taken))
+                .max(usize::from(taken == 0));
+            let found = find_in(
+                services,
+                (&topic.name, *target),
+                wanted,
+                bytes_max,
+                read_committed,
+            );
+            let mut found = found.await.unwrap_or_else(|error| match error {
+                KafkaError::UnknownTopic
+                | KafkaError::UnknownTopicId
+                | KafkaError::UnknownLeaderEpoch
+                | KafkaError::FencedLeaderEpoch => FoundPartition::failed(error),
+                // The client gets a code that makes it look for another front end.
+                _ => FoundPartition::failed(KafkaError::NotReadable),
+            });
+            if taken > 0 && found.bytes() > allowed {
                 found.batches = Ok(vec![]);
                 found.aborted.clear();
                 found.has_more = true;
@@ -184,7 +242,7 @@ async fn find_batches(
 
 async fn find_in(
     services: &Services,
-    topic: &str,
+    (topic, target): (&str, TopicTarget),
     wanted: &FetchPartition,
     bytes_max: usize,
     read_committed: bool,
@@ -192,16 +250,14 @@ async fn find_in(
     if services.membership.is_offline() {
         return Err(KafkaError::NotReadable);
     }
-    let partition = services.partitions.open(topic, wanted.partition).await?;
-    let bytes_max = usize::try_from(wanted.partition_max_bytes)
-        .unwrap_or_default()
-        .min(bytes_max);
+    let partition = target.open(services, topic, wanted.partition).await?;
+    check_leader_epoch(wanted.current_leader_epoch)?;
     let look = |state: &Partition, loaded: &LoadedPages| {
         state.attach_cache(&partition.cache);
         find(state, wanted, bytes_max, read_committed, loaded)
     };
     let mut found = partition.look_up(look).await?;
-    if found.batches.is_err() {
+    if found.batches.is_err() || found.is_diverged {
         // The client may know more than this copy, from another front end.
         partition.view.sync().await?;
         found = partition.look_up(look).await?;
@@ -222,7 +278,10 @@ fn find(
     let end = if read_committed { committed } else { next }.cast_unsigned();
     // Earlier partitions may have filled the response.
     let wanted_end = if bytes_max == 0 { 0 } else { end };
+    let is_diverged = wanted.last_fetched_epoch == LEADER_EPOCH && wanted.fetch_offset > next;
     let page = match u64::try_from(wanted.fetch_offset) {
+        Ok(_) if is_diverged => Ok(IndexPage::default()),
+        Ok(_) if wanted.last_fetched_epoch > LEADER_EPOCH => Err(KafkaError::OffsetOutOfRange),
         Ok(offset) => partition.batches_from(offset, wanted_end, bytes_max, loaded)?,
         Err(_) => Err(KafkaError::OffsetOutOfRange),
     };
@@ -234,6 +293,7 @@ fn find(
         aborted: aborted.map(|it| (it.producer, it.first)).collect(),
         batches: page.map(|it| it.batches),
         bounds,
+        is_diverged,
     })
 }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use milonga_wire::Role;
 
 use crate::protocol::error::KafkaError;
+use crate::protocol::leader_epoch::LEADER_EPOCH;
 use crate::protocol::messages::cluster::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsResponse, DescribedBroker, DescribedPartition, DescribedTopic,
@@ -258,7 +259,7 @@ impl<'a> PartitionPlacement<'a> {
             partition,
             leader_id,
             // A new leader has all records of the old one, so no client needs to look for a gap.
-            leader_epoch: 0,
+            leader_epoch: LEADER_EPOCH,
             replica_nodes,
             isr_nodes,
             ..Default::default()

@@ -1,5 +1,6 @@
 //! Writes of batches.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,17 +18,32 @@ use crate::service::metrics::count_request;
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
 use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
+use crate::service::requests::topic_keys::{TopicTarget, named_entries, with_keys, with_names};
 use crate::service::services::Services;
 use crate::state::catalog::{PartitionName, TopicEntry};
 use crate::state::producers::SendOrder;
 use crate::state::retries::ConnectionSequences;
 use crate::state::settings::{CHANGES, batch_limits, replicas_min};
 
-/// The pending result of a write: an offset or an error.
-type PendingOffset = Result<oneshot::Receiver<Result<u64, KafkaError>>, KafkaError>;
 /// The response to a write. With `acks=0` there is none, and an error must end the connection: that
 /// is all that the client can notice.
 pub(crate) type WriteAnswer = Result<Option<ResponseFrame>, KafkaError>;
+
+/// A batch that waits for its offset.
+struct PendingBatch {
+    partition: Arc<PartitionHandle>,
+    offset: oneshot::Receiver<AppendResult>,
+    /// The time that it was given, if its topic has `LogAppendTime`.
+    append_ms: Option<i64>,
+}
+
+/// A batch that is on all replicas.
+#[derive(Clone, Copy)]
+struct StoredBatch {
+    offset: u64,
+    append_ms: Option<i64>,
+    log_start: u64,
+}
 
 /// The fields of a request that apply to all its batches.
 #[derive(Clone, Copy)]
@@ -49,17 +65,11 @@ pub(crate) async fn produce(
     let RequestContext {
         services, access, ..
     } = context;
+    let (keys, topics) = with_names(services, request.topics).await;
     let closed = services.partitions.list_to_open(
-        request
-            .topics
-            .iter()
-            .filter(|topic| access.may_write(&topic.name))
-            .flat_map(|topic| {
-                topic
-                    .partitions
-                    .iter()
-                    .map(|it| (topic.name.as_str(), it.partition))
-            }),
+        named_entries(&topics)
+            .filter(|(topic, _)| access.may_write(topic))
+            .map(|(topic, it)| (topic, it.partition)),
     );
     services.partitions.open_all(closed.into_iter()).await;
     let options = WriteOptions {
@@ -67,61 +77,86 @@ pub(crate) async fn produce(
         timeout: Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()),
         is_transactional: request.transactional_id.is_some(),
     };
-    let enqueue = |topic: &str, ProducePartition { partition, records }| {
+    let enqueue = |topic: &str, (target, ProducePartition { partition, records })| {
         let name = (topic.to_owned(), partition);
         let order = sequences.note(&name, &records);
         async move {
             (
                 partition,
-                write(services, access, name, records, order, options).await,
+                write(services, access, target, name, records, order, options).await,
             )
         }
     };
-    let queued = answer_each(request.topics, enqueue).await;
+    let queued = answer_each(topics, enqueue).await;
     let knows_storage_errors = request.knows_storage_errors.holds();
     let clock = services.namespace.clock().clone();
     let began = clock.now();
     Box::pin(async move {
-        let offsets = answer_each(queued, |_, pending| await_offset(pending)).await;
+        let outcomes = answer_each(queued, |_, (partition, pending)| async move {
+            (partition, await_stored(pending).await)
+        })
+        .await;
         count_request(header.api, clock.now().since(began));
         if options.acks == 0 {
-            let error = entries_in(&offsets).find_map(|(_, (_, offset))| offset.err());
+            let error = entries_in(&outcomes).find_map(|(_, (_, stored))| stored.err());
             return error.map_or(Ok(None), Err);
         }
+        let answers = map_each(outcomes, |_, (partition, stored)| ProducedPartition {
+            partition,
+            error_code: KafkaError::produce_code_of(&stored, knows_storage_errors),
+            base_offset: stored.map_or(-1, |it| it.offset.cast_signed()),
+            log_append_time_ms: stored.ok().and_then(|it| it.append_ms).unwrap_or(-1),
+            log_start_offset: stored.map_or(-1, |it| it.log_start.cast_signed()),
+            ..Default::default()
+        });
         let response = ProduceResponse {
-            topics: map_each(offsets, |_, (partition, offset)| ProducedPartition {
-                partition,
-                error_code: KafkaError::produce_code_of(&offset, knows_storage_errors),
-                base_offset: offset.map_or(-1, u64::cast_signed),
-                ..Default::default()
-            }),
+            topics: with_keys(keys, answers),
             throttle_time_ms: i32::try_from(throttle.as_millis()).unwrap_or(i32::MAX),
         };
         Ok(Some(header.respond::<ProduceRequest>(&response)))
     })
 }
 
-async fn await_offset((partition, pending): (i32, PendingOffset)) -> (i32, AppendResult) {
-    let offset = match pending {
-        // A write that was cut off may have taken place.
-        Ok(answer) => answer.await.unwrap_or(Err(KafkaError::TimedOut)),
-        Err(refusal) => Err(refusal),
-    };
-    (partition, offset)
+async fn await_stored(
+    pending: Result<PendingBatch, KafkaError>,
+) -> Result<StoredBatch, KafkaError> {
+    let PendingBatch {
+        partition,
+        offset,
+        mut append_ms,
+    } = pending?;
+    // A write that was cut off may have taken place.
+    let offset = offset.await.unwrap_or(Err(KafkaError::TimedOut))?;
+    // A retry gets the time of its original, as long as that is there.
+    if append_ms.is_some()
+        && let Ok(Some(stored)) = partition
+            .look_up(|it, loaded| it.batch_at(offset, loaded))
+            .await
+    {
+        append_ms = Some(stored.latest_ms);
+    }
+    let log_start = partition.view.read_stale(|it| it.bounds().0);
+    Ok(StoredBatch {
+        offset,
+        append_ms,
+        log_start,
+    })
 }
 
 /// Checks a batch, and queues it.
 async fn write(
     services: &Services,
     access: &Access,
+    target: TopicTarget,
     (topic, partition): PartitionName,
     batch: Bytes,
     order: SendOrder,
     options: WriteOptions,
-) -> PendingOffset {
+) -> Result<PendingBatch, KafkaError> {
     if !(ACKS_ALL..=1).contains(&options.acks) {
         return Err(KafkaError::InvalidAcks);
     }
+    target.check()?;
     if !access.may_write(&topic) {
         return Err(KafkaError::TopicForbidden);
     }
@@ -129,7 +164,7 @@ async fn write(
         return Err(KafkaError::NotWritten);
     }
     // First, since this may bring the topic into this copy of the catalogue.
-    let partition = services.partitions.open(&topic, partition).await?;
+    let partition = target.open(services, &topic, partition).await?;
     let log_replicas = services.namespace.log_replicas().await?;
     let limits = services
         .namespace
@@ -151,12 +186,18 @@ async fn write(
     if rules.decompresses(&batch) {
         tokio::task::yield_now().await;
     }
-    match rules.prepare(&batch) {
+    let offset = match rules.prepare(&batch) {
         Ok(batch) => services
             .partitions
             .append(&partition, batch, order, options.timeout),
         Err(refusal) => refuse_unless_stored(&partition, &batch, refusal).await,
-    }
+    }?;
+    let append_ms = rules.limits.sets_append_time.then_some(rules.now_ms);
+    Ok(PendingBatch {
+        partition,
+        offset,
+        append_ms,
+    })
 }
 
 /// Answers a batch that breaks the rules of its topic. If it is a retry, the original may have been
@@ -165,19 +206,23 @@ async fn refuse_unless_stored(
     partition: &PartitionHandle,
     batch: &[u8],
     refusal: KafkaError,
-) -> PendingOffset {
+) -> Result<oneshot::Receiver<AppendResult>, KafkaError> {
     let header = BatchHeader::parse(batch)
         .filter(|_| refusal != KafkaError::CorruptBatch)
         .filter(|it| it.producer >= 0)
         .ok_or(refusal)?;
     let original = partition.view.read(|it| it.offset_of(&header));
     let offset = original.await?.ok_or(refusal)?;
-    let position = partition
-        .look_up(|it, loaded| it.position_of(offset, loaded))
+    let stored = partition
+        .look_up(|it, loaded| it.batch_at(offset, loaded))
         .await?;
-    if let Some(position) = position {
+    if let Some(stored) = stored {
         // The retry is not stored, so this acknowledges the copies of the original.
-        let replicated = partition.view.log().await_replicas(position).await;
+        let replicated = partition
+            .view
+            .log()
+            .await_replicas(stored.place.position)
+            .await;
         replicated.map_err(|_| KafkaError::TimedOut)?;
     }
     let (answer, answered) = oneshot::channel();

@@ -145,7 +145,7 @@ async fn a_refused_write_without_acknowledgement_ends_its_connection() {
 
 /// Regression: sarama 1.41 to 1.45 send this version whatever is offered, and could not read.
 #[tokio::test(start_paused = true)]
-async fn a_search_with_leader_epochs_is_answered_with_an_unknown_epoch() {
+async fn a_search_with_leader_epochs_is_answered_with_the_epoch() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
@@ -154,7 +154,7 @@ async fn a_search_with_leader_epochs_is_answered_with_an_unknown_epoch() {
     request.i32(-1);
     request.i8(0);
     request.topics(&vec![("t".to_owned(), vec![(0, ())])], |request, ()| {
-        let leader_epoch = 5;
+        let leader_epoch = -1;
         let latest = -1;
         request.i32(leader_epoch);
         request.i64(latest);
@@ -163,7 +163,7 @@ async fn a_search_with_leader_epochs_is_answered_with_an_unknown_epoch() {
     let mut response = call(&front, ApiKey::ListOffsets, 4, request).await;
 
     let found = response.topics(|body| Ok((body.i16()?, body.i64()?, body.i64()?, body.i32()?)));
-    assert_eq!(found.unwrap()[0].1, [(0, (0, -1, 1, -1))]);
+    assert_eq!(found.unwrap()[0].1, [(0, (0, -1, 1, 0))]);
 }
 
 /// Regression: sarama's commits ended the connection.

@@ -314,7 +314,6 @@ async fn invalid_and_unsupported_settings_are_refused_by_name() {
         ("retention.ms", "-2"),
         ("rétention", "1"),
         ("max.message.bytes", "16777217"),
-        ("message.timestamp.type", "LogAppendTime"),
         ("remote.storage.enable", "TRUE"),
     ] {
         let refused = request_topic(&front, &[("max.compaction.lag.ms", "1000"), setting]).await;
@@ -382,7 +381,7 @@ async fn a_refused_topic_is_not_created_on_first_use_at_any_front_end() {
         front.namespace().current_topic("t").await.is_ok()
     };
 
-    let unsupported = [("message.timestamp.type", "LogAppendTime")];
+    let unsupported = [("remote.storage.enable", "true")];
     request_topic(&front, &unsupported).await.unwrap_err();
 
     assert!(!exists_after_use(&other).await);

@@ -1,0 +1,196 @@
+//! Requests that find offsets: the ends of a partition, and records by their time.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::protocol::batch;
+use crate::protocol::error::KafkaError;
+use crate::protocol::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
+use crate::protocol::messages::records::{
+    EpochEndPartition, EpochEndsRequest, EpochEndsResponse, FoundEpochEnd, ListOffsetsPartition,
+    ListOffsetsRequest, ListOffsetsResponse, ListedOffset, OffsetQuery, READ_COMMITTED,
+};
+use crate::service::partition_handle::PartitionHandle;
+use crate::service::requests::by_topic::{answer_each, entries_in};
+use crate::service::requests::context::RequestContext;
+use crate::service::services::Services;
+use crate::state::catalog::PartitionName;
+use crate::state::page::BatchEntry;
+
+/// The offset of a record, and its time.
+type TimedOffset = (u64, i64);
+
+pub(super) async fn list_offsets(
+    context: RequestContext<'_>,
+    mut request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let services = context.services;
+    let read_committed = request.isolation_level == READ_COMMITTED;
+    let topics = std::mem::take(&mut request.topics);
+    let names = entries_in(&topics).map(|(topic, it)| (topic, it.partition));
+    services.partitions.open_all(names).await;
+    let synced = sync(services).await;
+    let mut searched = BTreeSet::new();
+    let find = |topic: &str, asked: ListOffsetsPartition| {
+        let name = (topic.to_owned(), asked.partition);
+        // Refused as in Kafka: each search may read a batch.
+        let is_repeated = !searched.insert(name.clone());
+        let query = request.query_of(asked.timestamp);
+        async move {
+            let search = async {
+                synced?;
+                if is_repeated {
+                    return Err(KafkaError::InvalidRequest);
+                }
+                let query = query.ok_or(KafkaError::UnsupportedVersion)?;
+                let partition = open(services, name, asked.current_leader_epoch).await?;
+                find_offset(&partition, query, read_committed).await
+            };
+            let outcome = search.await;
+            let found = outcome.unwrap_or_default();
+            ListedOffset {
+                partition: asked.partition,
+                error_code: KafkaError::code_of(&outcome),
+                timestamp: found.map_or(-1, |(_, time_ms)| time_ms),
+                offset: found.map_or(-1, |(offset, _)| offset.cast_signed()),
+                leader_epoch: found.map_or(NO_LEADER_EPOCH, |_| LEADER_EPOCH),
+            }
+        }
+    };
+    ListOffsetsResponse {
+        topics: answer_each(topics, find).await,
+        ..Default::default()
+    }
+}
+
+/// Tells where a leader epoch ends. Consumers take an end below their position for a truncation.
+pub(super) async fn find_epoch_ends(
+    context: RequestContext<'_>,
+    request: EpochEndsRequest,
+) -> EpochEndsResponse {
+    let services = context.services;
+    let names = entries_in(&request.topics).map(|(topic, it)| (topic, it.partition));
+    services.partitions.open_all(names).await;
+    let synced = sync(services).await;
+    let find = |topic: &str, asked: EpochEndPartition| {
+        let name = (topic.to_owned(), asked.partition);
+        async move {
+            let search = async {
+                synced?;
+                let partition = open(services, name, asked.current_leader_epoch).await?;
+                readable_offsets(&partition, false).await
+            };
+            let outcome = search.await;
+            let error_code = KafkaError::code_of(&outcome);
+            let found = outcome.ok().filter(|_| asked.leader_epoch == LEADER_EPOCH);
+            let end = found.map(|offsets| offsets.end);
+            FoundEpochEnd {
+                error_code,
+                partition: asked.partition,
+                leader_epoch: end.map_or(NO_LEADER_EPOCH, |_| LEADER_EPOCH),
+                end_offset: end.map_or(-1, u64::cast_signed),
+            }
+        }
+    };
+    EpochEndsResponse {
+        topics: answer_each(request.topics, find).await,
+        ..Default::default()
+    }
+}
+
+/// Makes every acknowledged record count, whichever front end wrote it.
+async fn sync(services: &Services) -> Result<(), KafkaError> {
+    services.namespace.catalog.sync().await?;
+    Ok(())
+}
+
+async fn open(
+    services: &Services,
+    (topic, number): PartitionName,
+    leader_epoch: i32,
+) -> Result<Arc<PartitionHandle>, KafkaError> {
+    let partition = services.partitions.open(&topic, number).await?;
+    check_leader_epoch(leader_epoch).map(|()| partition)
+}
+
+async fn readable_offsets(
+    partition: &PartitionHandle,
+    read_committed: bool,
+) -> Result<Range<u64>, KafkaError> {
+    let (start, next, stable) = partition
+        .look_up(|it, _| {
+            let (start, next) = it.bounds();
+            Ok((start, next, it.last_stable_offset()))
+        })
+        .await?;
+    Ok(start..if read_committed { stable } else { next })
+}
+
+/// Answers a query from this front end's copy. The ends of a partition have the time -1.
+async fn find_offset(
+    partition: &PartitionHandle,
+    query: OffsetQuery,
+    read_committed: bool,
+) -> Result<Option<TimedOffset>, KafkaError> {
+    let readable = readable_offsets(partition, read_committed).await?;
+    match query {
+        OffsetQuery::Start => Ok(Some((readable.start, -1))),
+        OffsetQuery::End => Ok(Some((readable.end, -1))),
+        OffsetQuery::Remote => Ok(None),
+        OffsetQuery::Since(time_ms) => first_since(partition, time_ms, readable).await,
+        OffsetQuery::Newest => newest(partition, readable).await,
+    }
+}
+
+/// The first record at or after a time.
+async fn first_since(
+    partition: &PartitionHandle,
+    time_ms: i64,
+    readable: Range<u64>,
+) -> Result<Option<TimedOffset>, KafkaError> {
+    let search = |batch: &[u8], from| batch::first_since(batch, time_ms, from);
+    let mut from = readable.start;
+    while let Some(entry) = partition
+        .look_up(|it, loaded| it.first_since(time_ms, from, loaded))
+        .await?
+    {
+        if let Some(found) = search_batch(partition, entry, from, search).await? {
+            return Ok(Some(found).filter(|(offset, _)| readable.contains(offset)));
+        }
+        from = entry.end();
+    }
+    Ok(None)
+}
+
+/// The first of the records with the greatest time.
+async fn newest(
+    partition: &PartitionHandle,
+    readable: Range<u64>,
+) -> Result<Option<TimedOffset>, KafkaError> {
+    let candidates = partition
+        .look_up(|it, loaded| it.index().newest_batches(readable.clone(), loaded))
+        .await?;
+    let mut newest: Option<TimedOffset> = None;
+    for entry in candidates {
+        let found = search_batch(partition, entry, readable.start, batch::newest).await?;
+        let known_ms = newest.map_or(-1, |(_, time_ms)| time_ms);
+        newest = found.filter(|(_, time_ms)| *time_ms > known_ms).or(newest);
+    }
+    Ok(newest)
+}
+
+/// Reads a batch, and searches its records from the offset `from` on.
+async fn search_batch(
+    partition: &PartitionHandle,
+    entry: BatchEntry,
+    from: u64,
+    search: impl Fn(&[u8], u32) -> Option<(u32, i64)>,
+) -> Result<Option<TimedOffset>, KafkaError> {
+    let (_, batch) = partition.stored_batches(vec![entry]).await?.remove(0);
+    // Decompression may take milliseconds, and a request may name many partitions.
+    tokio::task::yield_now().await;
+    let deleted = u32::try_from(from.saturating_sub(entry.offset)).unwrap_or(u32::MAX);
+    let found = search(&batch, deleted);
+    Ok(found.map(|(number, time_ms)| (entry.offset + u64::from(number), time_ms)))
+}

@@ -1,0 +1,101 @@
+//! Finds the topics of reads and writes, which name them by name or by id.
+//!
+//! - KAFKA-32 A request that names a topic by its id never reaches a later topic of the same name.
+
+use std::sync::Arc;
+
+use milonga_wire::Position;
+
+use crate::protocol::error::KafkaError;
+use crate::protocol::schema::{ByTopic, TopicPartitions};
+use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::service::partition_handle::PartitionHandle;
+use crate::service::requests::by_topic::entries_in;
+use crate::service::services::Services;
+use crate::state::catalog::Catalog;
+
+/// The topic that a request means, among all that ever have its name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TopicTarget {
+    Current,
+    CreatedAt(Position),
+    /// The id was not found, so there is no name either.
+    Missing(KafkaError),
+}
+
+impl TopicTarget {
+    /// Fails if the topic has no name.
+    pub(super) fn check(self) -> Result<(), KafkaError> {
+        match self {
+            Self::Current | Self::CreatedAt(_) => Ok(()),
+            Self::Missing(error) => Err(error),
+        }
+    }
+
+    /// Opens a partition of this topic (KAFKA-32).
+    pub(crate) async fn open(
+        self,
+        services: &Services,
+        topic: &str,
+        number: i32,
+    ) -> Result<Arc<PartitionHandle>, KafkaError> {
+        self.check()?;
+        let partition = services.partitions.open(topic, number).await?;
+        if matches!(self, Self::CreatedAt(created) if created != partition.created) {
+            return Err(KafkaError::UnknownTopicId);
+        }
+        Ok(partition)
+    }
+}
+
+/// Puts names in the place of keys. Returns the keys, too, for [`with_keys`].
+pub(super) async fn with_names<P, const IDS_SINCE: i16>(
+    services: &Services,
+    topics: Vec<KeyedPartitions<P, IDS_SINCE>>,
+) -> (Vec<TopicKey>, ByTopic<(TopicTarget, P)>) {
+    let namespace = &services.namespace;
+    let is_unknown = |key: &TopicKey| {
+        matches!(key, TopicKey::Id(_)) && namespace.read_stale(|it| it.find_topic(key).is_err())
+    };
+    let mut missing = KafkaError::UnknownTopicId;
+    // Another front end may have just created it.
+    if topics.iter().any(|it| is_unknown(&it.topic))
+        && (services.membership.is_offline() || Box::pin(namespace.read(|_| ())).await.is_err())
+    {
+        missing = KafkaError::NotReadable;
+    }
+    let find = |catalog: &Catalog, key: &TopicKey| match catalog.find_topic(key) {
+        Ok((name, topic)) => (name.to_owned(), TopicTarget::CreatedAt(topic.created)),
+        Err(_) => (String::new(), TopicTarget::Missing(missing)),
+    };
+    let name_topic = |KeyedPartitions { topic, partitions }| {
+        let (name, target) = match &topic {
+            TopicKey::Name(name) => (name.clone(), TopicTarget::Current),
+            TopicKey::Id(_) => namespace.read_stale(|catalog| find(catalog, &topic)),
+        };
+        let partitions = std::iter::repeat(target).zip(partitions).collect();
+        (topic, TopicPartitions { name, partitions })
+    };
+    topics.into_iter().map(name_topic).unzip()
+}
+
+/// The entries whose topics have a name, each with it.
+pub(super) fn named_entries<P>(
+    topics: &[TopicPartitions<(TopicTarget, P)>],
+) -> impl Iterator<Item = (&str, &P)> {
+    entries_in(topics)
+        .filter(|(_, (target, _))| target.check().is_ok())
+        .map(|(topic, (_, entry))| (topic, entry))
+}
+
+/// Names the topics of a response as its request did.
+pub(super) fn with_keys<A, const IDS_SINCE: i16>(
+    keys: Vec<TopicKey>,
+    answers: ByTopic<A>,
+) -> Vec<KeyedPartitions<A, IDS_SINCE>> {
+    let partitions = answers.into_iter().map(|it| it.partitions);
+    keys.into_iter()
+        .zip(partitions)
+        .map(|(topic, partitions)| KeyedPartitions { topic, partitions })
+        .collect()
+}
