@@ -189,7 +189,18 @@ impl Cleaner {
         let limits = self.read_settings(partition, settings::retention_limits)?;
         let old =
             partition.look_up(|it, loaded| it.old_below(limits, now_ms.cast_signed(), loaded));
-        if let Some(below) = old.await? {
+        let mut old = old.await?;
+        if let Some(age_ms) = limits.age_ms.map(i64::cast_unsigned) {
+            let end = self
+                .namespace
+                .read_stale(|it| it.times.older_than(age_ms, now_ms));
+            old = old.max(
+                partition
+                    .look_up(|it, loaded| it.undated_below(end, loaded))
+                    .await?,
+            );
+        }
+        if let Some(below) = old {
             partition.update(&PartitionUpdate::Trim { below }).await?;
         }
         if let Some(narrow) = partition.due_narrowing().await? {

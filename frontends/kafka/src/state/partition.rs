@@ -390,6 +390,18 @@ impl Partition {
         Ok((below > self.start).then_some(below))
     }
 
+    /// The end of the first batches, if they have no time and lie below a position of the log.
+    pub(crate) fn undated_below(&self, old: Position, loaded: &LoadedPages) -> Lookup<Option<u64>> {
+        let all = self.index.summary();
+        if all.is_none_or(|it| it.earliest_ms >= 0 || it.lowest >= old) {
+            return Ok(None);
+        }
+        let stays = |it: &BatchSummary| it.latest_ms >= 0 || it.highest >= old;
+        let first_kept = self.index.find(self.start, stays, loaded)?;
+        let below = first_kept.map_or(self.next, |it| it.offset);
+        Ok((below > self.start).then_some(below))
+    }
+
     /// The update that moves at least so many batches below an offset into a page (KAFKA-21).
     pub(crate) fn next_page(&self, below: u64, batches_min: usize) -> Option<PartitionUpdate> {
         let stable = below.min(self.last_stable_offset());

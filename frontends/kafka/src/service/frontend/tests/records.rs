@@ -434,3 +434,24 @@ async fn the_time_of_the_first_append_replaces_those_of_the_producer() {
         assert_eq!(BatchHeader::parse(&stored).unwrap().latest_ms, time_ms);
     }
 }
+
+/// Regression: a partition that had only such records kept them all.
+#[tokio::test(start_paused = true)]
+async fn records_without_a_time_expire_by_their_age_in_the_log() {
+    let front = front_end(&Cluster::new(1, 1, 8, 1), 1).await;
+    let settings = [("retention.ms".to_owned(), "120000".to_owned())];
+    front
+        .topics()
+        .create("t", None, settings.into())
+        .await
+        .unwrap();
+    let clock = &front.log().host().clock;
+    write(&front, "t", timed(&[-1])).await.unwrap();
+    clock.sleep(SECOND * 115).await;
+    write(&front, "t", timed(&[-1])).await.unwrap();
+    assert_eq!(bounds(&front, "t").await, (0, 2));
+
+    clock.sleep(SECOND * 115).await;
+
+    assert_eq!(bounds(&front, "t").await, (1, 2));
+}
