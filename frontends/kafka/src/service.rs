@@ -16,6 +16,7 @@
 //! `outbox.rs` and `namespace_admin.rs` are for programs that run no front end.
 
 mod access;
+mod broker_settings;
 pub(crate) mod change_sources;
 mod cleaner;
 mod compactor;

@@ -20,6 +20,7 @@ pub(crate) mod producers;
 pub(crate) mod replicas;
 pub(crate) mod retries;
 pub(crate) mod settings;
+pub(crate) mod shown_settings;
 pub(crate) mod snapshot_plan;
 #[cfg(test)]
 mod stored_tests;

@@ -87,6 +87,14 @@ pub(crate) enum KafkaError {
     InvalidFetchSessionEpoch = 71,
     /// A fetch session names its topics either by name or by id.
     FetchSessionTopicId = 106,
+    InvalidReplicationFactor = 38,
+    InvalidReplicaAssignment = 39,
+    /// There are no ACLs: certificates decide.
+    SecurityDisabled = 54,
+    ElectionNotNeeded = 84,
+    NoReassignmentInProgress = 85,
+    /// The user has no password.
+    ResourceNotFound = 91,
 }
 
 /// A refused change of a topic. Admin tools show the message.

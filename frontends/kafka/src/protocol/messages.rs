@@ -8,7 +8,9 @@
 pub(crate) mod cluster;
 pub(crate) mod groups;
 pub(crate) mod offsets;
+pub(crate) mod placement;
 pub(crate) mod records;
+pub(crate) mod security;
 pub(crate) mod settings;
 pub(crate) mod topics;
 pub(crate) mod transactions;

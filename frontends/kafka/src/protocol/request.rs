@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::protocol::codec::{EncodedParts, Malformed, Reader, Writer};
 use crate::protocol::messages::{
-    cluster, groups, offsets, records, settings, topics, transactions,
+    cluster, groups, offsets, placement, records, security, settings, topics, transactions,
 };
 use crate::protocol::schema::Field;
 
@@ -87,9 +87,9 @@ served! {
         groups::ListGroupsRequest => groups::ListGroupsResponse;
     ApiVersions = 18, versions 0..=3, flexible 3..,
         cluster::ApiVersionsRequest => cluster::ApiVersionsResponse;
-    CreateTopics = 19, versions 0..=4, flexible 5..,
+    CreateTopics = 19, versions 0..=7, flexible 5..,
         topics::CreateTopicsRequest => topics::CreateTopicsResponse;
-    DeleteTopics = 20, versions 0..=3, flexible 4..,
+    DeleteTopics = 20, versions 0..=6, flexible 4..,
         topics::DeleteTopicsRequest => topics::DeleteTopicsResponse;
     DeleteRecords = 21, versions 0..=2, flexible 2..,
         records::DeleteRecordsRequest => records::DeleteRecordsResponse;
@@ -105,20 +105,40 @@ served! {
         transactions::EndTxnRequest => transactions::EndTxnResponse;
     TxnOffsetCommit = 28, versions 0..=3, flexible 3..,
         offsets::TxnOffsetCommitRequest => offsets::TxnOffsetCommitResponse;
-    DescribeConfigs = 32, versions 0..=2, flexible 4..,
+    DescribeAcls = 29, versions 1..=3, flexible 2..,
+        security::DescribeAclsRequest => security::DescribeAclsResponse;
+    CreateAcls = 30, versions 1..=3, flexible 2..,
+        security::CreateAclsRequest => security::CreateAclsResponse;
+    DeleteAcls = 31, versions 1..=3, flexible 2..,
+        security::DeleteAclsRequest => security::DeleteAclsResponse;
+    DescribeConfigs = 32, versions 0..=4, flexible 4..,
         settings::DescribeConfigsRequest => settings::DescribeConfigsResponse;
-    AlterConfigs = 33, versions 0..=1, flexible 2..,
+    AlterConfigs = 33, versions 0..=2, flexible 2..,
         settings::AlterConfigsRequest => settings::AlterConfigsResponse;
-    CreatePartitions = 37, versions 0..=1, flexible 2..,
+    DescribeLogDirs = 35, versions 1..=5, flexible 2..,
+        placement::DescribeLogDirsRequest => placement::DescribeLogDirsResponse;
+    CreatePartitions = 37, versions 0..=3, flexible 2..,
         topics::CreatePartitionsRequest => topics::CreatePartitionsResponse;
     DeleteGroups = 42, versions 0..=3, flexible 2..,
         groups::DeleteGroupsRequest => groups::DeleteGroupsResponse;
-    IncrementalAlterConfigs = 44, versions 0..=0, flexible 1..,
+    ElectLeaders = 43, versions 0..=2, flexible 2..,
+        placement::ElectLeadersRequest => placement::ElectLeadersResponse;
+    IncrementalAlterConfigs = 44, versions 0..=1, flexible 1..,
         settings::IncrementalAlterConfigsRequest => settings::AlterConfigsResponse;
+    AlterPartitionReassignments = 45, versions 0..=1, flexible 0..,
+        placement::AlterPartitionReassignmentsRequest => placement::AlterPartitionReassignmentsResponse;
+    ListPartitionReassignments = 46, versions 0..=0, flexible 0..,
+        placement::ListPartitionReassignmentsRequest => placement::ListPartitionReassignmentsResponse;
     OffsetDelete = 47, versions 0..=0, flexible 1..,
         offsets::OffsetDeleteRequest => offsets::OffsetDeleteResponse;
+    DescribeClientQuotas = 48, versions 0..=1, flexible 1..,
+        security::DescribeClientQuotasRequest => security::DescribeClientQuotasResponse;
+    DescribeUserScramCredentials = 50, versions 0..=0, flexible 0..,
+        security::DescribeUserScramCredentialsRequest => security::DescribeUserScramCredentialsResponse;
     DescribeCluster = 60, versions 0..=2, flexible 0..,
         cluster::DescribeClusterRequest => cluster::DescribeClusterResponse;
+    ListConfigResources = 74, versions 0..=1, flexible 0..,
+        settings::ListConfigResourcesRequest => settings::ListConfigResourcesResponse;
     DescribeTopicPartitions = 75, versions 0..=0, flexible 0..,
         cluster::DescribeTopicPartitionsRequest => cluster::DescribeTopicPartitionsResponse;
 }

@@ -173,6 +173,16 @@ macro_rules! primitives {
 }
 primitives!(bool, i8, i16, i32, i64);
 
+impl Field for f64 {
+    fn read(from: &mut Reader, _: i16) -> Result<Self, Malformed> {
+        Ok(Self::from_bits(from.i64()?.cast_unsigned()))
+    }
+
+    fn write(&self, to: &mut Writer, _: i16) {
+        to.i64(self.to_bits().cast_signed());
+    }
+}
+
 impl Field for String {
     fn read(from: &mut Reader, _: i16) -> Result<Self, Malformed> {
         from.string()

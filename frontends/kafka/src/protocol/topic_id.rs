@@ -30,6 +30,12 @@ pub(crate) enum TopicKey {
     Id(TopicId),
 }
 
+impl From<String> for TopicKey {
+    fn from(name: String) -> Self {
+        Self::Name(name)
+    }
+}
+
 /// Like [`TopicPartitions`], in a message that has ids in place of names from version `IDS_SINCE`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KeyedPartitions<P, const IDS_SINCE: i16> {

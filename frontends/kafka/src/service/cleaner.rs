@@ -24,7 +24,7 @@ use crate::state::time_marks::TimeMark;
 use crate::state::transaction_table::TransactionUpdate;
 
 /// Time after which groups without members, and transactional ids, are forgotten: seven days.
-const UNUSED_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+pub(crate) const UNUSED_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// Cleans up this front end's share of the namespace. All its progress is in the log.
 pub(crate) struct Cleaner {

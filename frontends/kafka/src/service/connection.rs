@@ -32,7 +32,7 @@ const WRITING_BYTES_MAX: usize = 32 << 20;
 /// Timeout for a client to read a response.
 const SEND_MAX: Duration = Duration::from_secs(60);
 /// Time after which a connection without requests ends, as in Kafka.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reason why a connection was closed.
 #[derive(Debug, thiserror::Error)]

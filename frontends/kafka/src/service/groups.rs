@@ -23,7 +23,7 @@ use crate::state::classic_group::{Admission, ClassicGroup, GroupState, JoinAnswe
 /// Longest polling interval for a group that clients wait for.
 const POLL: Duration = Duration::from_secs(10);
 /// Size limit of an offset's metadata, as in Kafka.
-const METADATA_BYTES_MAX: usize = 4_096;
+pub(crate) const METADATA_BYTES_MAX: usize = 4_096;
 
 /// A member and its generation, as requests name it.
 #[derive(Clone, Debug)]

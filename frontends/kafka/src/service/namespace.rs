@@ -81,11 +81,19 @@ impl Namespace {
         &self,
         update: &CatalogUpdate,
     ) -> Result<CatalogOutcome, KafkaError> {
-        let (_, outcome) = self.catalog.update(update).await?;
+        Ok(self.change_at(update).await?.1)
+    }
+
+    /// Like [`Namespace::change`], and also returns the position of the update.
+    pub(crate) async fn change_at(
+        &self,
+        update: &CatalogUpdate,
+    ) -> Result<(Position, CatalogOutcome), KafkaError> {
+        let (at, outcome) = self.catalog.update(update).await?;
         if self.is_removed() {
             return Err(KafkaError::NotWritten);
         }
-        outcome
+        Ok((at, outcome?))
     }
 
     /// The number of copies that the log guarantees for each acknowledged record.

@@ -10,9 +10,12 @@ mod list_offsets;
 mod metadata;
 mod offset_fetch;
 mod offsets;
+mod placement;
 pub(crate) mod produce;
 mod records;
+mod security;
 mod settings;
+mod shown_settings;
 pub(super) mod topic_keys;
 mod topics;
 mod transactions;
@@ -61,9 +64,19 @@ pub(crate) async fn answer(
         ApiKey::CreateTopics => call.serve(topics::create).await?,
         ApiKey::DeleteTopics => call.serve(topics::delete).await?,
         ApiKey::CreatePartitions => call.serve(topics::create_partitions).await?,
-        ApiKey::DescribeConfigs => call.serve(settings::describe).await?,
+        ApiKey::DescribeConfigs => call.serve(shown_settings::describe).await?,
+        ApiKey::ListConfigResources => call.serve(shown_settings::list_resources).await?,
         ApiKey::AlterConfigs => call.serve(settings::replace).await?,
         ApiKey::IncrementalAlterConfigs => call.serve(settings::change).await?,
+        ApiKey::DescribeLogDirs => Box::pin(call.serve(placement::describe_sizes)).await?,
+        ApiKey::ElectLeaders => call.serve(placement::elect_leaders).await?,
+        ApiKey::AlterPartitionReassignments => call.serve(placement::reassign).await?,
+        ApiKey::ListPartitionReassignments => call.reply(placement::list_reassignments)?,
+        ApiKey::DescribeAcls => call.reply(security::describe_acls)?,
+        ApiKey::CreateAcls => call.reply(security::create_acls)?,
+        ApiKey::DeleteAcls => call.reply(security::delete_acls)?,
+        ApiKey::DescribeClientQuotas => call.reply(security::describe_quotas)?,
+        ApiKey::DescribeUserScramCredentials => call.reply(security::describe_passwords)?,
         ApiKey::InitProducerId => call.serve(transactions::init_producer).await?,
         ApiKey::AddPartitionsToTxn => call.serve(transactions::add_partitions).await?,
         ApiKey::AddOffsetsToTxn => call.serve(transactions::add_group).await?,
@@ -94,6 +107,12 @@ struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
+    /// Like [`Call::serve`], for a response that follows from the request alone.
+    fn reply<R: Request>(self, handler: fn(&R) -> R::Response) -> Result<ResponseFrame, Malformed> {
+        let response = handler(&self.frame.decode()?);
+        Ok(self.frame.header.respond::<R>(&response))
+    }
+
     /// Decodes the request that `handler` takes, and encodes its response.
     async fn serve<R: Request, F: Future<Output = R::Response>>(
         self,

@@ -7,6 +7,7 @@ use milonga_objects::Object;
 use milonga_objects::map::MapState;
 
 use crate::protocol::error::{AdminError, KafkaError};
+use crate::protocol::topic_id::TopicKey;
 use crate::service::access::Access;
 use crate::service::change_sources;
 use crate::service::feeds::Feeds;
@@ -16,7 +17,7 @@ use crate::state::catalog::{
     folder_of,
 };
 use crate::state::settings::{CHANGES, SettingChange, TopicSettings, apply_changes, refuse};
-use crate::state::topic_rules::check_new_name;
+use crate::state::topic_rules::{check_collision, check_new_name};
 
 /// The fate of the settings that a change does not name.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -45,35 +46,44 @@ impl Topics {
         }
     }
 
+    /// The number of partitions of a topic whose creator names none.
+    pub(crate) fn default_partitions(&self) -> u16 {
+        self.default_partitions
+    }
+
     /// Creates a topic. `None` gives it the default number of partitions.
     pub(crate) async fn create(
         &self,
         name: &str,
         partitions: Option<i32>,
         settings: TopicSettings,
-    ) -> Result<(), AdminError> {
+    ) -> Result<TopicEntry, AdminError> {
         let (partitions, settings) = self.check_topic(name, partitions, settings).await?;
-        let source = settings.get(CHANGES).cloned();
         let create = CatalogUpdate::CreateTopic {
             name: name.to_owned(),
             partitions,
-            settings,
+            settings: settings.clone(),
         };
-        self.namespace.change(&create).await?;
-        if let Some(source) = source {
-            self.feeds.keep_changes(name, &source).await;
+        let (created, _) = self.namespace.change_at(&create).await?;
+        if let Some(source) = settings.get(CHANGES) {
+            self.feeds.keep_changes(name, source).await;
         }
-        Ok(())
+        Ok(TopicEntry {
+            created,
+            partitions,
+            settings,
+        })
     }
 
-    /// Checks that [`Topics::create`] would succeed.
+    /// Checks that [`Topics::create`] would succeed. Returns the number of partitions and the
+    /// settings that the topic would have.
     pub(crate) async fn validate_creation(
         &self,
         name: &str,
         partitions: Option<i32>,
         settings: TopicSettings,
-    ) -> Result<(), AdminError> {
-        self.check_topic(name, partitions, settings).await?;
+    ) -> Result<(i32, TopicSettings), AdminError> {
+        let checked = self.check_topic(name, partitions, settings).await?;
         if self
             .namespace
             .read(|catalog| catalog.topics.contains_key(name))
@@ -81,7 +91,7 @@ impl Topics {
         {
             return Err(KafkaError::TopicExists.into());
         }
-        Ok(())
+        Ok(checked)
     }
 
     /// Creates a topic with the defaults, unless it exists.
@@ -144,16 +154,18 @@ impl Topics {
         if !access.may_manage() {
             return Err(KafkaError::TopicForbidden.into());
         }
-        if !(1..=PARTITIONS_MAX).contains(&partitions) {
-            return Err(KafkaError::InvalidPartitions.into());
-        }
+        let topic = self.namespace.current_topic(&name).await?;
+        check_count(partitions, PARTITIONS_MAX)?;
+        topic.check_growth(partitions).map_err(|error| {
+            error.because(if topic.settings.contains_key(CHANGES) {
+                "a change feed keeps its number of partitions".to_owned()
+            } else {
+                let count = topic.partitions;
+                format!("the topic has {count} partitions, and can only get more")
+            })
+        })?;
         self.check_total(&name, partitions)?;
-        if validate_only {
-            self.namespace
-                .current_topic(&name)
-                .await?
-                .check_growth(partitions)?;
-        } else {
+        if !validate_only {
             self.namespace
                 .change(&CatalogUpdate::AddPartitions { name, partitions })
                 .await?;
@@ -200,14 +212,20 @@ impl Topics {
     }
 
     /// Deletes a topic with its records and its committed offsets.
-    pub(crate) async fn delete(&self, access: &Access, name: String) -> Result<(), KafkaError> {
+    pub(crate) async fn delete(
+        &self,
+        access: &Access,
+        key: impl Into<TopicKey>,
+    ) -> Result<(), KafkaError> {
         if !access.may_manage() {
             return Err(KafkaError::TopicForbidden);
         }
-        let topic = self.namespace.current_topic(&name).await?;
-        self.namespace
-            .change(&CatalogUpdate::DeleteTopic { name: name.clone() })
-            .await?;
+        let (name, topic) = self.find(&key.into()).await?;
+        let delete = CatalogUpdate::DeleteTopic {
+            name: name.clone(),
+            created: topic.created,
+        };
+        self.namespace.change(&delete).await?;
         let folder = folder_of(&self.namespace.name, &name, topic.created);
         if let Err(error) = self.namespace.objects().remove(&folder).await {
             tracing::info!(%error, name, "the records of a deleted topic are removed later");
@@ -222,6 +240,15 @@ impl Topics {
             );
         }
         Ok(())
+    }
+
+    /// A topic and its name, with every change that was acknowledged before this call.
+    pub(crate) async fn find(&self, key: &TopicKey) -> Result<(String, TopicEntry), KafkaError> {
+        let find = |catalog: &Catalog| {
+            let (name, topic) = catalog.find_topic(key)?;
+            Ok((name.to_owned(), topic.clone()))
+        };
+        self.namespace.read(find).await?
     }
 
     /// Returns the partitions among `names` that do not exist.
@@ -254,11 +281,12 @@ impl Topics {
     ) -> Result<(i32, TopicSettings), AdminError> {
         check_new_name(name)?;
         let partitions = partitions.unwrap_or(self.default_partitions.into());
-        if !(1..=PARTITIONS_MAX).contains(&partitions)
-            || settings.contains_key(CHANGES) && partitions > change_sources::PARTITIONS_MAX
-        {
-            return Err(KafkaError::InvalidPartitions.into());
+        if settings.contains_key(CHANGES) {
+            check_count(partitions, change_sources::PARTITIONS_MAX)?;
         }
+        check_count(partitions, PARTITIONS_MAX)?;
+        self.namespace
+            .read_stale(|catalog| check_collision(catalog, name))?;
         self.check_total(name, partitions)?;
         let changes = settings
             .into_iter()
@@ -303,4 +331,12 @@ impl Topics {
         }
         Ok(())
     }
+}
+
+fn check_count(partitions: i32, partitions_max: i32) -> Result<(), AdminError> {
+    if !(1..=partitions_max).contains(&partitions) {
+        let why = format!("this topic may have 1 to {partitions_max} partitions");
+        return Err(KafkaError::InvalidPartitions.because(why));
+    }
+    Ok(())
 }

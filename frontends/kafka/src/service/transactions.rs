@@ -33,7 +33,7 @@ const CONCURRENT_GROUPS: usize = 32;
 /// Time for a front end to write the markers after its decision. Then the others do.
 const MARKERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time that a transaction may stay open, as in Kafka.
-const TIMEOUT_MS_MAX: i32 = 900_000;
+pub(crate) const TIMEOUT_MS_MAX: i32 = 900_000;
 /// Time after which a client may have repeated its request at another front end, and gone on.
 const LATE_AFTER: Duration = Duration::from_secs(1);
 

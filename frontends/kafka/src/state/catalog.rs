@@ -6,6 +6,7 @@
 //!   timed out after receiving it: the client may have committed later offsets elsewhere.
 //! - KAFKA-12 After a request to create a topic was refused, only another such request creates it.
 //!   On first use it would get the defaults, which may delete what its owner meant to keep.
+//! - KAFKA-49 A deletion, however late, never hits a later topic of the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -209,8 +210,8 @@ pub(crate) enum CatalogUpdate {
         partitions: i32,
         settings: BTreeMap<String, String>,
     },
-    /// Deletes a topic and its committed offsets.
-    DeleteTopic { name: String },
+    /// Deletes the topic that was `created` at a position, and its committed offsets (KAFKA-49).
+    DeleteTopic { name: String, created: Position },
     /// Raises the number of partitions.
     AddPartitions { name: String, partitions: i32 },
     /// Changes settings of a topic; `None` restores the default.
@@ -594,9 +595,9 @@ impl Object for Catalog {
                 self.check_not_refused(&name)?;
                 self.create(at, name, partitions, BTreeMap::new())?;
             }
-            CatalogUpdate::DeleteTopic { name } => {
-                let topic = self.topics.remove(&name).ok_or(KafkaError::UnknownTopic)?;
-                self.names_by_id.remove(&topic.id(&name));
+            CatalogUpdate::DeleteTopic { name, created } => {
+                let known = self.names_by_id.remove(&topic_id(&name, created));
+                self.topics.remove(&known.ok_or(KafkaError::UnknownTopic)?);
                 for group in self.groups.values_mut() {
                     group.offsets.retain(|(topic, _), _| *topic != name);
                 }

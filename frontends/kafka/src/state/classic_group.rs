@@ -18,9 +18,10 @@ use crate::protocol::error::KafkaError;
 use crate::state::catalog::{SavedGeneration, SavedMember};
 
 /// Initial rebalance delay: time for more members to join an empty group.
-const INITIAL_DELAY: Duration = Duration::from_millis(300);
+pub(crate) const INITIAL_DELAY: Duration = Duration::from_millis(300);
 /// Bounds of the session timeout, after which a member without a heartbeat is removed.
-const SESSION_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(1_800));
+pub(crate) const SESSION_TIMEOUTS: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(1_800));
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Admission {

@@ -15,6 +15,9 @@ use self::Support::{Harmless, Limited, Works};
 use self::ValueKind::{Boolean, GzipLevel, ListOf, Number, OneOf, Ratio, Replicas};
 use crate::protocol::batch::BatchLimits;
 use crate::protocol::error::{AdminError, KafkaError};
+use crate::protocol::messages::settings::{
+    TYPE_BOOLEAN, TYPE_DOUBLE, TYPE_INT, TYPE_LIST, TYPE_LONG, TYPE_STRING,
+};
 use crate::state::partition::{CompactionRules, RetentionLimits};
 
 /// The setting that makes a topic a change feed: `map:NAME`, or `etcd:PREFIX`.
@@ -162,6 +165,27 @@ pub(crate) fn refuse(name: &str, why: &str) -> AdminError {
 /// Names and defaults of all settings of Kafka.
 pub(crate) fn defaults() -> impl Iterator<Item = (&'static str, &'static str)> {
     SETTINGS.iter().map(|(name, default, ..)| (*name, *default))
+}
+
+/// The type of one of the [`defaults`], and sentences about its values and its effect.
+pub(crate) fn explain(name: &str) -> (i8, String) {
+    let found = SETTINGS.iter().find(|(known, ..)| *known == name);
+    let (.., kind, support) = found.expect("the name is from the table");
+    let (valid, effect) = match support {
+        Works => (kind, "It works as in Kafka.".to_owned()),
+        Harmless => (kind, "It has no effect here.".to_owned()),
+        Limited(valid, why) => (valid, format!("Others are refused: {why}.")),
+    };
+    let value_type = match kind {
+        Number(_, LONG) => TYPE_LONG,
+        Number(..) | GzipLevel => TYPE_INT,
+        Ratio => TYPE_DOUBLE,
+        Boolean => TYPE_BOOLEAN,
+        OneOf(_) => TYPE_STRING,
+        ListOf(_) | Replicas => TYPE_LIST,
+    };
+    let valid = valid.describe();
+    (value_type, format!("The value is {valid}. {effect}"))
 }
 
 /// Retention of a topic. Without the policy `delete`, records stay however old they are.

@@ -77,7 +77,10 @@ fn the_catalogue_keeps_its_bytes() {
             name: "u".into(),
             partitions: 1,
         },
-        CatalogUpdate::DeleteTopic { name: "u".into() },
+        CatalogUpdate::DeleteTopic {
+            name: "u".into(),
+            created: FIRST.plus(7),
+        },
         CatalogUpdate::RefuseTopic { name: "u".into() },
         CatalogUpdate::RefuseTopic { name: "v".into() },
         CatalogUpdate::SaveGeneration {

@@ -1,12 +1,25 @@
 //! Messages that show and change settings. Pure.
 
-use crate::protocol::schema::messages;
+use crate::protocol::schema::{Implied, messages};
 
-/// The resource type of topics.
+/// Types of resources.
 pub(crate) const RESOURCE_TOPIC: i8 = 2;
+pub(crate) const RESOURCE_BROKER: i8 = 4;
+pub(crate) const RESOURCE_BROKER_LOGGER: i8 = 8;
+pub(crate) const RESOURCE_CLIENT_METRICS: i8 = 16;
+pub(crate) const RESOURCE_GROUP: i8 = 32;
 /// Sources of a setting's value.
 pub(crate) const SOURCE_TOPIC: i8 = 1;
+pub(crate) const SOURCE_STATIC_BROKER: i8 = 4;
 pub(crate) const SOURCE_DEFAULT: i8 = 5;
+/// Types of a setting's value.
+pub(crate) const TYPE_BOOLEAN: i8 = 1;
+pub(crate) const TYPE_STRING: i8 = 2;
+pub(crate) const TYPE_INT: i8 = 3;
+pub(crate) const TYPE_SHORT: i8 = 4;
+pub(crate) const TYPE_LONG: i8 = 5;
+pub(crate) const TYPE_DOUBLE: i8 = 6;
+pub(crate) const TYPE_LIST: i8 = 7;
 /// Operations of a [`ConfigChange`].
 pub(crate) const OPERATION_SET: i8 = 0;
 pub(crate) const OPERATION_DELETE: i8 = 1;
@@ -18,12 +31,14 @@ messages! {
         resources: Vec<DescribeConfigsResource>,
         #[versions(1..)]
         include_synonyms: bool,
+        #[versions(3..)]
+        include_documentation: bool,
     }
 
     struct DescribeConfigsResource {
         resource_type: i8,
         resource_name: String,
-        /// Null asks for all settings.
+        /// Null or an empty list asks for all settings.
         configuration_keys: Option<Vec<String>>,
     }
 
@@ -51,12 +66,36 @@ messages! {
         is_sensitive: bool,
         #[versions(1..)]
         synonyms: Vec<ConfigSynonym>,
+        #[versions(3..)]
+        config_type: i8,
+        #[versions(3..)]
+        documentation: Option<String>,
     }
 
     struct ConfigSynonym {
         name: String,
         value: Option<String>,
         source: i8,
+    }
+
+    struct ListConfigResourcesRequest {
+        #[versions(0)]
+        lists_client_metrics: Implied,
+        /// An empty list asks for all types.
+        #[versions(1..)]
+        resource_types: Vec<i8>,
+    }
+
+    struct ListConfigResourcesResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        resources: Vec<ListedResource>,
+    }
+
+    struct ListedResource {
+        resource_name: String,
+        #[versions(1..)]
+        resource_type: i8,
     }
 
     struct AlterConfigsRequest {

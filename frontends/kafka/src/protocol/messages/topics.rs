@@ -2,6 +2,7 @@
 
 use crate::protocol::messages::settings::ConfigValue;
 use crate::protocol::schema::messages;
+use crate::protocol::topic_id::TopicId;
 
 messages! {
     struct CreateTopicsRequest {
@@ -33,14 +34,42 @@ messages! {
 
     struct CreatedTopic {
         name: String,
+        #[versions(7..)]
+        topic_id: TopicId,
         error_code: i16,
         #[versions(1..)]
         error_message: Option<String>,
+        #[versions(5..)]
+        num_partitions: i32 = -1,
+        #[versions(5..)]
+        replication_factor: i16 = -1,
+        #[versions(5..)]
+        configs: Option<Vec<CreatedConfig>>,
+        /// The reason why a topic that was created has no `configs`.
+        #[versions(5.., tag = 0)]
+        topic_config_error_code: i16,
+    }
+
+    struct CreatedConfig {
+        name: String,
+        value: Option<String>,
+        read_only: bool,
+        config_source: i8,
+        is_sensitive: bool,
     }
 
     struct DeleteTopicsRequest {
+        #[versions(6..)]
+        topics: Vec<TopicToDelete>,
+        #[versions(0..=5)]
         topic_names: Vec<String>,
         timeout_ms: i32,
+    }
+
+    /// It has either a name or an id.
+    struct TopicToDelete {
+        name: Option<String>,
+        topic_id: TopicId,
     }
 
     struct DeleteTopicsResponse {
@@ -50,8 +79,12 @@ messages! {
     }
 
     struct DeletedTopic {
-        name: String,
+        name: Option<String>,
+        #[versions(6..)]
+        topic_id: TopicId,
         error_code: i16,
+        #[versions(5..)]
+        error_message: Option<String>,
     }
 
     struct CreatePartitionsRequest {

@@ -45,6 +45,7 @@ use crate::state::page::{AbortedTransaction, BatchEntry, IndexPage};
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
+mod admin;
 mod group_requests;
 mod histories;
 mod interrupted;

@@ -1,74 +1,18 @@
-//! Requests that show and change settings. Only topics have any.
+//! Requests that change settings. Only those of topics can be changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::settings::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResponse, AlteredResource, ConfigChange,
-    ConfigValue, DescribeConfigsRequest, DescribeConfigsResponse, DescribedConfig,
-    DescribedResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
-    OPERATION_APPEND, OPERATION_DELETE, OPERATION_SET, OPERATION_SUBTRACT, RESOURCE_TOPIC,
-    SOURCE_DEFAULT, SOURCE_TOPIC,
+    ConfigValue, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, OPERATION_APPEND,
+    OPERATION_DELETE, OPERATION_SET, OPERATION_SUBTRACT, RESOURCE_BROKER, RESOURCE_BROKER_LOGGER,
+    RESOURCE_GROUP, RESOURCE_TOPIC,
 };
 use crate::service::requests::context::RequestContext;
 use crate::service::topics::OtherSettings;
-use crate::state::catalog::TopicEntry;
-use crate::state::settings::{SettingChange, defaults};
-
-pub(super) async fn describe(
-    context: RequestContext<'_>,
-    request: DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
-    let topics = context
-        .services
-        .namespace
-        .read(|catalog| catalog.topics.clone())
-        .await;
-    let mut response = DescribeConfigsResponse::default();
-    let mut described = BTreeSet::new();
-    for resource in request.resources {
-        // Each once, or a small request could have an answer of gigabytes.
-        if !described.insert((resource.resource_type, resource.resource_name.clone())) {
-            continue;
-        }
-        let found = match &topics {
-            Ok(_) if resource.resource_type != RESOURCE_TOPIC => Ok(vec![]),
-            Ok(topics) => topics
-                .get(&resource.resource_name)
-                .map(|topic| settings_of(topic, resource.configuration_keys.as_deref()))
-                .ok_or(KafkaError::UnknownTopic),
-            Err(error) => Err(*error),
-        };
-        response.results.push(DescribedResource {
-            error_code: KafkaError::code_of(&found),
-            error_message: None,
-            resource_type: resource.resource_type,
-            resource_name: resource.resource_name,
-            configs: found.unwrap_or_default(),
-        });
-    }
-    response
-}
-
-/// The `wanted` settings of a topic, or all of them, in the order of their names.
-fn settings_of(topic: &TopicEntry, wanted: Option<&[String]>) -> Vec<DescribedConfig> {
-    let mut all: BTreeMap<&str, _> = defaults()
-        .map(|(name, value)| (name, (value, SOURCE_DEFAULT)))
-        .collect();
-    for (name, value) in &topic.settings {
-        all.insert(name, (value, SOURCE_TOPIC));
-    }
-    all.into_iter()
-        .filter(|(name, _)| wanted.is_none_or(|wanted| wanted.iter().any(|it| it == name)))
-        .map(|(name, (value, config_source))| DescribedConfig {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-            is_default: config_source == SOURCE_DEFAULT,
-            config_source,
-            ..Default::default()
-        })
-        .collect()
-}
+use crate::state::settings::SettingChange;
+use crate::state::topic_rules::count_each;
 
 /// Sets some settings, and resets all others.
 pub(super) async fn replace(
@@ -107,11 +51,17 @@ async fn alter(
 ) -> AlterConfigsResponse {
     let topics = &context.services.topics;
     let mut response = AlterConfigsResponse::default();
-    for resource in request.resources {
+    let key_of =
+        |it: &IncrementalAlterConfigsResource| (it.resource_type, it.resource_name.clone());
+    for (resource, count) in count_each(request.resources, key_of) {
         let name = resource.resource_name;
         let altered = async {
             if resource.resource_type != RESOURCE_TOPIC {
-                return Err(KafkaError::InvalidRequest.into());
+                return Err(refuse_resource(resource.resource_type));
+            }
+            if count > 1 {
+                let why = "the request names this topic twice".to_owned();
+                return Err(KafkaError::InvalidRequest.because(why));
             }
             if !context.access.may_manage() {
                 return Err(KafkaError::TopicForbidden.into());
@@ -130,6 +80,19 @@ async fn alter(
         });
     }
     response
+}
+
+fn refuse_resource(resource_type: i8) -> AdminError {
+    let why = match resource_type {
+        RESOURCE_BROKER => {
+            "the settings of a front end are read-only; change those of a topic, or the flags of \
+             `milonga kafka`"
+        }
+        RESOURCE_BROKER_LOGGER => "the log level of a front end is set when it starts",
+        RESOURCE_GROUP => "the settings of groups are read-only",
+        _ => "only the settings of topics can be changed",
+    };
+    KafkaError::InvalidRequest.because(why.to_owned())
 }
 
 fn parse_changes(asked: Vec<ConfigChange>) -> Result<BTreeMap<String, SettingChange>, AdminError> {

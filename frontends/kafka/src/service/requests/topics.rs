@@ -4,32 +4,52 @@ use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::messages::settings::ConfigValue;
 use crate::protocol::messages::topics::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    CreatedPartitions, CreatedTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic,
-    NewPartitions, NewTopic,
+    CreatedConfig, CreatedPartitions, CreatedTopic, DeleteTopicsRequest, DeleteTopicsResponse,
+    DeletedTopic, NewPartitions, NewTopic, TopicToDelete,
 };
+use crate::protocol::topic_id::{TopicId, TopicKey};
 use crate::service::requests::context::RequestContext;
 use crate::state::settings::{TopicSettings, refuse};
+use crate::state::shown_settings::{ShownSetting, show_topic};
+use crate::state::topic_rules::{check_assignment, check_replicas, count_each};
+
+/// Topics whose settings are in one response. Each takes kilobytes, for a few bytes of request.
+const SHOWN_TOPICS_MAX: usize = 10_000;
 
 pub(super) async fn create(
     context: RequestContext<'_>,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
-    let topics = &context.services.topics;
+    let services = context.services;
+    let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
+    let brokers: Vec<_> = brokers.into_keys().collect();
     let mut response = CreateTopicsResponse::default();
-    for topic in request.topics {
+    for (topic, count) in count_each(request.topics, |it| it.name.clone()) {
         let name = topic.name.clone();
-        let created = match create_one(context, topic, request.validate_only).await {
-            Err(refusal) if !request.validate_only => {
-                Err(topics.note_refusal(context.access, &name, refusal).await)
-            }
-            other => other,
+        let created = async {
+            check_named_once(count)?;
+            create_one(context, topic, &brokers, request.validate_only).await
         };
-        let (error_code, error_message) = AdminError::code_and_message(created);
-        response.topics.push(CreatedTopic {
-            name,
-            error_code,
-            error_message,
-        });
+        let mut answer = match created.await {
+            Ok(created) => created,
+            Err(mut refusal) => {
+                if !request.validate_only {
+                    let noted = services.topics.note_refusal(context.access, &name, refusal);
+                    refusal = noted.await;
+                }
+                let (error_code, error_message) = explain(Err(refusal), &name);
+                CreatedTopic {
+                    name,
+                    error_code,
+                    error_message,
+                    ..Default::default()
+                }
+            }
+        };
+        if response.topics.len() >= SHOWN_TOPICS_MAX && answer.configs.take().is_some() {
+            answer.topic_config_error_code = KafkaError::PolicyViolation.code();
+        }
+        response.topics.push(answer);
     }
     response
 }
@@ -37,47 +57,99 @@ pub(super) async fn create(
 async fn create_one(
     context: RequestContext<'_>,
     topic: NewTopic,
+    brokers: &[i32],
     validate_only: bool,
-) -> Result<(), AdminError> {
+) -> Result<CreatedTopic, AdminError> {
     if !context.access.may_manage() {
         return Err(KafkaError::TopicForbidden.into());
     }
-    let partitions = match topic.assignments.len() {
-        0 => Some(topic.num_partitions).filter(|count| *count != -1),
-        count => Some(i32::try_from(count).unwrap_or(i32::MAX)),
-    };
+    let (namespace, topics) = (&context.services.namespace, &context.services.topics);
+    // Programs ask for their topics at each start, and accept only this refusal.
+    if namespace.topic(&topic.name, |_| ()).is_some()
+        && namespace.current_topic(&topic.name).await.is_ok()
+    {
+        return Err(KafkaError::TopicExists.into());
+    }
+    let counts = namespace.replica_counts().await;
+    let partitions = check_replicas(&topic, brokers, counts)?;
+    let name = topic.name;
     let mut settings = TopicSettings::new();
     for ConfigValue { name, value } in topic.configs {
         let value = value.ok_or_else(|| refuse(&name, "must have a value"))?;
         settings.insert(name, value);
     }
-    let topics = &context.services.topics;
-    if validate_only {
-        topics
-            .validate_creation(&topic.name, partitions, settings)
-            .await
+    let (topic_id, (num_partitions, settings)) = if validate_only {
+        let checked = topics.validate_creation(&name, partitions, settings);
+        (TopicId::default(), checked.await?)
     } else {
-        topics.create(&topic.name, partitions, settings).await
-    }
+        let created = topics.create(&name, partitions, settings).await?;
+        (created.id(&name), (created.partitions, created.settings))
+    };
+    let show = |setting: ShownSetting| CreatedConfig {
+        name: setting.name.to_owned(),
+        value: Some(setting.value),
+        read_only: setting.is_read_only,
+        config_source: setting.source,
+        is_sensitive: false,
+    };
+    Ok(CreatedTopic {
+        name,
+        topic_id,
+        num_partitions,
+        replication_factor: counts.factor(),
+        configs: Some(show_topic(&settings).into_iter().map(show).collect()),
+        ..Default::default()
+    })
 }
 
 pub(super) async fn delete(
     context: RequestContext<'_>,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
+    let mut asked = request.topics;
+    asked.extend(request.topic_names.into_iter().map(|name| TopicToDelete {
+        name: Some(name),
+        ..Default::default()
+    }));
     let mut response = DeleteTopicsResponse::default();
-    for name in request.topic_names {
-        let deleted = context
-            .services
-            .topics
-            .delete(context.access, name.clone())
-            .await;
-        response.topics.push(DeletedTopic {
-            name,
-            error_code: KafkaError::code_of(&deleted),
-        });
+    for (topic, count) in count_each(asked, |it| (it.name.clone(), it.topic_id)) {
+        let mut answer = DeletedTopic {
+            name: topic.name.clone(),
+            topic_id: topic.topic_id,
+            ..Default::default()
+        };
+        let deleted = async {
+            check_named_once(count)?;
+            (answer.name, answer.topic_id) = delete_one(context, topic).await?;
+            Ok(())
+        };
+        (answer.error_code, answer.error_message) = AdminError::code_and_message(deleted.await);
+        response.topics.push(answer);
     }
     response
+}
+
+/// Returns the name and the id of the deleted topic.
+async fn delete_one(
+    context: RequestContext<'_>,
+    asked: TopicToDelete,
+) -> Result<(Option<String>, TopicId), AdminError> {
+    let (key, unknown) = match (asked.name, asked.topic_id != TopicId::default()) {
+        (Some(name), false) => (TopicKey::Name(name), KafkaError::UnknownTopic),
+        (None, true) => (TopicKey::Id(asked.topic_id), KafkaError::UnknownTopicId),
+        (Some(_), true) | (None, false) => {
+            let why = "a topic must have either a name or an id".to_owned();
+            return Err(KafkaError::InvalidRequest.because(why));
+        }
+    };
+    let topics = &context.services.topics;
+    let (name, topic) = topics.find(&key).await?;
+    let id = topic.id(&name);
+    match topics.delete(context.access, TopicKey::Id(id)).await {
+        Ok(()) => Ok((Some(name), id)),
+        Err(KafkaError::UnknownTopic | KafkaError::UnknownTopicId) => Err(unknown.into()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 pub(super) async fn create_partitions(
@@ -85,18 +157,65 @@ pub(super) async fn create_partitions(
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut response = CreatePartitionsResponse::default();
-    for NewPartitions { name, count, .. } in request.topics {
-        let grown = context
-            .services
-            .topics
-            .grow(context.access, name.clone(), count, request.validate_only)
-            .await;
-        let (error_code, error_message) = AdminError::code_and_message(grown);
+    for (topic, count) in count_each(request.topics, |it| it.name.clone()) {
+        let grown = async {
+            check_named_once(count)?;
+            check_new_replicas(context, &topic).await?;
+            let (topics, name) = (&context.services.topics, topic.name.clone());
+            topics
+                .grow(context.access, name, topic.count, request.validate_only)
+                .await
+        };
+        let (error_code, error_message) = explain(grown.await, &topic.name);
         response.topics.push(CreatedPartitions {
-            name,
+            name: topic.name,
             error_code,
             error_message,
         });
     }
     response
+}
+
+async fn check_new_replicas(
+    context: RequestContext<'_>,
+    asked: &NewPartitions,
+) -> Result<(), AdminError> {
+    let assignments = asked.assignments.as_deref().unwrap_or_default();
+    if assignments.is_empty() {
+        return Ok(());
+    }
+    let services = context.services;
+    let topic = services.namespace.current_topic(&asked.name).await?;
+    let added = usize::try_from(asked.count.saturating_sub(topic.partitions)).unwrap_or(0);
+    if added > 0 && added != assignments.len() {
+        let why = format!("each of the {added} new partitions needs one assignment");
+        return Err(KafkaError::InvalidReplicaAssignment.because(why));
+    }
+    let (brokers, ()) = services.membership.list_brokers(|_| ()).await;
+    let brokers: Vec<_> = brokers.into_keys().collect();
+    let counts = services.namespace.replica_counts().await;
+    assignments
+        .iter()
+        .try_for_each(|it| check_assignment(&it.broker_ids, &brokers, counts))
+}
+
+fn check_named_once(count: usize) -> Result<(), AdminError> {
+    if count > 1 {
+        let why = "the request names this topic twice".to_owned();
+        return Err(KafkaError::InvalidRequest.because(why));
+    }
+    Ok(())
+}
+
+/// The code and the message of an outcome. The catalogue's own refusals come without a message.
+fn explain(outcome: Result<(), AdminError>, topic: &str) -> (i16, Option<String>) {
+    AdminError::code_and_message(outcome.map_err(|refusal| {
+        let why = match refusal.error {
+            // Scripts and libraries look for these words.
+            KafkaError::TopicExists => format!("Topic '{topic}' already exists."),
+            KafkaError::UnknownTopic => format!("the topic `{topic:.249}` does not exist"),
+            _ => return refusal,
+        };
+        refusal.error.because(why)
+    }))
 }

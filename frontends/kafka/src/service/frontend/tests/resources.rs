@@ -590,9 +590,10 @@ async fn deleted_records_are_released_within_half_a_minute_on_a_full_disk() {
         .await
         .unwrap();
     let name = "interrupted".to_owned();
+    let created = front.namespace().topic(&name, |it| it.created).unwrap();
     front
         .namespace()
-        .change(&CatalogUpdate::DeleteTopic { name })
+        .change(&CatalogUpdate::DeleteTopic { name, created })
         .await
         .unwrap();
     pause(&front, 30).await;

@@ -389,7 +389,9 @@ async fn a_refused_topic_is_not_created_on_first_use_at_any_front_end() {
     front.namespace().catalog.snapshot().await.unwrap();
     assert!(!exists_after_use(&front_end(&cluster, 3).await).await);
     request_topic(&other, &[]).await.unwrap();
-    request_topic(&front, &unsupported).await.unwrap_err();
+    // As a refusal does that was on its way while the topic was created.
+    let late = CatalogUpdate::RefuseTopic { name: "t".into() };
+    front.namespace().change(&late).await.unwrap();
     other.topics().delete(ANYONE, "t".to_owned()).await.unwrap();
     assert!(exists_after_use(&front).await, "its creation ended the ban");
 }

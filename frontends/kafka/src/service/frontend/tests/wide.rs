@@ -292,7 +292,11 @@ async fn a_large_batch_is_given_up_if_a_later_part_is_declared_lost() {
 
 /// Creates the topic again, and trims that from the catalogue. The old partitions are still there.
 async fn recreate_and_trim(cluster: &Cluster, front: &Frontend) {
-    let delete = CatalogUpdate::DeleteTopic { name: "t".into() };
+    let created = front.namespace().topic("t", |it| it.created).unwrap();
+    let delete = CatalogUpdate::DeleteTopic {
+        name: "t".into(),
+        created,
+    };
     front.namespace().change(&delete).await.unwrap();
     create(front, "t").await;
     let catalog = &front.namespace().catalog;
