@@ -95,6 +95,8 @@ pub(crate) enum KafkaError {
     NoReassignmentInProgress = 85,
     /// The user has no password.
     ResourceNotFound = 91,
+    /// The client has reached another cluster or front end than it expects.
+    RebootstrapRequired = 129,
 }
 
 /// A refused change of a topic. Admin tools show the message.

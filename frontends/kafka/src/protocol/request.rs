@@ -85,7 +85,7 @@ served! {
         groups::DescribeGroupsRequest => groups::DescribeGroupsResponse;
     ListGroups = 16, versions 0..=5, flexible 3..,
         groups::ListGroupsRequest => groups::ListGroupsResponse;
-    ApiVersions = 18, versions 0..=3, flexible 3..,
+    ApiVersions = 18, versions 0..=5, flexible 3..,
         cluster::ApiVersionsRequest => cluster::ApiVersionsResponse;
     CreateTopics = 19, versions 0..=7, flexible 5..,
         topics::CreateTopicsRequest => topics::CreateTopicsResponse;

@@ -19,6 +19,7 @@ mod shown_settings;
 pub(super) mod topic_keys;
 mod topics;
 mod transactions;
+mod versions;
 
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -53,10 +54,10 @@ pub(crate) async fn answer(
         ApiKey::ListOffsets => Box::pin(call.serve(list_offsets::list_offsets)).await?,
         ApiKey::OffsetForLeaderEpoch => Box::pin(call.serve(list_offsets::find_epoch_ends)).await?,
         ApiKey::DeleteRecords => call.serve(records::delete).await?,
-        ApiKey::ApiVersions => {
-            let versions = cluster::list_versions(frame.header.is_served());
-            frame.header.respond::<ApiVersionsRequest>(&versions)
-        }
+        ApiKey::ApiVersions if frame.header.is_served() => call.serve(versions::list).await?,
+        ApiKey::ApiVersions => frame
+            .header
+            .respond::<ApiVersionsRequest>(&versions::refuse_version()),
         ApiKey::Metadata => call.serve(metadata::list).await?,
         ApiKey::DescribeCluster => call.serve(metadata::describe_cluster).await?,
         ApiKey::DescribeTopicPartitions => call.serve(metadata::describe_page).await?,

@@ -14,6 +14,11 @@ messages! {
         client_software_name: String,
         #[versions(3..)]
         client_software_version: String,
+        /// The cluster and the front end that the client expects at this address.
+        #[versions(5..)]
+        cluster_id: Option<String>,
+        #[versions(5..)]
+        node_id: i32 = -1,
     }
 
     struct ApiVersionsResponse {
@@ -21,6 +26,26 @@ messages! {
         api_keys: Vec<ApiVersionRange>,
         #[versions(1..)]
         throttle_time_ms: i32,
+        #[versions(3.., tag = 0)]
+        supported_features: Vec<SupportedFeature>,
+        #[versions(3.., tag = 1)]
+        finalized_features_epoch: i64 = -1,
+        #[versions(3.., tag = 2)]
+        finalized_features: Vec<FinalizedFeature>,
+        #[versions(3.., tag = 3)]
+        zk_migration_ready: bool,
+    }
+
+    struct SupportedFeature {
+        name: String,
+        min_version: i16,
+        max_version: i16,
+    }
+
+    struct FinalizedFeature {
+        name: String,
+        max_version_level: i16,
+        min_version_level: i16,
     }
 
     struct ApiVersionRange {
