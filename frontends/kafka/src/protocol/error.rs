@@ -97,6 +97,14 @@ pub(crate) enum KafkaError {
     ResourceNotFound = 91,
     /// The client has reached another cluster or front end than it expects.
     RebootstrapRequired = 129,
+    /// Nothing was done for this part of a request, since another part was refused.
+    NotAttempted = 55,
+    /// The client may not use transactions.
+    TransactionForbidden = 53,
+    /// Like [`Self::InvalidProducerEpoch`], from a coordinator to a client that knows this code.
+    ProducerFenced = 90,
+    /// The producer must abort its transaction, and may then go on.
+    TransactionAbortable = 120,
 }
 
 /// A refused change of a topic. Admin tools show the message.

@@ -93,18 +93,18 @@ served! {
         topics::DeleteTopicsRequest => topics::DeleteTopicsResponse;
     DeleteRecords = 21, versions 0..=2, flexible 2..,
         records::DeleteRecordsRequest => records::DeleteRecordsResponse;
-    InitProducerId = 22, versions 0..=4, flexible 2..,
+    InitProducerId = 22, versions 0..=5, flexible 2..,
         transactions::InitProducerIdRequest => transactions::InitProducerIdResponse;
     OffsetForLeaderEpoch = 23, versions 2..=4, flexible 4..,
         records::EpochEndsRequest => records::EpochEndsResponse;
-    AddPartitionsToTxn = 24, versions 0..=1, flexible 3..,
+    AddPartitionsToTxn = 24, versions 0..=3, flexible 3..,
         transactions::AddPartitionsToTxnRequest => transactions::AddPartitionsToTxnResponse;
-    AddOffsetsToTxn = 25, versions 0..=1, flexible 3..,
+    AddOffsetsToTxn = 25, versions 0..=4, flexible 3..,
         transactions::AddOffsetsToTxnRequest => transactions::AddOffsetsToTxnResponse;
-    EndTxn = 26, versions 0..=1, flexible 3..,
+    EndTxn = 26, versions 0..=5, flexible 3..,
         transactions::EndTxnRequest => transactions::EndTxnResponse;
-    TxnOffsetCommit = 28, versions 0..=3, flexible 3..,
-        offsets::TxnOffsetCommitRequest => offsets::TxnOffsetCommitResponse;
+    TxnOffsetCommit = 28, versions 0..=6, flexible 3..,
+        transactions::TxnOffsetCommitRequest => transactions::TxnOffsetCommitResponse;
     DescribeAcls = 29, versions 1..=3, flexible 2..,
         security::DescribeAclsRequest => security::DescribeAclsResponse;
     CreateAcls = 30, versions 1..=3, flexible 2..,

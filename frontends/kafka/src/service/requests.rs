@@ -18,6 +18,7 @@ mod settings;
 mod shown_settings;
 pub(super) mod topic_keys;
 mod topics;
+mod transaction_offsets;
 mod transactions;
 mod versions;
 
@@ -90,7 +91,7 @@ pub(crate) async fn answer(
         ApiKey::ListGroups => call.serve(groups::list).await?,
         ApiKey::DeleteGroups => call.serve(groups::delete).await?,
         ApiKey::OffsetCommit => call.serve(offsets::commit).await?,
-        ApiKey::TxnOffsetCommit => call.serve(offsets::commit_in_transaction).await?,
+        ApiKey::TxnOffsetCommit => call.serve(transaction_offsets::commit).await?,
         ApiKey::OffsetFetch => call.serve(offset_fetch::fetch).await?,
         ApiKey::OffsetDelete => call.serve(offsets::delete).await?,
     };

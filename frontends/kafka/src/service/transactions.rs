@@ -2,6 +2,8 @@
 //! decides. The partitions of a transaction are not loaded for that: they only get records, in
 //! groups, and each ignores those that come late or twice.
 
+mod epochs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use crate::service::log_follower::LogFollower;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
-use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName, TopicEntry};
+use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::transaction_table::{
     PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
@@ -140,11 +142,12 @@ impl Transactions {
             if let (Some(before), Some(_)) = (&before, expected)
                 && Some(before.producer) != expected
             {
-                // The request may be repeated, since its answer was lost.
-                let is_repeated = before.before == expected;
-                return is_repeated
-                    .then_some(before.producer)
-                    .ok_or(KafkaError::InvalidProducerEpoch);
+                // The request may be repeated, or the transaction has timed out.
+                if before.before != expected {
+                    return Err(KafkaError::InvalidProducerEpoch);
+                }
+                self.finish(id, before.ending.clone()).await?;
+                return Ok(before.producer);
             }
             let next = before.as_ref().map(|it| it.next_producer(adopted, fresh));
             let producer = next.unwrap_or(ProducerName::first(fresh));
@@ -190,6 +193,7 @@ impl Transactions {
             producer,
             partitions: added,
             group: None,
+            time_ms: self.now_ms(),
         };
         // The entry comes first, so that each partition that has begun gets a marker.
         let begin = PartitionUpdate::Begin {
@@ -247,8 +251,26 @@ impl Transactions {
             producer,
             partitions: vec![],
             group: Some((group, offsets)),
+            time_ms: self.now_ms(),
         };
         self.extend(arrival, producer, &extend).await.map(drop)
+    }
+
+    /// Checks that a producer has added a group to its transaction. Otherwise a delayed request
+    /// with offsets would begin a transaction of which the producer knows nothing.
+    pub(crate) async fn check_group(
+        &self,
+        id: &str,
+        producer: ProducerName,
+        group: &str,
+    ) -> Result<(), KafkaError> {
+        let check = |all: &TransactionTable| {
+            let has_group = all.of(id, producer)?.offsets.contains_key(group);
+            has_group
+                .then_some(())
+                .ok_or(KafkaError::InvalidTransactionState)
+        };
+        self.namespace.transactions.read(check).await?
     }
 
     /// Adds the offsets of a group's member to the transaction of a producer. After an error the
@@ -272,7 +294,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Commits or aborts the transaction of a producer.
+    /// Commits or aborts the transaction of a producer, which keeps its epoch.
     pub(crate) async fn end(
         &self,
         access: &Access,
@@ -290,7 +312,7 @@ impl Transactions {
             if found.began.is_none() {
                 // The answer to an earlier request may have been lost, or its front end.
                 self.finish(id, found.ending).await?;
-                let is_repeated = found.committed.is_none_or(|before| before == committed);
+                let is_repeated = found.committed.unwrap_or(false) == committed;
                 return is_repeated
                     .then_some(())
                     .ok_or(KafkaError::InvalidTransactionState);
@@ -300,7 +322,11 @@ impl Transactions {
                 return Err(KafkaError::NotCoordinator);
             }
             let id = id.to_owned();
-            let end = TransactionUpdate::End { id, committed };
+            let end = TransactionUpdate::End {
+                id,
+                committed,
+                next: None,
+            };
             if self.write_end(access, found, &end).await? {
                 return Ok(());
             }
@@ -313,13 +339,18 @@ impl Transactions {
         group: &str,
     ) -> Result<BTreeSet<PartitionName>, KafkaError> {
         let find = |table: &TransactionTable| {
-            table
-                .all()
-                .filter_map(|(_, entry)| entry.offsets.get(group))
-                .flat_map(|offsets| offsets.keys().cloned())
-                .collect()
+            let offsets = table.all().filter_map(|(_, it)| it.offsets.get(group));
+            offsets.flat_map(Clone::clone).collect::<Vec<_>>()
         };
-        Ok(self.namespace.transactions.read(find).await?)
+        let mut pending = self.namespace.transactions.read(find).await?;
+        let _ = self.namespace.catalog.read_local(|catalog| {
+            pending.retain(|((topic, _), offset)| offset.is_current(catalog, topic));
+        });
+        Ok(pending.into_iter().map(|(name, _)| name).collect())
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.namespace.clock().wall_ms().cast_signed()
     }
 
     /// The position since which the transactions are this cluster's.
@@ -396,14 +427,10 @@ impl Transactions {
         };
         let transactions = &self.namespace.transactions;
         let catalog = &self.namespace.catalog;
-        // Their groups would skip the first records of a topic that was deleted and created again.
-        // Entries keep only the position of their last change, so an earlier deletion goes
-        // unnoticed.
         let mut offsets = known.offsets.clone();
         let _ = catalog.read_local(|catalog| {
-            let is_current = |topic: &TopicEntry| !known.is_older_than(topic.created);
             for offsets in offsets.values_mut() {
-                offsets.retain(|(topic, _), _| catalog.topics.get(topic).is_some_and(is_current));
+                offsets.retain(|(topic, _), offset| offset.is_current(catalog, topic));
             }
         });
         let ended = catalog.objects().transact(|write| {
@@ -417,7 +444,10 @@ impl Transactions {
             for (group, offsets) in offsets.iter().filter(|_| committed) {
                 let commit = CatalogUpdate::CommitTransaction {
                     group: group.clone(),
-                    offsets: offsets.clone().into_iter().collect(),
+                    offsets: offsets
+                        .iter()
+                        .map(|(name, it)| (name.clone(), it.offset.clone()))
+                        .collect(),
                 };
                 write.update(catalog, &commit);
             }
@@ -512,7 +542,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// Aborts transactions that exceed their timeout, and fences their producers. Finishes those
+    /// Aborts transactions that exceed their timeout, and ends their epochs. Finishes those
     /// whose front end has failed after the decision.
     pub(crate) async fn abort_timed_out(&self) {
         let Ok(adopted) = self.adopted() else {
@@ -546,14 +576,8 @@ impl Transactions {
             if !self.membership.owns(&format!("transaction/{id}")) {
                 continue;
             }
-            let fresh = self.fresh_producer_id();
-            let begin = TransactionUpdate::Begin {
-                id: id.clone(),
-                producer: entry.next_producer(adopted, fresh),
-                timeout_ms: entry.timeout().as_millis() as u32,
-                before: None,
-            };
-            let aborted = self.write_end(&Access::Unrestricted, entry, &begin).await;
+            let abort = entry.expire(id.clone(), adopted, self.fresh_producer_id());
+            let aborted = self.write_end(&Access::Unrestricted, entry, &abort).await;
             tracing::info!(id, ?aborted, "a transaction timed out");
         }
     }

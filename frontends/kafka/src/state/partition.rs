@@ -316,6 +316,12 @@ impl Partition {
             .collect()
     }
 
+    /// True if the producer of a batch has a transaction here, in the epoch of that batch.
+    pub(crate) fn is_in_transaction(&self, header: &BatchHeader) -> bool {
+        let epoch = self.producers.epoch_of(header.producer);
+        self.open.contains_key(&header.producer) && epoch.is_none_or(|it| it == header.epoch)
+    }
+
     /// The offset below which every transaction has ended.
     pub(crate) fn last_stable_offset(&self) -> u64 {
         let open = self.open.values().filter_map(|it| it.first).min();
@@ -516,7 +522,7 @@ impl Partition {
     ) -> Result<u64, KafkaError> {
         let header = BatchHeader::parse(&batch).ok_or(KafkaError::CorruptBatch)?;
         // A batch after the end of its transaction would wait forever for another marker.
-        let is_open = self.open.contains_key(&header.producer);
+        let is_open = self.is_in_transaction(&header);
         if header.is_transactional() && !is_open && !self.producers.is_fenced(&header) {
             return Err(KafkaError::InvalidTransactionState);
         }

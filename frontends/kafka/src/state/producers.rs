@@ -73,6 +73,11 @@ impl ProducerTable {
         known.is_some_and(|known| header.epoch < known.epoch)
     }
 
+    /// The latest epoch of a producer, unless it was forgotten.
+    pub(crate) fn epoch_of(&self, producer: i64) -> Option<i16> {
+        self.states.get(&producer).map(|known| known.epoch)
+    }
+
     /// The offset of a batch, if it is one of the latest that its producer has stored.
     pub(crate) fn offset_of(&self, header: &BatchHeader) -> Option<u64> {
         let known = self

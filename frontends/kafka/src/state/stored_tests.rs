@@ -200,6 +200,7 @@ fn the_table_of_transactions_keeps_its_bytes() {
             producer,
             partitions: vec![("u".into(), 4)],
             group: Some(("g".into(), offsets())),
+            time_ms: 8,
         },
         begin("ended"),
         TransactionUpdate::Extend {
@@ -207,6 +208,7 @@ fn the_table_of_transactions_keeps_its_bytes() {
             producer,
             partitions: vec![("u".into(), 5)],
             group: None,
+            time_ms: 9,
         },
         TransactionUpdate::Finish {
             id: "ended".into(),
@@ -215,6 +217,7 @@ fn the_table_of_transactions_keeps_its_bytes() {
         TransactionUpdate::End {
             id: "ended".into(),
             committed: true,
+            next: Some(producer.next(0)),
         },
         begin("idle"),
         TransactionUpdate::Forget {

@@ -12,6 +12,10 @@
 //! - KAFKA-9 A restored backup or a promoted mirror fences the producers and group members of the
 //!   original cluster: it may lack some of their batches, their aborts, or the records below their
 //!   offsets.
+//! - KAFKA-40 An end that raises the epoch does so in the record of its decision, and its markers
+//!   fence the old epoch. No request with that epoch changes a later transaction.
+//!
+//! Source: KIP-98; KIP-890 for an epoch per transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +26,7 @@ use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::error::KafkaError;
-use crate::state::catalog::{CommittedOffset, PartitionName};
+use crate::state::catalog::{Catalog, CommittedOffset, PartitionName};
 
 /// A producer, as the partitions know it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -48,7 +52,33 @@ impl ProducerName {
 }
 
 /// Offsets to commit for groups.
-pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<PartitionName, CommittedOffset>>;
+pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<PartitionName, PendingOffset>>;
+
+/// An offset that counts once its transaction commits.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PendingOffset {
+    /// Position at which it was added to the transaction.
+    pub(crate) added: Position,
+    pub(crate) offset: CommittedOffset,
+}
+
+impl PendingOffset {
+    /// False if its topic was deleted since. The group would skip the first records of a later
+    /// topic with that name.
+    pub(crate) fn is_current(&self, catalog: &Catalog, topic: &str) -> bool {
+        let topic = catalog.topics.get(topic);
+        topic.is_some_and(|topic| topic.created < self.added)
+    }
+}
+
+/// The effect of a request to end a transaction and its epoch.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum EpochEnd {
+    /// The request decides the transaction.
+    Due,
+    /// The transaction has ended in that way. The entry has the producer's next name.
+    Repeated,
+}
 
 /// A transaction that is decided, and whose markers may be missing.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -66,10 +96,13 @@ pub(crate) struct PendingMarkers {
 pub(crate) struct ProducerTransaction {
     pub(crate) producer: ProducerName,
     timeout_ms: u32,
-    /// The producer's previous epoch, if it has asked for a new one and not used that yet.
+    /// The producer's previous name, until it uses the new one. It has asked for that, or its
+    /// transaction has ended or timed out.
     pub(crate) before: Option<ProducerName>,
     /// Position at which it began, until it ends.
     pub(crate) began: Option<Position>,
+    /// Time at which it began, in milliseconds since 1970. It stays after the end.
+    pub(crate) began_ms: Option<i64>,
     pub(crate) partitions: BTreeSet<PartitionName>,
     pub(crate) offsets: GroupOffsets,
     /// True if the previous transaction was committed.
@@ -94,6 +127,57 @@ impl ProducerTransaction {
         }
     }
 
+    /// Checks a request to end the transaction and the epoch of `producer` (KAFKA-40). An abort
+    /// needs no open transaction: the request that would begin one may still be on its way.
+    pub(crate) fn check_epoch_end(
+        &self,
+        producer: ProducerName,
+        committed: bool,
+    ) -> Result<EpochEnd, KafkaError> {
+        let (end, is_valid) = match self.committed {
+            Some(outcome) if self.before == Some(producer) => {
+                (EpochEnd::Repeated, outcome == committed)
+            }
+            Some(_) | None => {
+                self.check_producer(producer)?;
+                (EpochEnd::Due, self.began.is_some() || !committed)
+            }
+        };
+        is_valid
+            .then_some(end)
+            .ok_or(KafkaError::InvalidTransactionState)
+    }
+
+    /// The update that aborts this transaction of `id` after its timeout. The producer may go on
+    /// with the next epoch, unless it is the original cluster's (KAFKA-9).
+    pub(crate) fn expire(&self, id: String, adopted: Position, fresh: i64) -> TransactionUpdate {
+        let producer = self.next_producer(adopted, fresh);
+        if self.is_older_than(adopted) {
+            TransactionUpdate::Begin {
+                id,
+                producer,
+                timeout_ms: self.timeout_ms,
+                before: None,
+            }
+        } else {
+            TransactionUpdate::End {
+                id,
+                committed: false,
+                next: Some(producer),
+            }
+        }
+    }
+
+    fn check_producer(&self, producer: ProducerName) -> Result<(), KafkaError> {
+        if self.producer == producer {
+            Ok(())
+        } else if self.producer.id == producer.id || self.before == Some(producer) {
+            Err(KafkaError::InvalidProducerEpoch)
+        } else {
+            Err(KafkaError::UnknownProducer)
+        }
+    }
+
     /// True if nothing has happened since a position.
     pub(crate) fn is_idle(&self, since: Position) -> bool {
         self.unfinished().is_none() && self.is_older_than(since)
@@ -109,9 +193,11 @@ impl ProducerTransaction {
         let Some(transaction) = self.began else {
             return self.ending.clone();
         };
-        let (epoch, committed) = match update {
-            TransactionUpdate::End { committed, .. } => (self.producer.epoch, *committed),
-            TransactionUpdate::Begin { producer, .. } => (producer.epoch, false),
+        let (fences, committed) = match update {
+            TransactionUpdate::End {
+                committed, next, ..
+            } => (next.is_some(), *committed),
+            TransactionUpdate::Begin { .. } => (true, false),
             TransactionUpdate::Extend { .. }
             | TransactionUpdate::Forget { .. }
             | TransactionUpdate::Finish { .. } => return None,
@@ -119,7 +205,8 @@ impl ProducerTransaction {
         Some(PendingMarkers {
             transaction,
             producer: ProducerName {
-                epoch,
+                // Also if the next producer has another id. No producer gets the last epoch.
+                epoch: self.producer.epoch.saturating_add(fences.into()),
                 ..self.producer
             },
             committed,
@@ -149,9 +236,16 @@ pub(crate) enum TransactionUpdate {
         producer: ProducerName,
         partitions: Vec<PartitionName>,
         group: Option<(String, Vec<(PartitionName, CommittedOffset)>)>,
+        /// The front end's clock, in milliseconds since 1970.
+        time_ms: i64,
     },
     /// Decides the transaction.
-    End { id: String, committed: bool },
+    End {
+        id: String,
+        committed: bool,
+        /// The name under which the producer goes on, if it changes.
+        next: Option<ProducerName>,
+    },
     /// Forgets an id that was not used since a position.
     Forget {
         id: String,
@@ -198,13 +292,8 @@ impl TransactionTable {
         id: &str,
         producer: ProducerName,
     ) -> Result<&ProducerTransaction, KafkaError> {
-        match self.0.get(id) {
-            Some(found) if found.producer == producer => Ok(found),
-            Some(found) if found.producer.id == producer.id => {
-                Err(KafkaError::InvalidProducerEpoch)
-            }
-            Some(_) | None => Err(KafkaError::UnknownProducer),
-        }
+        let found = self.0.get(id).ok_or(KafkaError::UnknownProducer)?;
+        found.check_producer(producer).map(|()| found)
     }
 }
 
@@ -239,6 +328,7 @@ impl Object for TransactionTable {
                 producer,
                 partitions,
                 group,
+                time_ms,
             } => {
                 self.of(&id, producer)?;
                 if ending.is_some() {
@@ -247,16 +337,28 @@ impl Object for TransactionTable {
                 let extended = self.0.entry(id).or_default();
                 extended.changed = at;
                 extended.before = None;
-                extended.began.get_or_insert(at);
+                if extended.began.is_none() {
+                    extended.began = Some(at);
+                    extended.began_ms = Some(time_ms);
+                }
                 extended.partitions.extend(partitions);
                 if let Some((group, offsets)) = group {
-                    extended.offsets.entry(group).or_default().extend(offsets);
+                    let pending = offsets
+                        .into_iter()
+                        .map(|(name, offset)| (name, PendingOffset { added: at, offset }));
+                    extended.offsets.entry(group).or_default().extend(pending);
                 }
             }
-            TransactionUpdate::End { id, committed } => {
+            TransactionUpdate::End {
+                id,
+                committed,
+                next,
+            } => {
                 if let Some(ended) = self.0.get_mut(&id) {
                     *ended = ProducerTransaction {
-                        producer: ended.producer,
+                        producer: next.unwrap_or(ended.producer),
+                        before: next.and(Some(ended.producer)),
+                        began_ms: ended.began.and(ended.began_ms),
                         timeout_ms: ended.timeout_ms,
                         committed: Some(committed),
                         ending,
@@ -343,6 +445,7 @@ mod tests {
             producer,
             partitions: vec![("a".to_owned(), partition)],
             group: None,
+            time_ms: 0,
         }
     }
 
@@ -385,6 +488,32 @@ mod tests {
         );
     }
 
+    /// KAFKA-40.
+    #[test]
+    fn the_end_of_the_last_epoch_fences_the_old_id_and_can_be_repeated() {
+        let last = ProducerName {
+            id: 7,
+            epoch: i16::MAX - 1,
+        };
+        let mut all = TransactionTable::default();
+        all.apply(Position(2), begin(last)).unwrap();
+        all.apply(Position(3), extend(last, 0)).unwrap();
+        let end = TransactionUpdate::End {
+            id: "t".to_owned(),
+            committed: true,
+            next: Some(last.next(9)),
+        };
+
+        all.apply(Position(4), end).unwrap();
+
+        let entry = all.get("t").unwrap();
+        let marked = entry.ending.as_ref().unwrap().producer;
+        assert_eq!((marked.id, marked.epoch), (7, i16::MAX));
+        assert_eq!(entry.producer, ProducerName::first(9));
+        assert_eq!(entry.check_epoch_end(last, true), Ok(EpochEnd::Repeated));
+        assert_eq!(all.of("t", last), Err(KafkaError::InvalidProducerEpoch));
+    }
+
     /// O2, and the version that ends of transactions depend on.
     #[test]
     fn entries_have_versions_and_survive_a_snapshot() {
@@ -401,6 +530,7 @@ mod tests {
         let end = TransactionUpdate::End {
             id: "t".to_owned(),
             committed: true,
+            next: None,
         };
         all.apply(Position(4), end).unwrap();
         let entry = all.get("t").unwrap();

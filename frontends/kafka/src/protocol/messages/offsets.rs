@@ -43,33 +43,6 @@ messages! {
         error_code: i16,
     }
 
-    struct TxnOffsetCommitRequest {
-        transactional_id: String,
-        group_id: String,
-        producer_id: i64,
-        producer_epoch: i16,
-        #[versions(3..)]
-        generation_id: i32 = -1,
-        #[versions(3..)]
-        member_id: String,
-        #[versions(3..)]
-        group_instance_id: Option<String>,
-        topics: ByTopic<TxnOffsetCommitPartition>,
-    }
-
-    struct TxnOffsetCommitPartition {
-        partition: i32,
-        offset: i64,
-        #[versions(2..)]
-        leader_epoch: i32 = -1,
-        metadata: Option<String>,
-    }
-
-    struct TxnOffsetCommitResponse {
-        throttle_time_ms: i32,
-        topics: ByTopic<PartitionResult>,
-    }
-
     struct OffsetDeleteRequest {
         group_id: String,
         topics: ByTopic<i32>,

@@ -1,10 +1,13 @@
 //! Messages of idempotent producers, and of their transactions. Pure.
 
 use crate::protocol::messages::offsets::PartitionResult;
-use crate::protocol::schema::{ByTopic, messages};
+use crate::protocol::schema::{ByTopic, Implied, messages};
+use crate::protocol::topic_id::KeyedPartitions;
 
 messages! {
     struct InitProducerIdRequest {
+        #[versions(4..)]
+        knows_producer_fenced: Implied,
         transactional_id: Option<String>,
         transaction_timeout_ms: i32,
         /// A producer that asks for its next epoch names itself.
@@ -22,6 +25,8 @@ messages! {
     }
 
     struct AddPartitionsToTxnRequest {
+        #[versions(2..)]
+        knows_producer_fenced: Implied,
         transactional_id: String,
         producer_id: i64,
         producer_epoch: i16,
@@ -34,6 +39,8 @@ messages! {
     }
 
     struct AddOffsetsToTxnRequest {
+        #[versions(2..)]
+        knows_producer_fenced: Implied,
         transactional_id: String,
         producer_id: i64,
         producer_epoch: i16,
@@ -46,14 +53,58 @@ messages! {
     }
 
     struct EndTxnRequest {
+        #[versions(2..)]
+        knows_producer_fenced: Implied,
         transactional_id: String,
         producer_id: i64,
         producer_epoch: i16,
         committed: bool,
+        /// The producer goes on under the name in the response (KIP-890).
+        #[versions(5..)]
+        raises_epoch: Implied,
     }
 
     struct EndTxnResponse {
         throttle_time_ms: i32,
         error_code: i16,
+        #[versions(5..)]
+        producer_id: i64 = -1,
+        #[versions(5..)]
+        producer_epoch: i16 = -1,
+    }
+
+    struct TxnOffsetCommitRequest {
+        #[versions(4..)]
+        knows_transaction_abortable: Implied,
+        /// No `AddOffsetsToTxn` precedes it (KIP-890).
+        #[versions(5..)]
+        implies_add_group: Implied,
+        /// The client knows the codes for an unknown group and for a stale member epoch.
+        #[versions(6..)]
+        knows_group_errors: Implied,
+        transactional_id: String,
+        group_id: String,
+        producer_id: i64,
+        producer_epoch: i16,
+        #[versions(3..)]
+        generation_id: i32 = -1,
+        #[versions(3..)]
+        member_id: String,
+        #[versions(3..)]
+        group_instance_id: Option<String>,
+        topics: Vec<KeyedPartitions<TxnOffsetCommitPartition, 6>>,
+    }
+
+    struct TxnOffsetCommitPartition {
+        partition: i32,
+        offset: i64,
+        #[versions(2..)]
+        leader_epoch: i32 = -1,
+        metadata: Option<String>,
+    }
+
+    struct TxnOffsetCommitResponse {
+        throttle_time_ms: i32,
+        topics: Vec<KeyedPartitions<PartitionResult, 6>>,
     }
 }

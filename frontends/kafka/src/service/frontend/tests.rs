@@ -55,6 +55,7 @@ mod producers;
 mod records;
 mod resources;
 mod settings;
+mod transactions;
 mod wide;
 
 const PLAIN: (i64, i16, i32) = (-1, -1, -1);

@@ -3,7 +3,7 @@
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
-    PartitionResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    PartitionResult,
 };
 use crate::protocol::schema::{ByTopic, TopicPartitions};
 use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
@@ -11,7 +11,6 @@ use crate::service::groups::MemberName;
 use crate::service::requests::by_topic::{entries_in, map_each};
 use crate::service::requests::context::RequestContext;
 use crate::state::catalog::{Catalog, CommittedOffset, PartitionName};
-use crate::state::transaction_table::ProducerName;
 
 pub(super) async fn commit(
     context: RequestContext<'_>,
@@ -87,42 +86,6 @@ async fn find_names(
     }
     let found = namespace.read(find).await;
     found.unwrap_or_else(|error| vec![Err(error); keys.len()])
-}
-
-pub(super) async fn commit_in_transaction(
-    context: RequestContext<'_>,
-    request: TxnOffsetCommitRequest,
-) -> TxnOffsetCommitResponse {
-    let transactions = &context.services.transactions;
-    let arrival = transactions.arrival();
-    let producer = ProducerName {
-        id: request.producer_id,
-        epoch: request.producer_epoch,
-    };
-    let member = MemberName {
-        group: request.group_id,
-        member: request.member_id,
-        generation: request.generation_id,
-        instance: request.group_instance_id,
-    };
-    let topics = map_each(request.topics, |_, it| {
-        (
-            it.partition,
-            committed_offset(it.offset, it.leader_epoch, it.metadata),
-        )
-    });
-    let id = &request.transactional_id;
-    let add = |offsets| async move {
-        let added = transactions.add_member_offsets(arrival, id, producer, member, offsets);
-        match added.await {
-            Err(KafkaError::GroupNotFound) => Err(KafkaError::IllegalGeneration),
-            other => other,
-        }
-    };
-    TxnOffsetCommitResponse {
-        topics: commit_known(context, topics, add).await,
-        ..Default::default()
-    }
 }
 
 fn committed_offset(offset: i64, leader_epoch: i32, metadata: Option<String>) -> CommittedOffset {

@@ -1,5 +1,9 @@
 //! Requests of idempotent producers, and of their transactions.
 
+use std::collections::BTreeSet;
+
+use milonga_wire::Role;
+
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::PartitionResult;
 use crate::protocol::messages::transactions::{
@@ -7,6 +11,7 @@ use crate::protocol::messages::transactions::{
     AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
     InitProducerIdResponse,
 };
+use crate::protocol::schema::Implied;
 use crate::service::requests::by_topic::{entries_in, map_each};
 use crate::service::requests::context::RequestContext;
 use crate::state::transaction_table::ProducerName;
@@ -31,7 +36,7 @@ pub(super) async fn init_producer(
         None => Ok(ProducerName::first(transactions.fresh_producer_id())),
     };
     InitProducerIdResponse {
-        error_code: KafkaError::group_code_of(&producer),
+        error_code: code_of(producer, request.knows_producer_fenced),
         producer_id: producer.map_or(-1, |it| it.id),
         producer_epoch: producer.map_or(-1, |it| it.epoch),
         ..Default::default()
@@ -46,20 +51,38 @@ pub(super) async fn add_partitions(
         id: request.producer_id,
         epoch: request.producer_epoch,
     };
-    let names = entries_in(&request.topics)
-        .map(|(topic, number)| (topic.to_owned(), *number))
-        .collect();
-    let added = context
-        .services
-        .transactions
-        .add_partitions(context.access, &request.transactional_id, producer, names)
-        .await;
-    let error_code = KafkaError::group_code_of(&added);
-    AddPartitionsToTxnResponse {
-        topics: map_each(request.topics, |_, partition| PartitionResult {
+    let services = context.services;
+    let names = || entries_in(&request.topics).map(|(topic, number)| (topic.to_owned(), *number));
+    let id = &request.transactional_id;
+    let added = async {
+        if entries_in(&request.topics).next().is_none() {
+            return Ok(());
+        }
+        services
+            .transactions
+            .add_partitions(context.access, id, producer, names().collect())
+            .await
+    };
+    let added = added.await;
+    let unknown = if added == Err(KafkaError::UnknownTopic) {
+        services.topics.find_unknown(names().collect()).await
+    } else {
+        BTreeSet::new()
+    };
+    let describe = |topic: &str, partition| {
+        let is_known = !unknown.is_empty() && !unknown.contains(&(topic.to_owned(), partition));
+        let error_code = if is_known {
+            KafkaError::NotAttempted.code()
+        } else {
+            code_of(added, request.knows_producer_fenced)
+        };
+        PartitionResult {
             partition,
             error_code,
-        }),
+        }
+    };
+    AddPartitionsToTxnResponse {
+        topics: map_each(request.topics, describe),
         ..Default::default()
     }
 }
@@ -76,11 +99,14 @@ pub(super) async fn add_group(
         epoch: request.producer_epoch,
     };
     let id = &request.transactional_id;
-    let added = transactions
-        .add_offsets(arrival, id, producer, request.group_id, vec![])
-        .await;
+    let added = async {
+        check_writer(context)?;
+        transactions
+            .add_offsets(arrival, id, producer, request.group_id, vec![])
+            .await
+    };
     AddOffsetsToTxnResponse {
-        error_code: KafkaError::group_code_of(&added),
+        error_code: code_of(added.await, request.knows_producer_fenced),
         ..Default::default()
     }
 }
@@ -91,13 +117,41 @@ pub(super) async fn end(context: RequestContext<'_>, request: EndTxnRequest) -> 
         epoch: request.producer_epoch,
     };
     let id = &request.transactional_id;
-    let ended = context
-        .services
-        .transactions
-        .end(context.access, id, producer, request.committed)
-        .await;
+    let transactions = &context.services.transactions;
+    let next = async {
+        check_writer(context)?;
+        if request.raises_epoch.holds() {
+            transactions
+                .end_epoch(context.access, id, producer, request.committed)
+                .await
+        } else {
+            let ended = transactions.end(context.access, id, producer, request.committed);
+            ended.await.map(|()| producer)
+        }
+    };
+    let next = next.await;
     EndTxnResponse {
-        error_code: KafkaError::group_code_of(&ended),
+        error_code: code_of(next, request.knows_producer_fenced),
+        producer_id: next.map_or(-1, |it| it.id),
+        producer_epoch: next.map_or(-1, |it| it.epoch),
         ..Default::default()
+    }
+}
+
+/// Refuses readers, which can look up the id and the epoch of every producer.
+pub(super) fn check_writer(context: RequestContext<'_>) -> Result<(), KafkaError> {
+    let is_writer = context.access.may(Role::Writer);
+    is_writer
+        .then_some(())
+        .ok_or(KafkaError::TransactionForbidden)
+}
+
+/// The code of a result for a producer, which may be too old to know the one for being fenced.
+fn code_of<T: Copy>(result: Result<T, KafkaError>, knows_producer_fenced: Implied) -> i16 {
+    match result {
+        Err(KafkaError::InvalidProducerEpoch) if knows_producer_fenced.holds() => {
+            KafkaError::ProducerFenced.code()
+        }
+        other => KafkaError::group_code_of(&other),
     }
 }

@@ -11,6 +11,7 @@ use milonga_wire::Role;
 use miniature::{Cluster, Fault};
 
 use super::{ANYONE, read_all};
+use crate::protocol::batch::BatchHeader;
 use crate::protocol::batch::tests::{batch, transactional, values};
 use crate::protocol::error::KafkaError;
 use crate::state::catalog::BrokerAddress;
@@ -166,6 +167,66 @@ impl Run {
         }
     }
 
+    /// Writes a batch as a producer does that adds no partitions.
+    async fn add_and_write(&self, id: &str, number: i32, batch: &Bytes) -> Result<u64, KafkaError> {
+        let batches = vec![(("t".to_owned(), number), BatchHeader::parse(batch).unwrap())];
+        let front = self.any_front_end().await;
+        let added = front.transactions().add_partitions_of(ANYONE, id, batches);
+        added.await?;
+        drop(front);
+        self.write(number, batch).await
+    }
+
+    async fn end_epoch(
+        &self,
+        id: &str,
+        producer: ProducerName,
+        commits: bool,
+    ) -> Result<ProducerName, KafkaError> {
+        let front = self.any_front_end().await;
+        let ended = front
+            .transactions()
+            .end_epoch(ANYONE, id, producer, commits);
+        ended.await
+    }
+
+    /// KAFKA-40. Writes transactions with an epoch each, and repeats each request until it
+    /// succeeds. Requests of the previous transaction arrive in between.
+    async fn produce_epochs(&self, id: &str) {
+        let mut producer = retry(|| async {
+            let front = self.any_front_end().await;
+            let begun = front
+                .transactions()
+                .begin_producer(ANYONE, id, 60_000, None);
+            begun.await
+        })
+        .await;
+        let mut previous: Option<(ProducerName, bool)> = None;
+        while !self.is_over() {
+            let value = |number| format!("{}/{}/{number}", producer.id, producer.epoch);
+            let records: Vec<String> = (0..PARTITIONS).map(value).collect();
+            for (number, value) in (0..).zip(&records) {
+                let sent = transactional((producer.id, producer.epoch, 0), &[value]);
+                retry(|| self.add_and_write(id, number, &sent)).await;
+                if let Some((old, committed)) = previous {
+                    let late = transactional((old.id, old.epoch, 1), &["late"]);
+                    let target = self.random.below(2) as i32;
+                    assert!(self.add_and_write(id, target, &late).await.is_err());
+                    assert!(self.end_epoch(id, old, committed).await.is_err());
+                }
+            }
+            let commits = self.random.below(3) > 0;
+            previous = Some((producer, commits));
+            let next = retry(|| self.end_epoch(id, producer, commits)).await;
+            assert_eq!(next, producer.next(0));
+            producer = next;
+            self.known
+                .lock()
+                .transactions
+                .insert(records, Some(commits));
+        }
+    }
+
     async fn kill_front_ends(&self) {
         while !self.is_over() {
             self.clock
@@ -212,7 +273,7 @@ impl Run {
             while let Some(abort) = aborted.next_if(|it| it.first <= place.offset) {
                 ignored.insert(abort.producer);
             }
-            let header = crate::protocol::batch::BatchHeader::parse(&batch).unwrap();
+            let header = BatchHeader::parse(&batch).unwrap();
             if header.is_control() {
                 ignored.remove(&header.producer);
                 continue;
@@ -277,6 +338,22 @@ impl Run {
     }
 }
 
+/// Repeats a request after the errors on which clients do so.
+async fn retry<T, F: Future<Output = Result<T, KafkaError>>>(request: impl Fn() -> F) -> T {
+    loop {
+        match request().await {
+            Ok(answer) => return answer,
+            Err(
+                KafkaError::NotWritten
+                | KafkaError::TimedOut
+                | KafkaError::NotReadable
+                | KafkaError::NotCoordinator,
+            ) => tokio::time::sleep(Duration::from_millis(10)).await,
+            Err(error) => panic!("{error:?}"),
+        }
+    }
+}
+
 async fn run(seed: u64, time: Duration) {
     let random = Random::seeded(seed);
     let cluster = Cluster::with_writes(2, 2, 8, 1, seed.is_multiple_of(2));
@@ -313,6 +390,7 @@ async fn run(seed: u64, time: Duration) {
         run.produce(102),
         run.produce_transactions("x"),
         run.produce_transactions("y"),
+        Box::pin(run.produce_epochs("z")),
         run.kill_front_ends(),
     );
     run.check().await;

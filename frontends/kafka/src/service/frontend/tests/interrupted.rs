@@ -279,6 +279,9 @@ async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
         .await
         .unwrap();
     let (id, generation) = join(&front).await;
+    let transactions = front.transactions();
+    let added = transactions.add_offsets(transactions.arrival(), "p", producer, "g".into(), vec![]);
+    added.await.unwrap();
     let mut request = Writer::new(true);
     ["p", "g"].iter().for_each(|name| request.string(name));
     request.i64(producer.id);
