@@ -26,4 +26,5 @@ pub(crate) mod snapshot_plan;
 mod stored_tests;
 pub(crate) mod time_marks;
 pub(crate) mod topic_rules;
+pub(crate) mod transaction_filter;
 pub(crate) mod transaction_table;

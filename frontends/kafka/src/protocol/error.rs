@@ -105,6 +105,8 @@ pub(crate) enum KafkaError {
     ProducerFenced = 90,
     /// The producer must abort its transaction, and may then go on.
     TransactionAbortable = 120,
+    TransactionNotFound = 105,
+    InvalidRegularExpression = 128,
 }
 
 /// A refused change of a topic. Admin tools show the message.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use crate::protocol::codec::{EncodedParts, Malformed, Reader, Writer};
 use crate::protocol::messages::{
-    cluster, groups, offsets, placement, records, security, settings, topics, transactions,
+    cluster, groups, offsets, placement, producers, records, security, settings, topics,
+    transactions,
 };
 use crate::protocol::schema::Field;
 
@@ -137,6 +138,12 @@ served! {
         security::DescribeUserScramCredentialsRequest => security::DescribeUserScramCredentialsResponse;
     DescribeCluster = 60, versions 0..=2, flexible 0..,
         cluster::DescribeClusterRequest => cluster::DescribeClusterResponse;
+    DescribeProducers = 61, versions 0..=0, flexible 0..,
+        producers::DescribeProducersRequest => producers::DescribeProducersResponse;
+    DescribeTransactions = 65, versions 0..=0, flexible 0..,
+        producers::DescribeTransactionsRequest => producers::DescribeTransactionsResponse;
+    ListTransactions = 66, versions 0..=2, flexible 0..,
+        producers::ListTransactionsRequest => producers::ListTransactionsResponse;
     ListConfigResources = 74, versions 0..=1, flexible 0..,
         settings::ListConfigResourcesRequest => settings::ListConfigResourcesResponse;
     DescribeTopicPartitions = 75, versions 0..=0, flexible 0..,

@@ -12,6 +12,7 @@ mod offset_fetch;
 mod offsets;
 mod placement;
 pub(crate) mod produce;
+mod producers;
 mod records;
 mod security;
 mod settings;
@@ -83,6 +84,9 @@ pub(crate) async fn answer(
         ApiKey::AddPartitionsToTxn => call.serve(transactions::add_partitions).await?,
         ApiKey::AddOffsetsToTxn => call.serve(transactions::add_group).await?,
         ApiKey::EndTxn => call.serve(transactions::end).await?,
+        ApiKey::DescribeProducers => call.serve(producers::describe).await?,
+        ApiKey::DescribeTransactions => call.serve(producers::describe_transactions).await?,
+        ApiKey::ListTransactions => call.serve(producers::list_transactions).await?,
         ApiKey::JoinGroup => Box::pin(call.serve(groups::join)).await?,
         ApiKey::SyncGroup => Box::pin(call.serve(groups::sync)).await?,
         ApiKey::Heartbeat => call.serve(groups::heartbeat).await?,

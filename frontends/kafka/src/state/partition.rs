@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::batch;
 use crate::protocol::batch::BatchHeader;
 use crate::protocol::error::KafkaError;
+use crate::protocol::messages::producers::ActiveProducer;
 use crate::state::cache::PartitionCache;
 use crate::state::index::{BatchIndex, LoadedPages, Lookup, MissingPage, PageRef};
 use crate::state::page::{AbortedTransaction, BatchEntry, BatchSummary, IndexPage, UpdatePlace};
@@ -313,6 +314,14 @@ impl Partition {
         self.open
             .iter()
             .map(|(producer, it)| (it.began, *producer))
+            .collect()
+    }
+
+    pub(crate) fn describe_producers(&self) -> Vec<ActiveProducer> {
+        let first_open = |id| self.open.get(id).and_then(|it| it.first);
+        let states = self.producers.states().iter();
+        states
+            .map(|(id, it)| it.describe(*id, first_open(id)))
             .collect()
     }
 

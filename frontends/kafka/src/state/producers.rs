@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::batch::BatchHeader;
 use crate::protocol::error::KafkaError;
+use crate::protocol::messages::producers::ActiveProducer;
 
 /// Batches of a producer whose duplicates are detected, as in Kafka.
 const DUPLICATES_KNOWN: usize = 5;
@@ -42,6 +43,23 @@ pub(crate) struct ProducerState {
     wrote: Position,
     /// Position at which the last transaction began that has ended here.
     pub(crate) ended: Option<Position>,
+    /// Latest time in its last batch, in milliseconds since 1970.
+    latest_ms: Option<i64>,
+}
+
+impl ProducerState {
+    /// Describes the producer `id`, whose open transaction may have its first record at an offset.
+    pub(crate) fn describe(&self, id: i64, first_open: Option<u64>) -> ActiveProducer {
+        ActiveProducer {
+            producer_id: id,
+            producer_epoch: self.epoch.into(),
+            last_sequence: self.batches.back().map_or(-1, |(_, last, _)| *last),
+            last_timestamp: self.latest_ms.unwrap_or(-1),
+            // Coordinators have no epochs: all markers name 0.
+            coordinator_epoch: self.ended.map_or(-1, |_| 0),
+            current_txn_start_offset: first_open.map_or(-1, u64::cast_signed),
+        }
+    }
 }
 
 /// The producers that wrote to a partition most recently.
@@ -134,6 +152,7 @@ impl ProducerTable {
             producer.batches.pop_front();
         }
         producer.batches.push_back((first, last, offset));
+        producer.latest_ms = Some(header.latest_ms);
         Ok(None)
     }
 

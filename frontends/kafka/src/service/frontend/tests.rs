@@ -48,6 +48,7 @@ use crate::state::producers::SendOrder;
 mod admin;
 mod group_requests;
 mod histories;
+mod inspection;
 mod interrupted;
 mod metadata;
 mod offsets;
