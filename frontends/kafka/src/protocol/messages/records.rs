@@ -49,6 +49,8 @@ messages! {
     struct ProduceRequest {
         #[versions(4..)]
         knows_storage_errors: Implied,
+        #[versions(11..)]
+        knows_transaction_abortable: Implied,
         /// Transactions v2: a transactional batch adds its partition to the transaction.
         #[versions(12..)]
         implies_add_partition: Implied,

@@ -13,6 +13,7 @@ use crate::protocol::messages::records::{
     ACKS_ALL, ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition,
 };
 use crate::protocol::request::{RequestHeader, ResponseFrame};
+use crate::protocol::schema::ByTopic;
 use crate::service::access::Access;
 use crate::service::metrics::count_request;
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
@@ -51,6 +52,8 @@ struct WriteOptions {
     acks: i16,
     timeout: Duration,
     is_transactional: bool,
+    /// The outcome of adding their partitions to the transaction, if the request implies that.
+    added: Result<(), KafkaError>,
 }
 
 /// Queues the batches of a request. The answer comes once they are written, and asks the client to
@@ -72,7 +75,14 @@ pub(crate) async fn produce(
             .map(|(topic, it)| (topic, it.partition)),
     );
     services.partitions.open_all(closed.into_iter()).await;
+    let added = match &request.transactional_id {
+        Some(id) if request.implies_add_partition.holds() => {
+            add_partitions(context, id, &topics).await
+        }
+        Some(_) | None => Ok(()),
+    };
     let options = WriteOptions {
+        added,
         acks: request.acks,
         timeout: Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or_default()),
         is_transactional: request.transactional_id.is_some(),
@@ -89,11 +99,18 @@ pub(crate) async fn produce(
     };
     let queued = answer_each(topics, enqueue).await;
     let knows_storage_errors = request.knows_storage_errors.holds();
+    let knows_abortable = request.knows_transaction_abortable.holds();
     let clock = services.namespace.clock().clone();
     let began = clock.now();
     Box::pin(async move {
         let outcomes = answer_each(queued, |_, (partition, pending)| async move {
-            (partition, await_stored(pending).await)
+            let stored = await_stored(pending).await.map_err(|error| match error {
+                KafkaError::InvalidTransactionState if knows_abortable => {
+                    KafkaError::TransactionAbortable
+                }
+                other => other,
+            });
+            (partition, stored)
         })
         .await;
         count_request(header.api, clock.now().since(began));
@@ -115,6 +132,26 @@ pub(crate) async fn produce(
         };
         Ok(Some(header.respond::<ProduceRequest>(&response)))
     })
+}
+
+/// Adds the partitions of a request to the transaction `id`, before any batch is queued.
+async fn add_partitions(
+    context: RequestContext<'_>,
+    id: &str,
+    topics: &ByTopic<(TopicTarget, ProducePartition)>,
+) -> Result<(), KafkaError> {
+    if context.services.membership.is_offline() {
+        return Err(KafkaError::NotWritten);
+    }
+    let batches = named_entries(topics).filter_map(|(topic, it)| {
+        let header = BatchHeader::parse(&it.records)?;
+        Some(((topic.to_owned(), it.partition), header))
+    });
+    let batches = batches.collect();
+    let transactions = &context.services.transactions;
+    transactions
+        .add_partitions_of(context.access, id, batches)
+        .await
 }
 
 async fn await_stored(
@@ -163,6 +200,7 @@ async fn write(
     if services.membership.is_offline() {
         return Err(KafkaError::NotWritten);
     }
+    options.added?;
     // First, since this may bring the topic into this copy of the catalogue.
     let partition = target.open(services, &topic, partition).await?;
     let log_replicas = services.namespace.log_replicas().await?;

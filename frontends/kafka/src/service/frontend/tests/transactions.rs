@@ -1,6 +1,7 @@
 //! The requests of transactions in their versions, and transactions with an epoch each.
 
 use super::*;
+use crate::protocol::messages::records::{ProducePartition, ProduceRequest};
 use crate::protocol::messages::transactions::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
     TxnOffsetCommitPartition, TxnOffsetCommitRequest,
@@ -122,6 +123,35 @@ pub(super) async fn two_front_ends() -> (Frontend, Frontend) {
     let coordinator = front_end(&cluster, 1).await;
     create(&coordinator, "t").await;
     (coordinator, front_end(&cluster, 2).await)
+}
+
+/// As in Kafka 4.4.0.
+#[tokio::test(start_paused = true)]
+async fn a_write_adds_its_partition_only_from_version_12() {
+    let (coordinator, leader) = two_front_ends().await;
+    let producer = begin(&coordinator, "p").await;
+    let produce = async |version| {
+        let partitions = vec![ProducePartition {
+            partition: 0,
+            records: transactional((producer.id, producer.epoch, 0), &["a"]),
+        }];
+        let topic = TopicKey::Name("t".into());
+        let request = ProduceRequest {
+            transactional_id: Some("p".into()),
+            acks: -1,
+            topics: vec![KeyedPartitions { topic, partitions }],
+            ..Default::default()
+        };
+        ask(&leader, version, request).await.topics[0].partitions[0].error_code
+    };
+
+    assert_eq!((produce(10).await, produce(11).await), (48, 120));
+    assert_eq!(produce(12).await, 0);
+
+    assert_eq!(stable_offset(&leader).await, 0);
+    end(&coordinator, 5, producer, true).await.unwrap();
+    assert_eq!(produce(12).await, 47);
+    assert_eq!(stable_offset(&leader).await, 2);
 }
 
 /// KAFKA-40, with the codes of Kafka 4.4.0.
