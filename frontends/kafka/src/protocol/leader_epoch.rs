@@ -25,3 +25,9 @@ pub(crate) fn check_leader_epoch(current: i32) -> Result<(), KafkaError> {
         Ordering::Less | Ordering::Equal => Ok(()),
     }
 }
+
+/// The epoch that consumers are told with a committed offset. A higher one is of another cluster,
+/// and Java's consumer would ignore all metadata until the partition has reached it.
+pub(crate) fn usable_leader_epoch(committed: i32) -> i32 {
+    check_leader_epoch(committed).map_or(NO_LEADER_EPOCH, |()| committed)
+}

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::error::KafkaError;
+use crate::protocol::leader_epoch::usable_leader_epoch;
 use crate::protocol::messages::offsets::{
     ByTopicKey, FetchedGroup, FetchedOffset, OffsetFetchGroup, OffsetFetchRequest,
     OffsetFetchResponse,
@@ -97,7 +98,7 @@ fn find_offsets(
             Some(found) => FetchedOffset {
                 partition,
                 offset: found.offset,
-                leader_epoch: found.leader_epoch,
+                leader_epoch: usable_leader_epoch(found.leader_epoch),
                 metadata: Some(found.metadata.clone()),
                 error_code: 0,
             },

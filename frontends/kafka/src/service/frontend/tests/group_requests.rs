@@ -48,7 +48,7 @@ pub(super) fn named(topic: &str) -> TopicKey {
     TopicKey::Name(topic.to_owned())
 }
 
-/// Commits offset 7 with leader epoch 3 for partition 0 in the group `g`. Returns the error code.
+/// Commits offset 7 with leader epoch 0 for partition 0 in the group `g`. Returns the error code.
 pub(super) async fn commit_as(
     front: &Frontend,
     version: i16,
@@ -57,7 +57,7 @@ pub(super) async fn commit_as(
 ) -> i16 {
     let partitions = vec![OffsetCommitPartition {
         offset: 7,
-        leader_epoch: 3,
+        leader_epoch: 0,
         ..Default::default()
     }];
     let request = OffsetCommitRequest {
@@ -141,7 +141,7 @@ async fn offsets_are_committed_and_fetched_by_topic_id_with_their_leader_epochs(
             &groups[0].topics[0].topic,
             &groups[0].topics[0].partitions[0],
         );
-        assert_eq!((topic, found.offset, found.leader_epoch), (&key, 7, 3));
+        assert_eq!((topic, found.offset, found.leader_epoch), (&key, 7, 0));
         assert_eq!((groups[1].error_code, groups[1].topics.len()), (0, 0));
     }
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::protocol::batch::tests::gzipped;
 use crate::protocol::batch::{keyed_records, retain, unpack};
+use crate::protocol::messages::offsets::{OffsetFetchGroup, OffsetFetchRequest};
 use crate::protocol::messages::records::{
     DeleteRecordsPartition, DeleteRecordsRequest, EpochEndPartition, EpochEndsRequest,
     FetchPartition, FetchRequest, FetchResponse, FetchedPartition, ListOffsetsPartition,
@@ -253,6 +254,40 @@ async fn the_only_leader_epoch_ends_behind_the_last_acknowledged_record() {
             .end_offset,
         6
     );
+}
+
+/// Kafka 4.4 returns the epoch, and its Java consumer then reads nothing, without an error.
+#[tokio::test(start_paused = true)]
+async fn an_offset_that_was_copied_from_another_cluster_loses_its_leader_epoch() {
+    let (front, ..) = two_topics(&Cluster::new(1, 1, 8, 1)).await;
+    let copied = CommittedOffset {
+        offset: 1,
+        leader_epoch: 3,
+        metadata: String::new(),
+    };
+    let offsets = vec![(("t".to_owned(), 0), copied)];
+    front
+        .groups()
+        .commit_offsets(member("", -1), offsets)
+        .await
+        .unwrap();
+    let groups = vec![OffsetFetchGroup {
+        group_id: "g".to_owned(),
+        ..Default::default()
+    }];
+
+    let response = exchange(
+        &front,
+        9,
+        &OffsetFetchRequest {
+            groups,
+            ..Default::default()
+        },
+    )
+    .await;
+
+    let found = &response.groups[0].topics[0].partitions[0];
+    assert_eq!((found.offset, found.leader_epoch), (1, -1));
 }
 
 /// KAFKA-30.
