@@ -22,5 +22,7 @@ pub use service::routes::EtcdRoutes;
 pub use state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// The version of etcd whose API this is. Kubernetes trusts progress responses from 3.5.13 on, and
-/// kubeadm 1.34 refuses versions before this one.
-pub const API_VERSION: &str = "3.5.24";
+/// the client for Go can be told to refuse all but the last two minor versions.
+pub const API_VERSION: &str = "3.7.4";
+/// The version that etcd reports for its cluster and its snapshots: without the patch level.
+const STORAGE_VERSION: &str = "3.7.0";

@@ -12,6 +12,8 @@
 
 pub(crate) mod change_feed;
 mod compaction;
+#[cfg(test)]
+mod compatibility_tests;
 pub(crate) mod config;
 pub(crate) mod frontend;
 mod health;
@@ -21,6 +23,7 @@ mod locks;
 mod maintenance;
 mod members;
 mod quota;
+mod range_stream;
 mod replica;
 mod request_stream;
 pub(crate) mod routes;

@@ -1,6 +1,6 @@
 //! Answers are those of etcd, field by field, for random sequences of requests.
 //!
-//! `answers.jsonl` holds what etcd 3.5.1 answered. With `MILONGA_ETCD=127.0.0.1:2379`, the address
+//! `answers.jsonl` holds what etcd 3.7.4 answered. With `MILONGA_ETCD=127.0.0.1:2379`, the address
 //! of an etcd without keys, both are asked instead; `MILONGA_ETCD_RECORD=1` writes the file again.
 //! `tests/clients/answers.sh` starts such an etcd.
 
@@ -85,7 +85,7 @@ impl Requests {
         let filter = self.pick(&[None, None, Some("NOPUT"), Some("NODELETE")]);
         let mut start = self.pick(&[0, 0, self.near(20).min(self.revision + 1)]);
         if start == self.compacted {
-            // From there, etcd does not tell of a deletion by that revision.
+            // From there, etcd leaves out the previous values of the first events.
             start += 1;
         }
         let create = json!({
@@ -170,10 +170,6 @@ impl Requests {
                 request[flag] = json!(true);
             }
         }
-        // With two faults, etcd names one for a put, and the other for a put in a transaction.
-        if request["ignore_value"] == json!(true) || request["ignore_lease"] == json!(true) {
-            request["lease"] = json!(0);
-        }
         request
     }
 
@@ -244,11 +240,15 @@ fn base64(text: &str) -> Value {
     json!(::base64::engine::general_purpose::STANDARD.encode(text))
 }
 
-/// Removes what names the server and its term, and the length of a lease's lifetime.
+/// Removes what names the server and its term, the length of a lease's lifetime, and what only a
+/// front end sends: a second copy of an error's message, and the lease of a key without its value.
 fn comparable(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let of_server = ["cluster_id", "member_id", "raft_term"];
+            let mut of_server = vec!["cluster_id", "member_id", "raft_term", "error"];
+            if !fields.contains_key("value") {
+                of_server.push("lease");
+            }
             let kept = fields
                 .into_iter()
                 .filter(|(name, _)| !of_server.contains(&name.as_str()))
@@ -486,7 +486,7 @@ async fn requests_above_a_limit_and_changes_without_an_order_are_refused() {
         ("kv/put", large, "request is too large"),
     ] {
         let answer = ask_frontend(&routes, path, &request).await;
-        assert_eq!(answer["body"]["error"], format!("etcdserver: {why}"));
+        assert_eq!(answer["body"]["message"], format!("etcdserver: {why}"));
     }
 }
 

@@ -67,6 +67,10 @@ pub(crate) enum EtcdError {
     NoSpace,
     #[error("\"leader\" field must be provided")]
     MissingLeaderKey,
+    #[error("RangeStream does not support custom sort orders")]
+    SortedRangeStream,
+    #[error("RangeStream does not support revision filters")]
+    FilteredRangeStream,
 }
 
 impl EtcdError {
@@ -89,6 +93,7 @@ impl EtcdError {
             | Self::LogLost
             | Self::Stopping => Code::Unavailable,
             Self::TooManyLargeRequests | Self::NoSpace => Code::ResourceExhausted,
+            Self::SortedRangeStream | Self::FilteredRangeStream => Code::Unimplemented,
             Self::PermissionDenied => Code::PermissionDenied,
             Self::NoLeader | Self::NotLeader | Self::SessionExpired | Self::MissingLeaderKey => {
                 Code::Unknown

@@ -236,6 +236,13 @@ pub struct RangeResponse {
     #[serde(serialize_with = "json::write_integer")]
     pub count: i64,
 }
+/// A part of the answer to `RangeStream`. Only the last has the header, `more` and `count`.
+#[derive(serde::Serialize, Clone, PartialEq, ::prost::Message)]
+pub struct RangeStreamResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub range_response: ::core::option::Option<RangeResponse>,
+}
 #[derive(serde::Deserialize)]
 #[serde(default)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -825,7 +832,23 @@ pub struct StatusResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     #[serde(serialize_with = "json::write_integer")]
     pub db_size_in_use: i64,
+    #[prost(string, tag = "11")]
+    #[serde(rename(serialize = "storageVersion"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub storage_version: ::prost::alloc::string::String,
+    #[prost(int64, tag = "12")]
+    #[serde(rename(serialize = "dbSizeQuota"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub db_size_quota: i64,
+    #[prost(message, optional, tag = "13")]
+    #[serde(rename(serialize = "downgradeInfo"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub downgrade_info: ::core::option::Option<DowngradeInfo>,
 }
+/// Without fields, it says that no downgrade is in progress.
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DowngradeInfo {}
 #[derive(serde::Serialize, Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
@@ -871,6 +894,26 @@ pub struct HashKvResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     #[serde(serialize_with = "json::write_integer")]
     pub compact_revision: i64,
+    #[prost(int64, tag = "4")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub hash_revision: i64,
+}
+// --- Auth ---
+
+#[derive(serde::Serialize, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthStatusResponse {
+    #[prost(message, optional, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    #[prost(bool, tag = "2")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub enabled: bool,
+    #[prost(uint64, tag = "3")]
+    #[serde(rename(serialize = "authRevision"))]
+    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(serialize_with = "json::write_integer")]
+    pub auth_revision: u64,
 }
 // --- Lock and Election ---
 

@@ -117,6 +117,7 @@ impl Frontend {
     #[rustfmt::skip]
     fn add_methods(&self, add: &mut Methods) {
         add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range);
+        add.streaming("etcdserverpb.KV/RangeStream", &[], &self.keys, Keys::range_stream);
         add.unary("etcdserverpb.KV/Put", &["kv/put"], &self.keys, Keys::put);
         add.unary("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], &self.keys, Keys::delete_range);
         add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn);
@@ -133,7 +134,7 @@ impl Frontend {
         add.unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hash", "maintenance/hashkv"], &self.maintenance, Maintenance::checksum);
         add.unary("etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], &self.maintenance, Maintenance::do_nothing);
         add.streaming("etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"], &self.snapshots, Snapshots::snapshot);
-        add.unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], &self.maintenance, Maintenance::do_nothing);
+        add.unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], &self.maintenance, Maintenance::auth_status);
         add.unary("etcdserverpb.Auth/UserList", &["auth/user/list"], &self.maintenance, Maintenance::do_nothing);
         add.unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], &self.maintenance, Maintenance::do_nothing);
         add.unary("grpc.health.v1.Health/Check", &[], &self.health, Health::check_health);

@@ -6,6 +6,7 @@ use axum::Router;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, options};
+use futures_util::future::join_all;
 use milonga_client::SpaceClass;
 use milonga_client::control::{AppendObstacle, check_appendable};
 use serde_json::json;
@@ -19,6 +20,8 @@ use crate::protocol::{EmptyRequest, HealthCheckResponse, ServingStatus};
 /// The requests that must work for a health check to pass.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum HealthScope {
+    /// Access to this front end's copy, in whatever state: only a restart helps if that hangs.
+    Liveness,
     /// Reads of this front end's copy, which need no log.
     SerializableReads,
     LinearizableReads,
@@ -29,6 +32,17 @@ enum HealthScope {
     /// Puts too, which the quota may refuse.
     Puts,
 }
+
+/// A check of `/readyz` or `/livez`, with its name in paths, parameters and answers.
+type NamedCheck = (&'static str, HealthScope);
+
+const LIVENESS: &[NamedCheck] = &[("serializable_read", HealthScope::Liveness)];
+/// etcd has no check of writes.
+const READINESS: &[NamedCheck] = &[
+    ("serializable_read", HealthScope::SerializableReads),
+    ("linearizable_read", HealthScope::LinearizableReads),
+    ("write", HealthScope::Writes),
+];
 
 /// Serves health checks.
 pub(super) struct Health {
@@ -48,26 +62,52 @@ impl Health {
     pub(super) fn routes(self: &Arc<Self>) -> Router {
         let this = self.clone();
         let health = |uri: Uri| async move { this.health(uri.query().unwrap_or_default()).await };
-        let check = |scope| {
-            let this = self.clone();
-            move || this.health_of(scope)
-        };
+        let this = self.clone();
         // HAProxy checks with `OPTIONS`, by default for `/`.
-        let by_proxy = options(check(HealthScope::Writes));
-        Router::new()
+        let by_proxy = options(move || this.health_of(HealthScope::Writes));
+        let probe = |checks: &'static [NamedCheck]| {
+            let this = self.clone();
+            move |uri: Uri| async move { this.probe(checks, uri.query().unwrap_or_default()).await }
+        };
+        let mut router = Router::new()
             .route("/", by_proxy.clone().fallback(not_offered))
             .route("/health", by_proxy.clone().get(health))
-            .route("/readyz", by_proxy.get(check(HealthScope::Writes)))
-            .route(
-                "/readyz/linearizable_read",
-                get(check(HealthScope::LinearizableReads)),
-            )
-            .route(
-                "/readyz/serializable_read",
-                get(check(HealthScope::SerializableReads)),
-            )
-            .route("/livez", get(|| async { "ok\n" }))
-            .route("/livez/serializable_read", get(|| async { "ok\n" }))
+            .route("/readyz", by_proxy.get(probe(READINESS)))
+            .route("/livez", get(probe(LIVENESS)));
+        for (root, checks) in [("readyz", READINESS), ("livez", LIVENESS)] {
+            for check in checks {
+                let path = format!("/{root}/{}", check.0);
+                router = router.route(&path, get(probe(std::slice::from_ref(check))));
+            }
+        }
+        router
+    }
+
+    /// Answers `/readyz` or `/livez`: a line for each check if one fails, or with `verbose`.
+    async fn probe(&self, checks: &[NamedCheck], query: &str) -> Response {
+        let parameters = || {
+            query
+                .split('&')
+                .map(|it| it.split_once('=').unwrap_or((it, "")))
+        };
+        let mut checks = checks.to_vec();
+        checks.retain(|(name, _)| !parameters().any(|it| it == ("exclude", *name)));
+        let results = join_all(checks.iter().map(|(_, scope)| self.check_scope(*scope))).await;
+        let lines = checks
+            .iter()
+            .zip(&results)
+            .map(|((name, _), result)| match result {
+                Ok(()) => format!("[+]{name} ok\n"),
+                Err(error) => format!("[-]{name} failed: {error}\n"),
+            });
+        let lines = lines.collect::<Vec<_>>().concat();
+        if results.iter().any(Result::is_err) {
+            (StatusCode::SERVICE_UNAVAILABLE, lines).into_response()
+        } else if parameters().any(|(name, _)| name == "verbose") {
+            (lines + "ok\n").into_response()
+        } else {
+            "ok\n".into_response()
+        }
     }
 
     /// The health check of gRPC, whatever service it names.
@@ -105,6 +145,9 @@ impl Health {
 
     async fn check_scope(&self, scope: HealthScope) -> Answer<()> {
         let view = self.replica.view();
+        if scope == HealthScope::Liveness {
+            return view.read_stale(|_| Ok(()));
+        }
         if scope == HealthScope::SerializableReads {
             view.log().check_current().map_err(unhealthy)?;
             return view.read_local(|_| ()).map_err(unhealthy);

@@ -14,7 +14,7 @@ use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateEffect, has_put};
 
 /// Serves ranges, puts, deletions and transactions.
 pub(super) struct Keys {
-    replica: Arc<Replica>,
+    pub(super) replica: Arc<Replica>,
     quota: Arc<Quota>,
     operations_max: usize,
 }
@@ -52,7 +52,10 @@ impl Keys {
 
     /// Reads the local copy, unless that lacks the wanted revision: clients learn one at another
     /// front end, and do not retry that error.
-    async fn read_serializable<T>(&self, read: impl Fn(&Keyspace) -> Answer<T>) -> Answer<T> {
+    pub(super) async fn read_serializable<T>(
+        &self,
+        read: impl Fn(&Keyspace) -> Answer<T>,
+    ) -> Answer<T> {
         match self.replica.read_copy(&read).await? {
             Err(EtcdError::FutureRevision) if !self.replica.is_cut_off() => {
                 Box::pin(self.replica.read(read)).await?

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use super::health::Health;
 use super::quota::Quota;
 use super::replica::{Access, Answer, Replica};
-use crate::API_VERSION;
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, EmptyRequest, HashKvRequest,
-    HashKvResponse, HeaderResponse, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse,
+    DowngradeInfo, EmptyRequest, HashKvRequest, HashKvResponse, HeaderResponse, StatusResponse,
 };
 use crate::state::keyspace::Keyspace;
+use crate::{API_VERSION, STORAGE_VERSION};
 
 /// Serves etcd's `Maintenance`, except snapshots.
 pub(super) struct Maintenance {
@@ -70,6 +70,9 @@ impl Maintenance {
         let size = |bytes: u64| i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
         Ok(StatusResponse {
             version: API_VERSION.to_owned(),
+            storage_version: STORAGE_VERSION.to_owned(),
+            downgrade_info: Some(DowngradeInfo {}),
+            db_size_quota: size(self.quota.bytes_max()),
             db_size: size(bytes),
             db_size_in_use: size(in_use),
             leader: if lost.is_some() { 0 } else { member },
@@ -115,11 +118,30 @@ impl Maintenance {
             hash,
             // etcd's number for none.
             compact_revision: compacted.unwrap_or(-1),
+            hash_revision: if request.revision > 0 {
+                request.revision
+            } else {
+                revision
+            },
         })
     }
 
-    /// Answers with a header alone: there is nothing to defragment, and there are no users to
-    /// authenticate.
+    /// Authentication is off, and its settings have never changed.
+    pub(super) async fn auth_status(
+        self: Arc<Self>,
+        _: Access,
+        _: EmptyRequest,
+    ) -> Answer<AuthStatusResponse> {
+        let revision = self.replica.read(Keyspace::revision).await?;
+        Ok(AuthStatusResponse {
+            header: Some(self.replica.header(revision)),
+            enabled: false,
+            auth_revision: 1,
+        })
+    }
+
+    /// Answers with a header alone: there is nothing to defragment, and there are no users or
+    /// roles to list.
     pub(super) async fn do_nothing(
         self: Arc<Self>,
         _: Access,

@@ -32,6 +32,10 @@ impl Quota {
         })
     }
 
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
     /// Bytes that count for the quota.
     pub(super) fn bytes_in_use(&self, keyspace: &Keyspace) -> u64 {
         self.compacted_bytes.lock().bytes_in_use(keyspace)

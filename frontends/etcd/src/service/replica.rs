@@ -220,6 +220,12 @@ impl Replica {
         read.map_err(|error| unavailable(&error))
     }
 
+    /// Reads the keyspace as this front end has it, without a request. Fails if it has stopped.
+    pub(super) fn read_local<T>(&self, read: impl FnOnce(&Keyspace) -> T) -> Answer<T> {
+        let read = self.view.read_local(read);
+        read.map_err(|error| unavailable(&error))
+    }
+
     /// Appends an update. Returns the revision after it, and its answer.
     pub(super) async fn update(
         &self,

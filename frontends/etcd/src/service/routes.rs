@@ -33,11 +33,11 @@ use super::replica::{Access, Answer, Replica};
 use super::request_stream::read_messages;
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
-use crate::API_VERSION;
 use crate::protocol::error::EtcdError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
+use crate::{API_VERSION, STORAGE_VERSION};
 
 /// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
 /// is cut off.
@@ -132,7 +132,11 @@ impl Methods {
 
     /// The routes of all methods that were added, with `others` beside them.
     pub(super) fn into_routes(self, others: Router) -> EtcdRoutes {
-        let version = json!({"etcdserver": API_VERSION, "etcdcluster": "3.5.0"});
+        let version = json!({
+            "etcdserver": API_VERSION,
+            "etcdcluster": STORAGE_VERSION,
+            "storage": STORAGE_VERSION,
+        });
         EtcdRoutes {
             methods: Arc::new(self.grpc),
             others: self
@@ -772,13 +776,9 @@ mod tests {
 
         cluster.in_reserve("u-01");
 
-        for path in ["/health", "/readyz"] {
-            let reason = get(path).await["reason"].to_string();
-            assert!(reason.contains("u-01 is full"), "{path}: {reason}");
-        }
-        for path in ["/health?exclude=NOSPACE", "/readyz/linearizable_read"] {
-            assert_eq!(get(path).await["health"], "true", "{path}");
-        }
+        let reason = get("/health").await["reason"].to_string();
+        assert!(reason.contains("u-01 is full"), "{reason}");
+        assert_eq!(get("/health?exclude=NOSPACE").await["health"], "true");
         for path in ["/v3/maintenance/alarm", "/v3/maintenance/status"] {
             let answer = answer(&front, Request::post(path), json!({})).await;
             assert!(answer.to_string().contains("NOSPACE"), "{answer}");

@@ -103,7 +103,7 @@ impl WatchSession {
         match request.request {
             Some(WatchCommand::Create(request)) => {
                 // A series of such requests would restart a catch-up, for which all watchers wait.
-                let start = Some(request.start_revision).filter(|start| *start != 0);
+                let start = Some(request.start_revision).filter(|start| *start > 0);
                 if start.is_some() && start < self.watchers.lowest {
                     self.catch_up().await?;
                 }

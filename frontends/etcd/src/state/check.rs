@@ -20,6 +20,24 @@ pub(crate) fn range(request: &RangeRequest) -> Result<(), EtcdError> {
     Ok(())
 }
 
+/// Unlike etcd, it also refuses a sort target without an order, which sorts a `Range`.
+pub(crate) fn range_stream(request: &RangeRequest) -> Result<(), EtcdError> {
+    range(request)?;
+    if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
+        return Err(EtcdError::SortedRangeStream);
+    }
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    if filters != [0; 4] {
+        return Err(EtcdError::FilteredRangeStream);
+    }
+    Ok(())
+}
+
 pub(crate) fn put(request: &PutRequest) -> Result<(), EtcdError> {
     has_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {

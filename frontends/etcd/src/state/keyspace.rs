@@ -17,6 +17,7 @@ mod image;
 mod import;
 mod lease_table;
 mod range;
+mod range_cursor;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -41,6 +42,7 @@ pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::history::{HistoryCursor, SortedKeys};
 pub(crate) use self::lease_table::Lease;
 pub(crate) use self::range::{KeyRange, shared_prefix_len};
+pub(crate) use self::range_cursor::{RangeCursor, RangeProgress};
 pub(crate) use self::update::{
     ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, MemberInfo, UpdateEffect, has_put,
 };

@@ -12,7 +12,7 @@ use milonga_wire::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN, digest};
 
-use crate::API_VERSION;
+use crate::STORAGE_VERSION;
 use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs};
 use crate::protocol::limits::REQUEST_BYTES_MAX;
 use crate::protocol::{KeyValue, LeaseRecord, SnapshotResponse};
@@ -353,7 +353,7 @@ pub(crate) fn blobs(stored: StoredKeyspace) -> impl Iterator<Item = SnapshotResp
             header: None,
             remaining_bytes: left,
             blob: blob.into(),
-            version: API_VERSION.to_owned(),
+            version: STORAGE_VERSION.to_owned(),
         })
     })
 }

@@ -2,11 +2,12 @@
 //!
 //! Pure: `service/watch.rs` owns the stream and the clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
 use super::prefix_index::PrefixIndex;
+use crate::protocol::error::EtcdError;
 use crate::protocol::{Event, EventType, FilterType, WatchCreateRequest, WatchResponse};
 use crate::state::keyspace::{HistoryCursor, KeyRange, Keyspace, SortedKeys};
 
@@ -21,6 +22,8 @@ const SYNCED_REVISIONS: usize = 16;
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// Intervals between two progress responses that tell nothing new: ten minutes, as with etcd.
 const IDLE_ROUNDS: u64 = 120;
+/// Compacted watchers that a stream remembers. A client need not cancel them.
+const COMPACTED_MAX: usize = 4_096;
 /// The id in answers that concern no watcher, or all.
 pub(crate) const NO_WATCHER: i64 = -1;
 
@@ -36,6 +39,8 @@ pub(crate) struct Watchers {
     unsynced: BTreeMap<i64, i64>,
     /// No watcher waits for a lower revision.
     pub(crate) lowest: Option<i64>,
+    /// Watchers that a compaction has ended. As in etcd, their cancellation is still answered.
+    compacted: BTreeSet<i64>,
     /// Events that wait for the rest of their revision.
     unfinished: Option<(Vec<Event>, HistoryCursor)>,
 }
@@ -56,9 +61,22 @@ impl Watchers {
         mut request: WatchCreateRequest,
         revision: i64,
     ) -> WatchResponse {
+        if request.start_revision < 0 {
+            return refusal(&EtcdError::Compacted.to_string());
+        }
         // The list is searched for each event, and a client may repeat its entries.
         let known = [FilterType::Noput as i32, FilterType::Nodelete as i32].into_iter();
         request.filters = known.filter(|it| request.filters.contains(it)).collect();
+        let first = bytes::Bytes::from_static(&[0]);
+        let key = if request.key.is_empty() {
+            &first
+        } else {
+            &request.key
+        };
+        let range = KeyRange::new(key, &request.range_end);
+        if range.is_empty() {
+            return refusal("mvcc: watcher range is empty");
+        }
         let id = if request.watch_id == 0 {
             while self.all.contains_key(&self.next_id) {
                 self.next_id += 1;
@@ -69,30 +87,13 @@ impl Watchers {
         } else {
             request.watch_id
         };
-        let first = bytes::Bytes::from_static(&[0]);
-        let key = if request.key.is_empty() {
-            &first
-        } else {
-            &request.key
-        };
-        let range = KeyRange::new(key, &request.range_end);
-        let refused = if self.all.contains_key(&id) {
-            Some("mvcc: duplicate watch ID provided on the WatchStream")
-        } else {
-            range.is_empty().then_some("mvcc: watcher range is empty")
-        };
-        if let Some(why) = refused {
-            return WatchResponse {
-                watch_id: NO_WATCHER,
-                created: true,
-                canceled: true,
-                cancel_reason: why.to_owned(),
-                ..WatchResponse::default()
-            };
+        if self.all.contains_key(&id) {
+            return refusal("mvcc: duplicate watch ID provided on the WatchStream");
         }
+        self.compacted.remove(&id);
         let start = match request.start_revision {
             0 => revision + 1,
-            start => start.max(1),
+            start => start,
         };
         self.index.insert(&range, id);
         if start < self.synced_next {
@@ -114,8 +115,10 @@ impl Watchers {
     }
 
     pub(crate) fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
-        self.index.remove(&self.all.remove(&id)?.range, id);
-        self.unsynced.remove(&id);
+        if !self.compacted.remove(&id) {
+            self.index.remove(&self.all.remove(&id)?.range, id);
+            self.unsynced.remove(&id);
+        }
         Some(WatchResponse {
             watch_id: id,
             canceled: true,
@@ -214,9 +217,14 @@ impl Watchers {
         compacted: i64,
     ) -> Option<WatchResponse> {
         self.next_revision(id).filter(|next| *next < revision)?;
+        let canceled = self.cancel(id)?;
+        if self.compacted.len() == COMPACTED_MAX {
+            self.compacted.pop_first();
+        }
+        self.compacted.insert(id);
         Some(WatchResponse {
             compact_revision: compacted,
-            ..self.cancel(id)?
+            ..canceled
         })
     }
 
@@ -266,6 +274,17 @@ impl Watchers {
         });
         let lowest = self.unsynced.values().min().unwrap_or(&self.synced_next);
         self.lowest = (!self.all.is_empty()).then_some(*lowest);
+    }
+}
+
+/// The answer to a request that creates no watcher.
+fn refusal(why: &str) -> WatchResponse {
+    WatchResponse {
+        watch_id: NO_WATCHER,
+        created: true,
+        canceled: true,
+        cancel_reason: why.to_owned(),
+        ..WatchResponse::default()
     }
 }
 
@@ -563,6 +582,34 @@ pub(crate) mod tests {
         // A new watch from 4 would be refused.
         assert!(ended[0].canceled && ended[0].compact_revision == 7);
         assert_eq!(watchers.all.keys().collect::<Vec<_>>(), [&1]);
+    }
+
+    #[test]
+    fn a_stream_remembers_a_bounded_number_of_compacted_watchers() {
+        let mut watchers = Watchers::default();
+        for _ in 0..=COMPACTED_MAX {
+            watchers.create(watch("a", 1), 9);
+            watchers.end_dropped(4, 4);
+        }
+        assert_eq!(
+            [0, 1].map(|id| watchers.cancel(id).is_some()),
+            [false, true]
+        );
+    }
+
+    /// Otherwise its cancellation would be answered, and leave the new watcher running.
+    #[test]
+    fn the_id_of_a_compacted_watcher_can_be_used_again() {
+        let mut watchers = Watchers::default();
+        let named = |start| WatchCreateRequest {
+            watch_id: 7,
+            ..watch("a", start)
+        };
+        watchers.create(named(1), 9);
+        watchers.end_dropped(4, 4);
+
+        assert!(!watchers.create(named(4), 9).canceled);
+        assert!(watchers.cancel(7).is_some() && watchers.all.is_empty());
     }
 
     #[test]

@@ -58,7 +58,12 @@ impl KeyRange {
         self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
-    fn bounds(&self) -> (Bound<&Bytes>, Bound<&Bytes>) {
+    /// Removes the keys below `key`.
+    pub(super) fn skip_to(&mut self, key: &Bytes) {
+        self.start = key.clone();
+    }
+
+    pub(super) fn bounds(&self) -> (Bound<&Bytes>, Bound<&Bytes>) {
         let end = match &self.end {
             // An empty range, which a map would not accept.
             Some(end) if *end <= self.start => Bound::Excluded(&self.start),
@@ -82,9 +87,8 @@ impl Keyspace {
     ) -> impl Iterator<Item = ExistingKey<'_>> {
         let keys = self.keys.range::<Bytes, _>(range.bounds());
         keys.filter_map(move |(key, versions)| {
-            let above = versions.partition_point(|version| version.revision <= revision);
-            let version = versions[..above].last()?;
-            Some((key, version, version.content.as_ref()?))
+            let (version, content) = version_at(versions, revision)?;
+            Some((key, version, content))
         })
     }
 
@@ -192,6 +196,16 @@ impl Keyspace {
         response.kvs = found.into_iter().map(shown).collect();
         Ok(response)
     }
+}
+
+/// The version of a key at `revision` with its content, if the key existed then.
+pub(super) fn version_at(
+    versions: &[KeyVersion],
+    revision: i64,
+) -> Option<(&KeyVersion, &KeyContent)> {
+    let above = versions.partition_point(|version| version.revision <= revision);
+    let version = versions[..above].last()?;
+    Some((version, version.content.as_ref()?))
 }
 
 /// A number of keys, as in answers.

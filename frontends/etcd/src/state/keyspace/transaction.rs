@@ -93,7 +93,7 @@ impl Keyspace {
         })
     }
 
-    /// Checks the operations of the chosen branches: as in etcd, all puts before all reads.
+    /// Checks the operations of the chosen branches, in their order.
     fn check(
         &self,
         request: &TxnRequest,
@@ -102,17 +102,15 @@ impl Keyspace {
     ) -> Result<(), EtcdError> {
         let mut operations = vec![];
         collect(request, &mut branches.iter(), &mut operations);
-        for operation in &operations {
+        for operation in operations {
             if let Operation::Put(put) = operation {
-                if (put.ignore_value || put.ignore_lease) && self.newest(&put.key).is_none() {
-                    return Err(EtcdError::KeyNotFound);
-                }
                 if put.lease != 0 && self.lease(put.lease).is_none() {
                     return Err(EtcdError::LeaseNotFound);
                 }
+                if (put.ignore_value || put.ignore_lease) && self.newest(&put.key).is_none() {
+                    return Err(EtcdError::KeyNotFound);
+                }
             }
-        }
-        for operation in operations {
             if let Operation::Range(range) = operation {
                 self.check_revision(range.revision)?;
                 // Every front end carries out the reads of a transaction that is in the log.
