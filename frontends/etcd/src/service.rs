@@ -15,6 +15,7 @@ mod compaction;
 #[cfg(test)]
 mod compatibility_tests;
 pub(crate) mod config;
+mod etcd_metrics;
 pub(crate) mod frontend;
 mod health;
 mod kv;

@@ -13,6 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::compaction::{Compactor, drop_compacted_history};
 use super::config::FrontendInfo;
+use super::etcd_metrics::CallKind::{BidiStream, ServerStream};
+use super::etcd_metrics::report_gauges;
 use super::health::Health;
 use super::kv::Keys;
 use super::leases::Leases;
@@ -91,6 +93,11 @@ impl Frontend {
             Arc::downgrade(&front.replica),
             Arc::downgrade(&front.quota),
         ));
+        log.host().tasks.spawn(report_gauges(
+            log.host().clock.clone(),
+            Arc::downgrade(&front.replica),
+            Arc::downgrade(&front.quota),
+        ));
         if let Some(age) = info.history_max {
             front.compactor.compact_at_age(age);
         }
@@ -117,15 +124,15 @@ impl Frontend {
     #[rustfmt::skip]
     fn add_methods(&self, add: &mut Methods) {
         add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range);
-        add.streaming("etcdserverpb.KV/RangeStream", &[], &self.keys, Keys::range_stream);
+        add.streaming(ServerStream, "etcdserverpb.KV/RangeStream", &[], &self.keys, Keys::range_stream);
         add.unary("etcdserverpb.KV/Put", &["kv/put"], &self.keys, Keys::put);
         add.unary("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], &self.keys, Keys::delete_range);
         add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn);
         add.unary("etcdserverpb.KV/Compact", &["kv/compaction"], &self.compactor, Compactor::compact);
-        add.streaming("etcdserverpb.Watch/Watch", &["watch"], &self.replica, serve_watches);
+        add.streaming(BidiStream, "etcdserverpb.Watch/Watch", &["watch"], &self.replica, serve_watches);
         add.unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], &self.leases, Leases::grant_lease);
         add.unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], &self.leases, Leases::revoke_lease);
-        add.streaming("etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], &self.leases, Leases::keep_leases);
+        add.streaming(BidiStream, "etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], &self.leases, Leases::keep_leases);
         add.unary("etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"], &self.leases, Leases::show_lease);
         add.unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], &self.leases, Leases::list_leases);
         add.unary("etcdserverpb.Cluster/MemberList", &["cluster/member/list"], &self.members, Members::list_members);
@@ -133,7 +140,7 @@ impl Frontend {
         add.unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], &self.maintenance, Maintenance::alarms);
         add.unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hash", "maintenance/hashkv"], &self.maintenance, Maintenance::checksum);
         add.unary("etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], &self.maintenance, Maintenance::do_nothing);
-        add.streaming("etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"], &self.snapshots, Snapshots::snapshot);
+        add.streaming(ServerStream, "etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"], &self.snapshots, Snapshots::snapshot);
         add.unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], &self.maintenance, Maintenance::auth_status);
         add.unary("etcdserverpb.Auth/UserList", &["auth/user/list"], &self.maintenance, Maintenance::do_nothing);
         add.unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], &self.maintenance, Maintenance::do_nothing);
@@ -144,7 +151,7 @@ impl Frontend {
         add.unary("v3electionpb.Election/Proclaim", &["election/proclaim"], &self.locks, Locks::proclaim);
         add.unary("v3electionpb.Election/Leader", &["election/leader"], &self.locks, Locks::leader);
         add.unary("v3electionpb.Election/Resign", &["election/resign"], &self.locks, Locks::resign);
-        add.streaming("v3electionpb.Election/Observe", &["election/observe"], &self.locks, Locks::observe);
+        add.streaming(ServerStream, "v3electionpb.Election/Observe", &["election/observe"], &self.locks, Locks::observe);
     }
 
     /// The memory for its requests, which other routes on its listener should share.

@@ -37,6 +37,9 @@ const NEAR_SYNC_TIMEOUT: Duration = Duration::from_millis(100);
 /// leader.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(5);
 
+/// Counts the updates that the log did not confirm.
+pub(super) const PROPOSALS_FAILED: &str = "etcd_server_proposals_failed_total";
+
 pub(super) type Answer<M> = Result<M, EtcdError>;
 
 /// The rights of the client for which a request is served. Every handler gets them.
@@ -235,7 +238,10 @@ impl Replica {
         if access == Access::ReadOnly {
             return Err(EtcdError::PermissionDenied);
         }
-        let (_, done) = self.view.update(update).await.map_err(outcome)?;
+        let (_, done) = self.view.update(update).await.map_err(|error| {
+            metrics::counter!(PROPOSALS_FAILED).increment(1);
+            outcome(error)
+        })?;
         Ok((done.revision, done.result?))
     }
 }

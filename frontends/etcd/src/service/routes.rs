@@ -29,6 +29,7 @@ use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
+use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
 use super::replica::{Access, Answer, Replica};
 use super::request_stream::read_messages;
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
@@ -110,6 +111,7 @@ struct UnaryMethod<S> {
     context: Arc<CallContext>,
     service: Arc<S>,
     durations: RequestDurations,
+    counters: Arc<CallCounters>,
 }
 
 impl Methods {
@@ -161,6 +163,7 @@ impl Methods {
             context: Arc::clone(&self.context),
             service: Arc::clone(service),
             durations: RequestDurations::new(&self.context.replica.host().clock, name),
+            counters: CallCounters::new(CallKind::Unary, name),
         });
         let for_grpc = Arc::clone(&method);
         self.add_grpc(name, move |request| {
@@ -171,10 +174,14 @@ impl Methods {
             let is_refused = is_set(&request, REQUIRE_LEADER) && replica.is_cut_off();
             let body = request.into_body();
             Box::pin(async move {
+                let open = method.counters.start();
                 let read = unary::read_message(&method.context.memory, body, method.context.limits);
                 let (request, _share) = match read.await {
                     Ok(read) => read,
-                    Err(refused) => return Ok(refused.into_http()),
+                    Err(refused) => {
+                        open.end(refused.code());
+                        return Ok(refused.into_http());
+                    }
                 };
                 let begun = method.durations.clock.now();
                 let answer = if is_refused {
@@ -182,7 +189,7 @@ impl Methods {
                 } else {
                     call(Arc::clone(&method.service), access, request).await
                 };
-                let answer = method.durations.record(begun, answer);
+                let answer = method.durations.record(open, begun, answer);
                 Ok(unary::response(answer.map_err(Status::from)))
             })
         });
@@ -194,13 +201,14 @@ impl Methods {
                 Ok((requests, share)) => (requests.into_iter().next().unwrap_or_default(), share),
                 Err(why) => return failure(&why),
             };
+            let open = method.counters.start();
             let begun = method.durations.clock.now();
             let answer = if is_refused {
                 Err(EtcdError::LogLost)
             } else {
                 call(Arc::clone(&method.service), access, request).await
             };
-            match method.durations.record(begun, answer) {
+            match method.durations.record(open, begun, answer) {
                 Ok(answer) => json_response(answer),
                 Err(error) => failure(&error.into()),
             }
@@ -211,20 +219,22 @@ impl Methods {
     /// Adds a method with a stream of answers. A single request comes as a stream of one.
     pub(super) fn streaming<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
         &mut self,
-        name: &str,
+        kind: CallKind,
+        name: &'static str,
         paths: &[&str],
         service: &Arc<S>,
         call: fn(Arc<S>, Access, Messages<Q>) -> Messages<P>,
     ) {
         let service = Arc::clone(service);
         let replica = Arc::clone(&self.context.replica);
+        let counters = CallCounters::new(kind, name);
         let call = move |access, needs_log, requests| {
             let mut answers =
                 until_handed_over(replica.clone(), call(service.clone(), access, requests));
             if needs_log {
                 answers = while_synced(replica.clone(), answers);
             }
-            answers
+            counters.count_stream(answers)
         };
         let context = Arc::clone(&self.context);
         let for_grpc = call.clone();
@@ -322,7 +332,8 @@ impl RequestDurations {
     }
 
     /// Counts a request with its duration, and passes its answer on.
-    fn record<P>(&self, begun: Moment, answer: Answer<P>) -> Answer<P> {
+    fn record<P>(&self, call: OpenCall, begun: Moment, answer: Answer<P>) -> Answer<P> {
+        call.end(answer.as_ref().err().map_or(Code::Ok, EtcdError::code));
         let seconds = self.clock.now().since(begun).as_secs_f64();
         match &answer {
             Ok(_) => self.answered.record(seconds),
