@@ -6,6 +6,7 @@
 #
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
+# the comparison with etcd Go 1.26;
 # MirrorMaker and Kafka Streams Java 17 and Maven; the full disk root and e2fsprogs; the power loss root, iproute2,
 # Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # The clients' packages come from their registries and go to a temporary folder.
@@ -133,6 +134,10 @@ harness_packages() { # further packages...
     python_packages --requirement "$here/harness/requirements.txt" "$@"
 }
 
+etcd_differential_packages() {
+    build_etcd.sh "$WORK/etcd" && harness_packages
+}
+
 kafka_streams_packages() {
     maven_package kafka-streams 4.4.0 && harness_packages
 }
@@ -231,6 +236,7 @@ try_client sarama "$WORK/sarama" go_program
 try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 
 # These start clusters of their own.
+try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/etcd/etcd" etcd_differential_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
