@@ -21,6 +21,7 @@ pub(crate) mod change_sources;
 mod cleaner;
 mod compactor;
 pub(crate) mod connection;
+mod consumer_groups;
 mod feeds;
 pub(crate) mod frontend;
 mod group_handle;

@@ -107,6 +107,15 @@ pub(crate) enum KafkaError {
     TransactionAbortable = 120,
     TransactionNotFound = 105,
     InvalidRegularExpression = 128,
+    /// The group would exceed a limit on its members or their subscriptions.
+    GroupTooLarge = 81,
+    /// The member must give up its partitions, and join again.
+    FencedMemberEpoch = 110,
+    /// Another member with the same instance id has not left yet.
+    UnreleasedInstance = 111,
+    UnsupportedAssignor = 112,
+    /// The member's epoch is not valid for its offsets. It repeats the request with its next one.
+    StaleMemberEpoch = 113,
 }
 
 /// A refused change of a topic. Admin tools show the message.

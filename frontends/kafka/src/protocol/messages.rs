@@ -6,6 +6,7 @@
 //! Source: Kafka's documentation, "The Messages".
 
 pub(crate) mod cluster;
+pub(crate) mod consumer_groups;
 pub(crate) mod groups;
 pub(crate) mod offsets;
 pub(crate) mod placement;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::protocol::codec::{EncodedParts, Malformed, Reader, Writer};
 use crate::protocol::messages::{
-    cluster, groups, offsets, placement, producers, records, security, settings, topics,
-    transactions,
+    cluster, consumer_groups, groups, offsets, placement, producers, records, security, settings,
+    topics, transactions,
 };
 use crate::protocol::schema::Field;
 
@@ -144,6 +144,12 @@ served! {
         producers::DescribeTransactionsRequest => producers::DescribeTransactionsResponse;
     ListTransactions = 66, versions 0..=2, flexible 0..,
         producers::ListTransactionsRequest => producers::ListTransactionsResponse;
+    ConsumerGroupHeartbeat = 68, versions 0..=1, flexible 0..,
+        consumer_groups::ConsumerGroupHeartbeatRequest
+            => consumer_groups::ConsumerGroupHeartbeatResponse;
+    ConsumerGroupDescribe = 69, versions 0..=1, flexible 0..,
+        consumer_groups::ConsumerGroupDescribeRequest
+            => consumer_groups::ConsumerGroupDescribeResponse;
     ListConfigResources = 74, versions 0..=1, flexible 0..,
         settings::ListConfigResourcesRequest => settings::ListConfigResourcesResponse;
     DescribeTopicPartitions = 75, versions 0..=0, flexible 0..,

@@ -11,6 +11,7 @@ use milonga_host::sync::Mutex;
 
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
+use crate::service::consumer_groups::{ConsumerGroups, work_of};
 use crate::service::group_handle::GroupHandle;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
@@ -18,7 +19,9 @@ use crate::state::catalog::{
     BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
     SavedGroup, SavedMember,
 };
-use crate::state::classic_group::{Admission, ClassicGroup, GroupState, JoinAnswer};
+use crate::state::classic_group::{Admission, ClassicGroup, JoinAnswer};
+use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
+use crate::state::group_state::GroupState;
 
 /// Longest polling interval for a group that clients wait for.
 const POLL: Duration = Duration::from_secs(10);
@@ -39,6 +42,15 @@ impl MemberName {
     fn check(&self, group: &ClassicGroup) -> Result<(), KafkaError> {
         group.check_member((&self.member, self.generation), self.instance.as_deref())
     }
+
+    /// Checks its epoch for a commit. `None` if its group is classic.
+    fn check_epoch<'a>(
+        &self,
+        catalog: &Catalog,
+        partitions: impl Iterator<Item = &'a PartitionName>,
+    ) -> Option<Result<(), KafkaError>> {
+        catalog.check_consumer_commit(&self.group, (&self.member, self.generation), partitions)
+    }
 }
 
 /// A group in a list.
@@ -54,13 +66,15 @@ pub(crate) struct GroupSummary {
 pub(crate) struct Groups {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
-    /// The groups that are loaded here, by name.
+    pub(crate) consumers: ConsumerGroups,
+    /// The classic groups that are loaded here, by name.
     handles: Mutex<BTreeMap<String, Arc<GroupHandle>>>,
 }
 
 impl Groups {
     pub(crate) fn new(namespace: Arc<Namespace>, membership: Arc<Membership>) -> Self {
         Self {
+            consumers: ConsumerGroups::new(namespace.clone(), membership.clone()),
             namespace,
             membership,
             handles: Mutex::default(),
@@ -69,7 +83,7 @@ impl Groups {
 
     /// The front end that coordinates a group.
     pub(crate) fn coordinator(&self, group: &str) -> (i32, BrokerAddress) {
-        self.membership.owner_of(&format!("group/{group}"))
+        self.membership.owner_of(&work_of(group))
     }
 
     /// Adds a client to a group and waits for the generation. Returns the member's id, too.
@@ -85,6 +99,12 @@ impl Groups {
             Err(error) => return (joins.id, Err(error)),
         };
         let member = joins.id.clone();
+        if let Err(error) = self
+            .namespace
+            .read_stale(|it| it.check_no_consumer_members(name))
+        {
+            return (member, Err(error));
+        }
         let random = self.namespace.log().host().random.next();
         let prefix = joins.instance.as_ref().unwrap_or(&joins.client);
         let fresh = format!("{prefix}-{random:016x}");
@@ -152,6 +172,39 @@ impl Groups {
         })
     }
 
+    /// Handles a heartbeat of the `consumer` protocol.
+    pub(crate) async fn consumer_heartbeat(
+        &self,
+        name: &str,
+        beat: &Heartbeat,
+    ) -> Result<HeartbeatAnswer, KafkaError> {
+        let classic = self.handles.lock().get(name).cloned();
+        if let Some(classic) = classic.filter(|_| self.coordinates(name)) {
+            // The catalogue does not know members whose first generation is being formed.
+            if self.has_classic_members(name) {
+                return Err(KafkaError::GroupNotFound);
+            }
+            // It may not know yet that the last one has left, either.
+            self.maintain_group(name, &classic).await;
+        }
+        self.consumers.heartbeat(name, beat).await
+    }
+
+    fn has_classic_members(&self, name: &str) -> bool {
+        let handle = self.handles.lock().get(name).cloned();
+        handle.is_some_and(|it| it.change(|group, _| group.state() != GroupState::Empty))
+    }
+
+    /// True if the group has the `consumer` protocol, and is not about to become classic. The copy
+    /// of a coordinator has all that earlier ones have saved (KAFKA-36).
+    pub(crate) fn is_consumer_group(&self, name: &str) -> bool {
+        self.coordinates(name)
+            && self
+                .namespace
+                .read_stale(|it| it.consumer_group(name).is_some())
+            && !self.has_classic_members(name)
+    }
+
     /// Removes members, each given by its id and its `group.instance.id`. Returns the result for
     /// each.
     pub(crate) async fn leave(
@@ -159,6 +212,9 @@ impl Groups {
         name: &str,
         members: &[(String, Option<String>)],
     ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
+        if self.is_consumer_group(name) {
+            return self.consumers.remove(name, members).await;
+        }
         let group = self.group(name).await?;
         let left = members
             .iter()
@@ -178,6 +234,9 @@ impl Groups {
         if !self.coordinates(name) {
             return Err(KafkaError::NotCoordinator);
         }
+        if self.is_consumer_group(name) {
+            return Ok((SavedGeneration::default(), GroupState::Dead));
+        }
         let is_here = self.handles.lock().contains_key(name);
         if !is_here {
             match self.saved_generation(name).await? {
@@ -194,12 +253,16 @@ impl Groups {
     pub(crate) async fn list(&self) -> Result<Vec<GroupSummary>, KafkaError> {
         let summarize = |(name, group): (&String, &SavedGroup)| GroupSummary {
             name: name.clone(),
-            kind: "classic",
-            protocol_type: group.generation.protocol_type.clone(),
-            state: if group.generation.members.is_empty() {
-                GroupState::Empty
+            kind: if group.consumers.is_some() {
+                "consumer"
             } else {
-                GroupState::Stable
+                "classic"
+            },
+            protocol_type: group.generation.protocol_type.clone(),
+            state: match &group.consumers {
+                Some(consumers) => consumers.state(),
+                None if group.generation.members.is_empty() => GroupState::Empty,
+                None => GroupState::Stable,
             },
         };
         let list = |catalog: &Catalog| catalog.groups.iter().map(summarize).collect();
@@ -208,7 +271,10 @@ impl Groups {
         let handles = self.handles.lock().clone();
         for summary in &mut groups {
             // Rebalances are not saved.
-            if let Some(handle) = handles.get(&summary.name) {
+            if let Some(handle) = handles.get(&summary.name)
+                && !self.is_consumer_group(&summary.name)
+            {
+                summary.kind = "classic";
                 summary.state = handle.change(|group, _| group.state());
             }
         }
@@ -263,7 +329,7 @@ impl Groups {
     }
 
     /// Checks that a client may commit offsets. Without a member, the group must have none. For
-    /// a member, returns the saved generation whose assignment it has.
+    /// a member, returns its epoch, or the saved generation whose assignment it has.
     pub(crate) async fn check_offsets(
         &self,
         name: &MemberName,
@@ -275,6 +341,14 @@ impl Groups {
         }
         if name.generation < 0 && name.member.is_empty() {
             return Ok(None);
+        }
+        if self.is_consumer_group(&name.group) {
+            let partitions = offsets.iter().map(|(partition, _)| partition);
+            let checked = self
+                .namespace
+                .read_stale(|it| name.check_epoch(it, partitions));
+            checked.unwrap_or(Err(KafkaError::UnknownMember))?;
+            return Ok(Some(name.generation));
         }
         let group = self.group(&name.group).await?;
         let saved = || {
@@ -298,6 +372,27 @@ impl Groups {
         Ok(Some(name.generation.min(saved().unwrap_or_default())))
     }
 
+    /// Checks that no other member can have read the offsets of `partitions` since
+    /// [`Groups::check_offsets`] returned `checked`.
+    pub(crate) async fn recheck_offsets(
+        &self,
+        name: &MemberName,
+        checked: Option<i32>,
+        partitions: &[PartitionName],
+    ) -> Result<(), KafkaError> {
+        if checked.is_none() {
+            return Ok(());
+        }
+        let check = |catalog: &Catalog| match name.check_epoch(catalog, partitions.iter()) {
+            Some(checked) => checked,
+            None if catalog.generation_of(&name.group) > checked => {
+                Err(KafkaError::IllegalGeneration)
+            }
+            None => Ok(()),
+        };
+        self.namespace.read(check).await?
+    }
+
     pub(crate) async fn commit_offsets(
         &self,
         name: MemberName,
@@ -309,6 +404,7 @@ impl Groups {
             broker: self.membership.broker_id(),
             received,
             group: name.group,
+            member: name.member,
             generation,
             offsets,
         };
@@ -317,6 +413,7 @@ impl Groups {
 
     /// Expires members of this coordinator's groups, and saves and closes empty groups.
     pub(crate) async fn maintain(&self) {
+        self.consumers.maintain().await;
         // Members may have died with their coordinator, and never contact the next one.
         for name in self.namespace.read_stale(Catalog::used_groups) {
             if self.coordinates(&name) {
@@ -384,8 +481,11 @@ impl Groups {
             generation,
         };
         let saved = self.namespace.change(&save).await;
-        if saved == Err(KafkaError::NotCoordinator) {
-            // Another front end has taken over the group.
+        if matches!(
+            saved,
+            Err(KafkaError::NotCoordinator | KafkaError::InconsistentProtocol)
+        ) {
+            // Another front end has taken over the group, or the other protocol has.
             self.close_group(name);
         }
         saved.map(drop)

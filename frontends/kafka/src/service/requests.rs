@@ -3,6 +3,7 @@
 
 mod by_topic;
 mod cluster;
+mod consumer_groups;
 pub(crate) mod context;
 mod fetch;
 mod groups;
@@ -94,6 +95,8 @@ pub(crate) async fn answer(
         ApiKey::DescribeGroups => call.serve(groups::describe).await?,
         ApiKey::ListGroups => call.serve(groups::list).await?,
         ApiKey::DeleteGroups => call.serve(groups::delete).await?,
+        ApiKey::ConsumerGroupHeartbeat => Box::pin(call.serve(consumer_groups::heartbeat)).await?,
+        ApiKey::ConsumerGroupDescribe => call.serve(consumer_groups::describe).await?,
         ApiKey::OffsetCommit => call.serve(offsets::commit).await?,
         ApiKey::TxnOffsetCommit => call.serve(transaction_offsets::commit).await?,
         ApiKey::OffsetFetch => call.serve(offset_fetch::fetch).await?,

@@ -22,7 +22,7 @@ use crate::service::log_follower::LogFollower;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
-use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
+use crate::state::catalog::{CatalogUpdate, CommittedOffset, PartitionName};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::transaction_table::{
     PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
@@ -284,14 +284,13 @@ impl Transactions {
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
         let checked = self.groups.check_offsets(&name, &offsets).await?;
+        let partitions: Vec<_> = offsets.iter().map(|(it, _)| it.clone()).collect();
         self.add_offsets(arrival, id, producer, name.group.clone(), offsets)
             .await?;
         // Members of a generation that was saved meanwhile may have read the old offsets.
-        let saved = |catalog: &Catalog| catalog.generation_of(&name.group);
-        if checked.is_some() && self.namespace.read(saved).await? > checked {
-            return Err(KafkaError::IllegalGeneration);
-        }
-        Ok(())
+        self.groups
+            .recheck_offsets(&name, checked, &partitions)
+            .await
     }
 
     /// Commits or aborts the transaction of a producer, which keeps its epoch.

@@ -8,7 +8,10 @@
 //!   On first use it would get the defaults, which may delete what its owner meant to keep.
 //! - KAFKA-49 A deletion, however late, never hits a later topic of the same name.
 
+mod consumers;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::protocol::topic_id::{TopicId, TopicKey};
+use crate::state::consumer_group::{ConsumerGroup, GroupChange};
 use crate::state::partitioner::murmur2;
 use crate::state::settings::{CHANGES, is_retention};
 use crate::state::time_marks::{TimeMark, TimeMarks};
@@ -173,10 +177,21 @@ pub(crate) struct SavedGroup {
     /// Position of the last change.
     changed: Position,
     pub(crate) generation: SavedGeneration,
+    /// `None` for a classic group. Shared, so that the coordinator decides without the lock.
+    pub(crate) consumers: Option<Arc<ConsumerGroup>>,
     pub(crate) offsets: BTreeMap<PartitionName, CommittedOffset>,
 }
 
 impl SavedGroup {
+    /// True if it has members, of either protocol.
+    fn has_members(&self) -> bool {
+        !self.generation.members.is_empty()
+            || self
+                .consumers
+                .as_ref()
+                .is_some_and(|it| !it.members.is_empty())
+    }
+
     /// The topics among `asked` whose offsets a member may still need.
     ///
     /// # Errors
@@ -190,6 +205,9 @@ impl SavedGroup {
             return Err(KafkaError::NonEmptyGroup);
         }
         let mut subscribed = BTreeSet::new();
+        if let Some(consumers) = &self.consumers {
+            subscribed.extend(consumers.topics.by_name.keys().cloned());
+        }
         for member in &generation.members {
             match ConsumerSubscription::parse(member.metadata(&generation.protocol)) {
                 Ok(subscription) => subscribed.extend(subscription.topics),
@@ -250,11 +268,13 @@ pub(crate) enum CatalogUpdate {
         offsets: Vec<(PartitionName, CommittedOffset)>,
     },
     /// Commits offsets of a group, unless the front end `broker` has stopped at or after
-    /// `received`. `generation` is `None` for consumers with manual assignment.
+    /// `received`. `generation` is `None` for consumers with manual assignment. In a group of the
+    /// `consumer` protocol it is the epoch of `member`.
     Commit {
         broker: i32,
         received: Position,
         group: String,
+        member: String,
         generation: Option<i32>,
         offsets: Vec<(PartitionName, CommittedOffset)>,
     },
@@ -272,6 +292,12 @@ pub(crate) enum CatalogUpdate {
     DeleteOffsets {
         group: String,
         partitions: Vec<PartitionName>,
+    },
+    /// Changes a group of the `consumer` protocol, if the live front ends are still `brokers`.
+    ChangeConsumers {
+        group: String,
+        brokers: Vec<i32>,
+        change: GroupChange,
     },
 }
 
@@ -380,7 +406,7 @@ impl Catalog {
         let unused = self
             .groups
             .iter()
-            .filter(|(_, group)| group.generation.members.is_empty() && group.changed < since);
+            .filter(|(_, group)| !group.has_members() && group.changed < since);
         unused.map(|(name, _)| name.clone()).collect()
     }
 
@@ -403,7 +429,8 @@ impl Catalog {
             }
         }
         for group in self.groups.values_mut() {
-            if !group.generation.members.is_empty() {
+            if group.has_members() {
+                group.consumers = group.consumers.take().map(|it| Arc::new(it.emptied(at)));
                 group.generation = SavedGeneration {
                     number: group.generation.number.saturating_add(1),
                     protocol_type: group.generation.protocol_type.clone(),
@@ -502,12 +529,14 @@ impl Catalog {
         group: String,
         generation: SavedGeneration,
     ) -> Result<(), KafkaError> {
+        self.check_no_consumer_members(&group)?;
         let saved = self.groups.entry(group).or_default();
         // A repeated request changes nothing.
         if generation.number <= saved.generation.number && generation != saved.generation {
             return Err(KafkaError::NotCoordinator);
         }
         saved.generation = generation;
+        saved.consumers = None;
         saved.changed = at;
         Ok(())
     }
@@ -532,15 +561,20 @@ impl Catalog {
         &mut self,
         at: Position,
         group: String,
-        generation: Option<i32>,
+        (member, generation): (&str, Option<i32>),
         offsets: Vec<(PartitionName, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
+        if let Some(epoch) = generation {
+            let names = offsets.iter().map(|(name, _)| name);
+            self.check_consumer_commit(&group, (member, epoch), names)
+                .transpose()?;
+        }
         let saved = self.groups.entry(group).or_default();
         match generation {
-            Some(generation) if generation != saved.generation.number => {
+            Some(number) if saved.consumers.is_none() && number != saved.generation.number => {
                 return Err(KafkaError::IllegalGeneration);
             }
-            None if !saved.generation.members.is_empty() => return Err(KafkaError::UnknownMember),
+            None if saved.has_members() => return Err(KafkaError::UnknownMember),
             Some(_) | None => {}
         }
         saved.offsets.extend(offsets);
@@ -566,7 +600,7 @@ impl Catalog {
     fn delete_group(&mut self, group: &str, since: Option<Position>) -> Result<(), KafkaError> {
         let saved = self.groups.get(group).ok_or(KafkaError::GroupNotFound)?;
         let is_changed = since.is_some_and(|since| saved.changed >= since);
-        if is_changed || !saved.generation.members.is_empty() {
+        if is_changed || saved.has_members() {
             return Err(KafkaError::NonEmptyGroup);
         }
         self.groups.remove(group);
@@ -635,6 +669,7 @@ impl Object for Catalog {
                 broker,
                 received,
                 group,
+                member,
                 generation,
                 mut offsets,
             } => {
@@ -644,12 +679,17 @@ impl Object for Catalog {
                 }
                 // The group would skip the first records of the next topic with that name.
                 offsets.retain(|((topic, _), _)| self.topics.contains_key(topic));
-                self.commit(at, group, generation, offsets)?;
+                self.commit(at, group, (&member, generation), offsets)?;
             }
             CatalogUpdate::DeleteGroup {
                 group,
                 unchanged_since,
             } => self.delete_group(&group, unchanged_since)?,
+            CatalogUpdate::ChangeConsumers {
+                group,
+                brokers,
+                change,
+            } => self.change_consumers(at, group, &brokers, change)?,
             CatalogUpdate::DeleteOffsets { group, partitions } => {
                 self.delete_offsets(&group, &partitions)?;
             }
@@ -687,6 +727,7 @@ impl Object for Catalog {
                 name,
                 group.changed,
                 &group.generation,
+                group.consumers.as_deref(),
                 group.offsets.len() as u64,
             ));
             group.offsets.iter().for_each(|offset| to.write(&offset));
@@ -712,10 +753,13 @@ impl Object for Catalog {
             refused: read_entries(from, refused)?,
             groups: BTreeMap::new(),
         };
-        while let Some((name, changed, generation, offsets)) = from.read::<(String, _, _, u64)>()? {
+        while let Some((name, changed, generation, consumers, offsets)) =
+            from.read::<(String, _, _, Option<ConsumerGroup>, u64)>()?
+        {
             let group = SavedGroup {
                 changed,
                 generation,
+                consumers: consumers.map(Arc::new),
                 offsets: read_entries(from, offsets)?,
             };
             restored.groups.insert(name, group);
@@ -813,6 +857,7 @@ mod tests {
             broker: 0,
             received: Position(1),
             group: "g".to_owned(),
+            member: String::new(),
             generation,
             offsets: vec![(("t".to_owned(), 0), committed)],
         };

@@ -16,6 +16,7 @@ use milonga_host::Moment;
 
 use crate::protocol::error::KafkaError;
 use crate::state::catalog::{SavedGeneration, SavedMember};
+use crate::state::group_state::GroupState;
 
 /// Initial rebalance delay: time for more members to join an empty group.
 pub(crate) const INITIAL_DELAY: Duration = Duration::from_millis(300);
@@ -29,30 +30,6 @@ pub(crate) enum Admission {
     Member(String),
     /// The client must join again, with this id.
     Pending(String),
-}
-
-/// The state of a group, as tools show it.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum GroupState {
-    Empty,
-    Stable,
-    PreparingRebalance,
-    CompletingRebalance,
-    /// There is no such group.
-    Dead,
-}
-
-impl GroupState {
-    /// Kafka's name for it.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::Stable => "Stable",
-            Self::PreparingRebalance => "PreparingRebalance",
-            Self::CompletingRebalance => "CompletingRebalance",
-            Self::Dead => "Dead",
-        }
-    }
 }
 
 /// A new generation, as its members learn of it.

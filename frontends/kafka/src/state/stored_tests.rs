@@ -11,6 +11,9 @@ use super::catalog::{
     BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
     SavedMember,
 };
+use super::consumer_group::ConsumerGroup;
+use super::consumer_group::assignors::Assignor;
+use super::consumer_group::heartbeat::{Heartbeat, KnownTopics};
 use super::index::{LoadedPages, PageRef};
 use super::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use super::partition::{ChangeId, CompactionRules, Partition, PartitionUpdate};
@@ -19,6 +22,7 @@ use super::time_marks::TimeMark;
 use super::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
 use crate::protocol::batch::BatchHeader;
 use crate::protocol::batch::tests::{batch, transactional};
+use crate::protocol::topic_id::TopicId;
 
 const FIRST: Position = Position(100);
 
@@ -97,6 +101,7 @@ fn the_catalogue_keeps_its_bytes() {
             broker: 1,
             received: FIRST,
             group: "g".into(),
+            member: "n".into(),
             generation: Some(3),
             offsets: offsets(),
         },
@@ -116,6 +121,7 @@ fn the_catalogue_keeps_its_bytes() {
             group: "f".into(),
             partitions: vec![("t".into(), 2)],
         },
+        first_consumer(),
     ];
 
     check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));
@@ -227,6 +233,33 @@ fn the_table_of_transactions_keeps_its_bytes() {
     ];
 
     check_bytes::<TransactionTable>(updates, include_str!("stored/transaction_table.hex"));
+}
+
+/// The update with which a member joins a new group.
+fn first_consumer() -> CatalogUpdate {
+    let beat = Heartbeat {
+        member: "m".into(),
+        epoch: 0,
+        instance: Some("i".into()),
+        rack: Some("r".into()),
+        client: "c".into(),
+        host: "h".into(),
+        rebalance_ms: Some(7),
+        names: Some(["u".into()].into()),
+        pattern: Some("p".into()),
+        assignor: Some(Assignor::Range),
+        owned: None,
+    };
+    let known = KnownTopics {
+        find: &|name| (name == "t").then_some((TopicId(4, 5), 1)),
+        matches: &[("p".into(), ["t".into()].into())].into(),
+    };
+    let (_, change) = ConsumerGroup::default().heartbeat(&beat, &known).unwrap();
+    CatalogUpdate::ChangeConsumers {
+        group: "e".into(),
+        brokers: vec![1],
+        change: change.unwrap(),
+    }
 }
 
 fn offsets() -> Vec<(PartitionName, CommittedOffset)> {

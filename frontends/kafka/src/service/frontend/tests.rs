@@ -40,12 +40,13 @@ use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
 use crate::state::catalog::{BrokerAddress, CatalogUpdate};
 use crate::state::catalog::{CommittedOffset, SavedMember, name_of, object_of};
-use crate::state::classic_group::GroupState;
+use crate::state::group_state::GroupState;
 use crate::state::page::{AbortedTransaction, BatchEntry, IndexPage};
 use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
 mod admin;
+mod consumer_groups;
 mod group_requests;
 mod histories;
 mod inspection;

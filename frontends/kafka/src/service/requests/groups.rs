@@ -16,7 +16,7 @@ use crate::service::access::Access;
 use crate::service::groups::{GroupSummary, MemberName};
 use crate::service::requests::context::RequestContext;
 use crate::state::catalog::{SavedGeneration, SavedMember};
-use crate::state::classic_group::GroupState;
+use crate::state::group_state::GroupState;
 
 pub(super) async fn join(
     context: RequestContext<'_>,

@@ -57,8 +57,17 @@ async fn fetch_group(
         } else {
             BTreeSet::new()
         };
-        let find = |catalog: &Catalog| find_offsets(catalog, &asked, &unstable);
-        services.namespace.read(find).await
+        let find = |catalog: &Catalog| {
+            // Admin tools name no member.
+            let member = asked.member_id.as_deref().unwrap_or_default();
+            if let Some(group) = catalog.consumer_group(&asked.group_id)
+                && (!member.is_empty() || asked.member_epoch >= 0)
+            {
+                group.check_fetch(member, asked.member_epoch)?;
+            }
+            Ok(find_offsets(catalog, &asked, &unstable))
+        };
+        services.namespace.read(find).await?
     };
     let found = found.await;
     let error_code = KafkaError::offsets_code_of(&found);

@@ -24,6 +24,20 @@ pub(super) async fn commit(
     };
     let knows_member_epochs = request.knows_member_epochs.holds();
     let commit = |offsets| async move {
+        let is_member = !member.member.is_empty();
+        if is_member
+            && !knows_member_epochs
+            && context.services.groups.is_consumer_group(&member.group)
+        {
+            let group = context
+                .services
+                .groups
+                .consumers
+                .describe(&member.group)
+                .await?;
+            group.identify(&member.member, None)?;
+            return Err(KafkaError::UnsupportedVersion);
+        }
         match context
             .services
             .groups

@@ -113,7 +113,9 @@ async fn add(
         KafkaError::InvalidTransactionState if request.knows_transaction_abortable.holds() => {
             KafkaError::TransactionAbortable
         }
-        KafkaError::GroupNotFound if !request.knows_group_errors.holds() => {
+        KafkaError::GroupNotFound | KafkaError::StaleMemberEpoch
+            if !request.knows_group_errors.holds() =>
+        {
             KafkaError::IllegalGeneration
         }
         other => other,

@@ -1,0 +1,206 @@
+//! Groups of the `consumer` protocol at their coordinator. Each decision reads the group from the
+//! catalogue, and saves its change before the member is answered (KAFKA-36).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_host::Moment;
+use milonga_host::sync::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::protocol::error::KafkaError;
+use crate::service::membership::Membership;
+use crate::service::namespace::Namespace;
+use crate::state::catalog::{Catalog, CatalogUpdate};
+use crate::state::consumer_group::deadlines::MemberDeadlines;
+use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
+use crate::state::consumer_group::patterns::{PatternMatches, find_matches};
+use crate::state::consumer_group::{ConsumerGroup, GroupChange};
+
+/// Time after which patterns are matched against all topics again.
+const MATCHES_KEPT: Duration = Duration::from_secs(5);
+
+/// The part of a group that only its coordinator has.
+struct CoordinatedGroup {
+    /// One decision at a time: of two on the same state, the log would refuse the second.
+    turn: Semaphore,
+    deadlines: Mutex<MemberDeadlines>,
+    /// The matches of the members' patterns, and the time of the oldest.
+    matches: Mutex<(Arc<PatternMatches>, Moment)>,
+}
+
+/// The coordinator of this front end's share of these groups.
+pub(crate) struct ConsumerGroups {
+    namespace: Arc<Namespace>,
+    membership: Arc<Membership>,
+    coordinated: Mutex<BTreeMap<String, Arc<CoordinatedGroup>>>,
+}
+
+impl ConsumerGroups {
+    pub(crate) fn new(namespace: Arc<Namespace>, membership: Arc<Membership>) -> Self {
+        Self {
+            namespace,
+            membership,
+            coordinated: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn heartbeat(
+        &self,
+        name: &str,
+        beat: &Heartbeat,
+    ) -> Result<HeartbeatAnswer, KafkaError> {
+        let decide = |group: &ConsumerGroup, local: &CoordinatedGroup| {
+            let matches = self.match_patterns(local, group, beat)?;
+            let find = |name: &str| {
+                self.namespace
+                    .topic(name, |it| (it.id(name), it.partitions))
+            };
+            let known = KnownTopics {
+                find: &find,
+                matches: &matches,
+            };
+            let decided = group.heartbeat(beat, &known)?;
+            let now = self.namespace.clock().now();
+            local.deadlines.lock().note_heartbeat(&beat.member, now);
+            Ok(decided)
+        };
+        self.decide(name, decide).await
+    }
+
+    /// Removes members, each given by its id and its `group.instance.id`. Returns the result for
+    /// each.
+    pub(crate) async fn remove(
+        &self,
+        name: &str,
+        members: &[(String, Option<String>)],
+    ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
+        let decide = |group: &ConsumerGroup, _: &CoordinatedGroup| {
+            let found = members
+                .iter()
+                .map(|(id, instance)| group.identify(id, instance.as_deref()));
+            let found: Vec<_> = found.collect();
+            let ids: Vec<_> = found.iter().flatten().map(|id| (*id).clone()).collect();
+            let results = found.into_iter().map(|it| it.map(drop)).collect();
+            Ok((results, group.remove(&ids)))
+        };
+        self.decide(name, decide).await
+    }
+
+    /// A group with every change that was acknowledged before this call.
+    pub(crate) async fn describe(&self, name: &str) -> Result<Arc<ConsumerGroup>, KafkaError> {
+        self.check_coordinator(name)?;
+        let found = self.namespace.read(|it| it.consumer_group(name).cloned());
+        found.await?.ok_or(KafkaError::GroupNotFound)
+    }
+
+    /// Removes the members whose time is over, and forgets the groups of other coordinators.
+    pub(crate) async fn maintain(&self) {
+        let mut used = self.namespace.read_stale(Catalog::used_consumer_groups);
+        used.retain(|name, _| self.check_coordinator(name).is_ok());
+        self.coordinated
+            .lock()
+            .retain(|name, local| used.contains_key(name) || Arc::strong_count(local) > 1);
+        let find_expired = |group: &ConsumerGroup, local: &CoordinatedGroup| {
+            let now = self.namespace.clock().now();
+            local.deadlines.lock().find_expired(group, now)
+        };
+        used.retain(|name, group| !find_expired(group, &self.local(name)).is_empty());
+        for name in used.into_keys().collect::<Vec<_>>() {
+            let expire = |group: &ConsumerGroup, local: &CoordinatedGroup| {
+                Ok(((), group.remove(&find_expired(group, local))))
+            };
+            if let Err(error) = self.decide(&name, expire).await {
+                tracing::debug!(?error, name, "expired members could not be removed");
+            }
+        }
+    }
+
+    /// Calls `decide` with the current group, and saves the change that it returns.
+    async fn decide<T>(
+        &self,
+        name: &str,
+        decide: impl FnOnce(
+            &ConsumerGroup,
+            &CoordinatedGroup,
+        ) -> Result<(T, Option<GroupChange>), KafkaError>,
+    ) -> Result<T, KafkaError> {
+        self.check_coordinator(name)?;
+        let local = self.local(name);
+        let _turn = local.turn.acquire().await;
+        let read = |catalog: &Catalog| {
+            catalog.check_no_classic_members(name)?;
+            Ok::<_, KafkaError>((catalog.consumer_group(name).cloned(), catalog.broker_ids()))
+        };
+        let (group, brokers) = self.namespace.read(read).await??;
+        // Again, now that the copy has all of `brokers`.
+        self.check_coordinator(name)?;
+        let (answer, change) = decide(&group.unwrap_or_default(), &local)?;
+        let Some(change) = change else {
+            return Ok(answer);
+        };
+        let update = CatalogUpdate::ChangeConsumers {
+            group: name.to_owned(),
+            brokers,
+            change,
+        };
+        match self.namespace.change(&update).await {
+            Ok(_) => Ok(answer),
+            Err(KafkaError::BatchTooLarge) => Err(KafkaError::GroupTooLarge),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The matches of a group's patterns, and of that in a heartbeat.
+    fn match_patterns(
+        &self,
+        local: &CoordinatedGroup,
+        group: &ConsumerGroup,
+        beat: &Heartbeat,
+    ) -> Result<Arc<PatternMatches>, KafkaError> {
+        let now = self.namespace.clock().now();
+        let mut cached = local.matches.lock();
+        if now.since(cached.1) >= MATCHES_KEPT {
+            *cached = (Arc::default(), now);
+        }
+        let asked = beat.pattern.iter().filter(|it| !it.is_empty());
+        let mut patterns = group.topics.matches.keys().chain(asked);
+        if patterns.clone().all(|it| cached.0.contains_key(it)) {
+            return Ok(cached.0.clone());
+        }
+        let names: Vec<_> = self
+            .namespace
+            .read_stale(|it| it.topics.keys().cloned().collect());
+        let matches = patterns.try_fold(PatternMatches::new(), |mut matches, pattern| {
+            let known = cached.0.get(pattern).cloned();
+            let found = known.map_or_else(|| find_matches(pattern, &names), Ok)?;
+            matches.insert(pattern.clone(), found);
+            Ok::<_, KafkaError>(matches)
+        })?;
+        cached.0 = Arc::new(matches);
+        Ok(cached.0.clone())
+    }
+
+    fn local(&self, name: &str) -> Arc<CoordinatedGroup> {
+        let mut coordinated = self.coordinated.lock();
+        let local = coordinated.entry(name.to_owned()).or_insert_with(|| {
+            Arc::new(CoordinatedGroup {
+                turn: Semaphore::new(1),
+                deadlines: Mutex::default(),
+                matches: Mutex::new((Arc::default(), self.namespace.clock().now())),
+            })
+        });
+        local.clone()
+    }
+
+    fn check_coordinator(&self, name: &str) -> Result<(), KafkaError> {
+        let is_here = !self.membership.is_offline() && self.membership.owns(&work_of(name));
+        is_here.then_some(()).ok_or(KafkaError::NotCoordinator)
+    }
+}
+
+/// The name under which the coordination of a group, of either protocol, falls to a front end.
+pub(crate) fn work_of(group: &str) -> String {
+    format!("group/{group}")
+}

@@ -1,0 +1,55 @@
+//! The timeouts of members, which only their coordinator knows. Pure.
+//!
+//! A new coordinator starts them again, so a change of coordinator removes no member early.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use milonga_host::Moment;
+
+use super::{ConsumerGroup, PartitionId};
+
+/// Time without a heartbeat after which a member is removed. Kafka's default.
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+/// Time between the heartbeats of a member. Kafka's default.
+pub(crate) const HEARTBEAT_INTERVAL_MS: i32 = 5_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct MemberDeadlines {
+    heard_at: BTreeMap<String, Moment>,
+    /// The partitions that each member must give up, and the time since which it must.
+    revoking: BTreeMap<String, (BTreeMap<PartitionId, i32>, Moment)>,
+}
+
+impl MemberDeadlines {
+    pub(crate) fn note_heartbeat(&mut self, member: &str, now: Moment) {
+        self.heard_at.insert(member.to_owned(), now);
+    }
+
+    /// The members that are silent, or keep partitions beyond their rebalance timeout. Starts the
+    /// timeouts that are new.
+    pub(crate) fn find_expired(&mut self, group: &ConsumerGroup, now: Moment) -> Vec<String> {
+        self.heard_at.retain(|id, _| group.members.contains_key(id));
+        self.revoking.retain(|id, (partitions, _)| {
+            group
+                .members
+                .get(id)
+                .is_some_and(|it| it.revoking == *partitions)
+        });
+        let mut expired = vec![];
+        for (id, member) in &group.members {
+            let heard_at = self.heard_at.entry(id.clone()).or_insert(now);
+            let mut is_expired = now.since(*heard_at) >= SESSION_TIMEOUT;
+            if !member.revoking.is_empty() {
+                let entry = self.revoking.entry(id.clone());
+                let (_, since) = entry.or_insert_with(|| (member.revoking.clone(), now));
+                is_expired |=
+                    now.since(*since) >= Duration::from_millis(member.rebalance_ms.into());
+            }
+            if is_expired {
+                expired.push(id.clone());
+            }
+        }
+        expired
+    }
+}
