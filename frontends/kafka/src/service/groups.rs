@@ -1,7 +1,9 @@
 //! Groups at their coordinator. Its copy of a group may be lost at any time: only the saved state
 //! counts (KAFKA-4).
 
-use std::collections::{BTreeMap, BTreeSet};
+mod offsets;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,8 +18,7 @@ use crate::service::group_handle::GroupHandle;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::state::catalog::{
-    BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
-    SavedGroup, SavedMember,
+    BrokerAddress, Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
 };
 use crate::state::classic_group::{Admission, ClassicGroup, JoinAnswer};
 use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
@@ -41,15 +42,6 @@ pub(crate) struct MemberName {
 impl MemberName {
     fn check(&self, group: &ClassicGroup) -> Result<(), KafkaError> {
         group.check_member((&self.member, self.generation), self.instance.as_deref())
-    }
-
-    /// Checks its epoch for a commit. `None` if its group is classic.
-    fn check_epoch<'a>(
-        &self,
-        catalog: &Catalog,
-        partitions: impl Iterator<Item = &'a PartitionName>,
-    ) -> Option<Result<(), KafkaError>> {
-        catalog.check_consumer_commit(&self.group, (&self.member, self.generation), partitions)
     }
 }
 
@@ -291,124 +283,6 @@ impl Groups {
             unchanged_since: None,
         };
         self.namespace.change(&delete).await.map(drop)
-    }
-
-    /// Deletes offsets of a group. Returns the topics whose offsets stay, since members subscribe
-    /// to them.
-    pub(crate) async fn delete_offsets(
-        &self,
-        access: &Access,
-        name: &str,
-        mut partitions: Vec<PartitionName>,
-    ) -> Result<BTreeSet<String>, KafkaError> {
-        if !access.may_manage() {
-            return Err(KafkaError::GroupForbidden);
-        }
-        let find = |catalog: &Catalog| {
-            let group = catalog.groups.get(name).ok_or(KafkaError::GroupNotFound)?;
-            group.subscribed_among(partitions.iter().map(|it| it.0.clone()).collect())
-        };
-        let subscribed = self.namespace.read(find).await??;
-        partitions.retain(|(topic, _)| !subscribed.contains(topic));
-        if !partitions.is_empty() {
-            let group = name.to_owned();
-            let delete = CatalogUpdate::DeleteOffsets { group, partitions };
-            self.namespace.change(&delete).await?;
-        }
-        Ok(subscribed)
-    }
-
-    /// The offsets that a group has committed.
-    #[cfg(test)]
-    pub(crate) async fn offsets(
-        &self,
-        name: &str,
-    ) -> Result<BTreeMap<PartitionName, CommittedOffset>, KafkaError> {
-        let find = |catalog: &Catalog| catalog.groups.get(name).map(|it| it.offsets.clone());
-        Ok(self.namespace.read(find).await?.unwrap_or_default())
-    }
-
-    /// Checks that a client may commit offsets. Without a member, the group must have none. For
-    /// a member, returns its epoch, or the saved generation whose assignment it has.
-    pub(crate) async fn check_offsets(
-        &self,
-        name: &MemberName,
-        offsets: &[(PartitionName, CommittedOffset)],
-    ) -> Result<Option<i32>, KafkaError> {
-        let mut all = offsets.iter().map(|(_, offset)| offset.metadata.len());
-        if all.any(|bytes| bytes > METADATA_BYTES_MAX) {
-            return Err(KafkaError::MetadataTooLarge);
-        }
-        if name.generation < 0 && name.member.is_empty() {
-            return Ok(None);
-        }
-        if self.is_consumer_group(&name.group) {
-            let partitions = offsets.iter().map(|(partition, _)| partition);
-            let checked = self
-                .namespace
-                .read_stale(|it| name.check_epoch(it, partitions));
-            checked.unwrap_or(Err(KafkaError::UnknownMember))?;
-            return Ok(Some(name.generation));
-        }
-        let group = self.group(&name.group).await?;
-        let saved = || {
-            self.namespace
-                .read_stale(|catalog| catalog.generation_of(&name.group))
-        };
-        if saved().is_none() && group.change(|group, _| group.is_idle()) {
-            return Err(KafkaError::GroupNotFound);
-        }
-        group.change(|group, now| {
-            name.check(group)?;
-            // Counts as a heartbeat, but only real heartbeats report a rebalance.
-            let _ = group.heartbeat(now, (&name.member, name.generation));
-            // The new generation is not saved yet.
-            let is_forming = group.state() == GroupState::CompletingRebalance;
-            (!is_forming)
-                .then_some(())
-                .ok_or(KafkaError::RebalanceInProgress)
-        })?;
-        // A generation is not saved if the next rebalance begins before its assignments arrive.
-        Ok(Some(name.generation.min(saved().unwrap_or_default())))
-    }
-
-    /// Checks that no other member can have read the offsets of `partitions` since
-    /// [`Groups::check_offsets`] returned `checked`.
-    pub(crate) async fn recheck_offsets(
-        &self,
-        name: &MemberName,
-        checked: Option<i32>,
-        partitions: &[PartitionName],
-    ) -> Result<(), KafkaError> {
-        if checked.is_none() {
-            return Ok(());
-        }
-        let check = |catalog: &Catalog| match name.check_epoch(catalog, partitions.iter()) {
-            Some(checked) => checked,
-            None if catalog.generation_of(&name.group) > checked => {
-                Err(KafkaError::IllegalGeneration)
-            }
-            None => Ok(()),
-        };
-        self.namespace.read(check).await?
-    }
-
-    pub(crate) async fn commit_offsets(
-        &self,
-        name: MemberName,
-        offsets: Vec<(PartitionName, CommittedOffset)>,
-    ) -> Result<(), KafkaError> {
-        let received = self.namespace.catalog.played();
-        let generation = self.check_offsets(&name, &offsets).await?;
-        let commit = CatalogUpdate::Commit {
-            broker: self.membership.broker_id(),
-            received,
-            group: name.group,
-            member: name.member,
-            generation,
-            offsets,
-        };
-        self.namespace.change(&commit).await.map(drop)
     }
 
     /// Expires members of this coordinator's groups, and saves and closes empty groups.
