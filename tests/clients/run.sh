@@ -7,8 +7,8 @@
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
 # the comparison with etcd Go 1.26;
-# MirrorMaker and Kafka Streams Java 17 and Maven; the full disk root and e2fsprogs; the power loss root, iproute2,
-# Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
+# MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
+# root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -142,6 +142,10 @@ kafka_streams_packages() {
     maven_package kafka-streams 4.4.0 && harness_packages
 }
 
+kafka_tools_packages() {
+    maven_package kafka-tools 4.4.0 && harness_packages
+}
+
 power_loss_packages() {
     maven_package kafka_2.13 4.4.0 && harness_packages
 }
@@ -240,6 +244,7 @@ try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
+try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" power_loss_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
