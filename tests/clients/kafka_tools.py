@@ -102,6 +102,7 @@ def groups(tools, kafka):
     consumer.commit(offsets=[TopicPartition("orders", 1, 1)], asynchronous=False)
     consumer.close()
     tools.run(GROUPS, "--list --state", r"g\s+Empty")
+    tools.run(CONFIGS, "--describe --all --group g", "consumer.session.timeout.ms=45000")
     tools.run(GROUPS, "--describe --group g", r"g\s+orders\s+1\s+1\s+3\s+2")
     tools.run(GROUPS, "--reset-offsets --group g --topic orders:1 --to-latest --execute", r"g\s+orders\s+1\s+3")
     tools.run(GROUPS, "--delete-offsets --group g --topic orders:1", "Successful")

@@ -84,7 +84,8 @@ async fn settings_of(
             let why = format!("this front end has the id {own_id}; each shows its own settings");
             Err(KafkaError::InvalidRequest.because(why))
         }
-        RESOURCE_GROUP | RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => Ok(vec![]),
+        RESOURCE_GROUP => Ok(broker_settings::show_group().into()),
+        RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => Ok(vec![]),
         _ => Err(KafkaError::InvalidRequest.because("the type is unknown".to_owned())),
     }
 }
