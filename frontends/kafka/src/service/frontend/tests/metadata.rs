@@ -63,7 +63,7 @@ async fn an_id_finds_its_topic_and_no_later_one_of_that_name() {
     assert_eq!((stale.name, stale.topic_id), (None, first.topic_id));
 }
 
-/// KAFKA-45. With one replica listed, `min.insync.replicas=2` would raise alerts in a sound cluster.
+/// KAFKA-45. With one replica listed, `min.insync.replicas=2` would raise false alerts.
 #[tokio::test(start_paused = true)]
 async fn a_partition_lists_a_replica_for_each_copy_in_the_log() {
     let cluster = Cluster::new(1, 3, 8, 1);
