@@ -15,7 +15,7 @@ use crate::protocol::codec::Malformed;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
 use crate::service::access::Access;
-use crate::service::options::ChargeClient;
+use crate::service::options::{ChargeClient, IDLE_TIMEOUT};
 use crate::service::requests;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::produce::{WriteAnswer, produce};
@@ -31,8 +31,6 @@ const WRITES_MAX: usize = 64;
 const WRITING_BYTES_MAX: usize = 32 << 20;
 /// Timeout for a client to read a response.
 const SEND_MAX: Duration = Duration::from_secs(60);
-/// Time after which a connection without requests ends, as in Kafka.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reason why a connection was closed.
 #[derive(Debug, thiserror::Error)]

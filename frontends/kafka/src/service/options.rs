@@ -6,6 +6,9 @@ use std::time::Duration;
 use crate::service::change_sources::OpenSource;
 use crate::state::catalog::BrokerAddress;
 
+/// Time after which a connection without requests ends, as in Kafka.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Charges a client, by the name in its certificate or its address, for bytes that it has written.
 /// If it has to wait, returns for how long, and charges nothing.
 pub type ChargeClient = Arc<dyn Fn(&str, u64) -> Option<Duration> + Send + Sync>;

@@ -348,7 +348,7 @@ async fn retry<T, F: Future<Output = Result<T, KafkaError>>>(request: impl Fn() 
                 | KafkaError::TimedOut
                 | KafkaError::NotReadable
                 | KafkaError::NotCoordinator,
-            ) => tokio::time::sleep(Duration::from_millis(10)).await,
+            ) => Clock::real().sleep(Duration::from_millis(10)).await,
             Err(error) => panic!("{error:?}"),
         }
     }
