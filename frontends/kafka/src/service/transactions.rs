@@ -193,6 +193,7 @@ impl Transactions {
             producer,
             partitions: added,
             group: None,
+            newest_topic: None,
             time_ms: self.now_ms(),
         };
         // The entry comes first, so that each partition that has begun gets a marker.
@@ -236,7 +237,8 @@ impl Transactions {
         }
     }
 
-    /// Adds offsets of a group to the transaction of a producer.
+    /// Adds offsets of a group to the transaction of a producer. They never count for a topic that
+    /// was created after `newest_topic`.
     pub(crate) async fn add_offsets(
         &self,
         arrival: RequestArrival,
@@ -244,6 +246,7 @@ impl Transactions {
         producer: ProducerName,
         group: String,
         offsets: Vec<(PartitionName, CommittedOffset)>,
+        newest_topic: Option<Position>,
     ) -> Result<(), KafkaError> {
         self.check_cluster(id).await?;
         let extend = TransactionUpdate::Extend {
@@ -251,6 +254,7 @@ impl Transactions {
             producer,
             partitions: vec![],
             group: Some((group, offsets)),
+            newest_topic,
             time_ms: self.now_ms(),
         };
         self.extend(arrival, producer, &extend).await.map(drop)
@@ -282,11 +286,19 @@ impl Transactions {
         producer: ProducerName,
         name: MemberName,
         offsets: Vec<(PartitionName, CommittedOffset)>,
+        newest_topic: Option<Position>,
     ) -> Result<(), KafkaError> {
         let checked = self.groups.check_offsets(&name, &offsets).await?;
         let partitions: Vec<_> = offsets.iter().map(|(it, _)| it.clone()).collect();
-        self.add_offsets(arrival, id, producer, name.group.clone(), offsets)
-            .await?;
+        self.add_offsets(
+            arrival,
+            id,
+            producer,
+            name.group.clone(),
+            offsets,
+            newest_topic,
+        )
+        .await?;
         // Members of a generation that was saved meanwhile may have read the old offsets.
         self.groups
             .recheck_offsets(&name, checked, &partitions)
@@ -343,7 +355,7 @@ impl Transactions {
         };
         let mut pending = self.namespace.transactions.read(find).await?;
         let _ = self.namespace.catalog.read_local(|catalog| {
-            pending.retain(|((topic, _), offset)| offset.is_current(catalog, topic));
+            pending.retain(|((topic, _), it)| catalog.has_topic_as_of(topic, it.as_of));
         });
         Ok(pending.into_iter().map(|(name, _)| name).collect())
     }
@@ -426,12 +438,6 @@ impl Transactions {
         };
         let transactions = &self.namespace.transactions;
         let catalog = &self.namespace.catalog;
-        let mut offsets = known.offsets.clone();
-        let _ = catalog.read_local(|catalog| {
-            for offsets in offsets.values_mut() {
-                offsets.retain(|(topic, _), offset| offset.is_current(catalog, topic));
-            }
-        });
         let ended = catalog.objects().transact(|write| {
             let same = |all: &TransactionTable| {
                 all.get(update.id())
@@ -440,13 +446,10 @@ impl Transactions {
             if !write.read_part(transactions, part_of(update.id()), same)? {
                 return Ok(false);
             }
-            for (group, offsets) in offsets.iter().filter(|_| committed) {
+            for (group, offsets) in known.offsets.iter().filter(|_| committed) {
                 let commit = CatalogUpdate::CommitTransaction {
                     group: group.clone(),
-                    offsets: offsets
-                        .iter()
-                        .map(|(name, it)| (name.clone(), it.offset.clone()))
-                        .collect(),
+                    offsets: offsets.clone().into_iter().collect(),
                 };
                 write.update(catalog, &commit);
             }

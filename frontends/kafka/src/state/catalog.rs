@@ -9,6 +9,7 @@
 //! - KAFKA-49 A deletion, however late, never hits a later topic of the same name.
 
 mod consumers;
+mod offsets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use milonga_wire::{ClusterId, Position, SpaceClass};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::offsets::PendingOffset;
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::protocol::topic_id::{TopicId, TopicKey};
@@ -265,7 +267,7 @@ pub(crate) enum CatalogUpdate {
     /// Commits offsets that belong to a transaction of a producer.
     CommitTransaction {
         group: String,
-        offsets: Vec<(PartitionName, CommittedOffset)>,
+        offsets: Vec<(PartitionName, PendingOffset)>,
     },
     /// Commits offsets of a group, unless the front end `broker` has stopped at or after
     /// `received`. `generation` is `None` for consumers with manual assignment. In a group of the
@@ -277,6 +279,8 @@ pub(crate) enum CatalogUpdate {
         member: String,
         generation: Option<i32>,
         offsets: Vec<(PartitionName, CommittedOffset)>,
+        /// [`Catalog::newest_topic`] for the offsets. Those of newer topics are dropped.
+        newest_topic: Option<Position>,
     },
     /// Notes that the creation of a topic was refused, unless the topic exists.
     RefuseTopic { name: String },
@@ -582,6 +586,20 @@ impl Catalog {
         Ok(())
     }
 
+    fn commit_transaction(
+        &mut self,
+        at: Position,
+        group: String,
+        mut offsets: Vec<(PartitionName, PendingOffset)>,
+    ) {
+        offsets.retain(|((topic, _), it)| self.has_topic_as_of(topic, it.as_of));
+        let saved = self.groups.entry(group).or_default();
+        saved
+            .offsets
+            .extend(offsets.into_iter().map(|(name, it)| (name, it.offset)));
+        saved.changed = at;
+    }
+
     fn delete_offsets(&mut self, group: &str, names: &[PartitionName]) -> Result<(), KafkaError> {
         let saved = self
             .groups
@@ -672,13 +690,15 @@ impl Object for Catalog {
                 member,
                 generation,
                 mut offsets,
+                newest_topic,
             } => {
                 let mut all = (0..).zip(&self.brokers);
                 if all.any(|(id, it)| id == broker && it.ended >= Some(received)) {
                     return Err(KafkaError::NotCoordinator);
                 }
                 // The group would skip the first records of the next topic with that name.
-                offsets.retain(|((topic, _), _)| self.topics.contains_key(topic));
+                let as_of = newest_topic.unwrap_or(at);
+                offsets.retain(|((topic, _), _)| self.has_topic_as_of(topic, as_of));
                 self.commit(at, group, (&member, generation), offsets)?;
             }
             CatalogUpdate::DeleteGroup {
@@ -694,9 +714,7 @@ impl Object for Catalog {
                 self.delete_offsets(&group, &partitions)?;
             }
             CatalogUpdate::CommitTransaction { group, offsets } => {
-                let saved = self.groups.entry(group).or_default();
-                saved.offsets.extend(offsets);
-                saved.changed = at;
+                self.commit_transaction(at, group, offsets);
             }
         }
         Ok(CatalogOutcome::Applied)
@@ -860,6 +878,7 @@ mod tests {
             member: String::new(),
             generation,
             offsets: vec![(("t".to_owned(), 0), committed)],
+            newest_topic: None,
         };
         catalog.apply(Position(1), update)
     }

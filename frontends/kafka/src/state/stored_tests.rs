@@ -8,8 +8,8 @@ use milonga_objects::{ImageReader, ImageWriter, Object};
 use milonga_wire::{ClusterId, Position};
 
 use super::catalog::{
-    BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, SavedGeneration,
-    SavedMember,
+    BrokerAddress, Catalog, CatalogUpdate, CommittedOffset, PartitionName, PendingOffset,
+    SavedGeneration, SavedMember,
 };
 use super::consumer_group::ConsumerGroup;
 use super::consumer_group::assignors::Assignor;
@@ -104,10 +104,11 @@ fn the_catalogue_keeps_its_bytes() {
             member: "n".into(),
             generation: Some(3),
             offsets: offsets(),
+            newest_topic: Some(FIRST.plus(4)),
         },
         CatalogUpdate::CommitTransaction {
             group: "f".into(),
-            offsets: offsets(),
+            offsets: pending_offsets(),
         },
         CatalogUpdate::DeleteGroup {
             group: "f".into(),
@@ -206,6 +207,7 @@ fn the_table_of_transactions_keeps_its_bytes() {
             producer,
             partitions: vec![("u".into(), 4)],
             group: Some(("g".into(), offsets())),
+            newest_topic: Some(Position(3)),
             time_ms: 8,
         },
         begin("ended"),
@@ -214,6 +216,7 @@ fn the_table_of_transactions_keeps_its_bytes() {
             producer,
             partitions: vec![("u".into(), 5)],
             group: None,
+            newest_topic: None,
             time_ms: 9,
         },
         TransactionUpdate::Finish {
@@ -269,6 +272,12 @@ fn offsets() -> Vec<(PartitionName, CommittedOffset)> {
         metadata: "o".into(),
     };
     vec![(("t".into(), 1), offset)]
+}
+
+fn pending_offsets() -> Vec<(PartitionName, PendingOffset)> {
+    let as_of = FIRST.plus(5);
+    let pending = |(name, offset)| (name, PendingOffset { as_of, offset });
+    offsets().into_iter().map(pending).collect()
 }
 
 /// The update that ends a compaction which has kept a tombstone.

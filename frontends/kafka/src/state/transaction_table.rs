@@ -26,7 +26,7 @@ use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::error::KafkaError;
-use crate::state::catalog::{Catalog, CommittedOffset, PartitionName};
+use crate::state::catalog::{CommittedOffset, PartitionName, PendingOffset};
 
 /// A producer, as the partitions know it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -53,23 +53,6 @@ impl ProducerName {
 
 /// Offsets to commit for groups.
 pub(crate) type GroupOffsets = BTreeMap<String, BTreeMap<PartitionName, PendingOffset>>;
-
-/// An offset that counts once its transaction commits.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct PendingOffset {
-    /// Position at which it was added to the transaction.
-    pub(crate) added: Position,
-    pub(crate) offset: CommittedOffset,
-}
-
-impl PendingOffset {
-    /// False if its topic was deleted since. The group would skip the first records of a later
-    /// topic with that name.
-    pub(crate) fn is_current(&self, catalog: &Catalog, topic: &str) -> bool {
-        let topic = catalog.topics.get(topic);
-        topic.is_some_and(|topic| topic.created < self.added)
-    }
-}
 
 /// The effect of a request to end a transaction and its epoch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -236,6 +219,8 @@ pub(crate) enum TransactionUpdate {
         producer: ProducerName,
         partitions: Vec<PartitionName>,
         group: Option<(String, Vec<(PartitionName, CommittedOffset)>)>,
+        /// [`newest_topic`](super::catalog::Catalog::newest_topic) for the offsets.
+        newest_topic: Option<Position>,
         /// The front end's clock, in milliseconds since 1970.
         time_ms: i64,
     },
@@ -328,6 +313,7 @@ impl Object for TransactionTable {
                 producer,
                 partitions,
                 group,
+                newest_topic,
                 time_ms,
             } => {
                 self.of(&id, producer)?;
@@ -343,9 +329,10 @@ impl Object for TransactionTable {
                 }
                 extended.partitions.extend(partitions);
                 if let Some((group, offsets)) = group {
+                    let as_of = newest_topic.unwrap_or(at);
                     let pending = offsets
                         .into_iter()
-                        .map(|(name, offset)| (name, PendingOffset { added: at, offset }));
+                        .map(|(name, offset)| (name, PendingOffset { as_of, offset }));
                     extended.offsets.entry(group).or_default().extend(pending);
                 }
             }
@@ -445,6 +432,7 @@ mod tests {
             producer,
             partitions: vec![("a".to_owned(), partition)],
             group: None,
+            newest_topic: None,
             time_ms: 0,
         }
     }

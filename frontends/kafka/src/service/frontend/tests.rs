@@ -57,6 +57,7 @@ mod producers;
 mod records;
 mod resources;
 mod settings;
+mod transaction_limits;
 mod transactions;
 mod wide;
 
@@ -1280,7 +1281,7 @@ async fn front_ends_share_the_lag_of_a_group() {
         let read = vec![((topic.to_owned(), 0), read)];
         first
             .groups()
-            .commit_offsets(member("", -1), read)
+            .commit_offsets(member("", -1), read, None)
             .await
             .unwrap();
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use milonga_wire::Position;
+
 use super::{Groups, MemberName};
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
@@ -112,10 +114,12 @@ impl Groups {
         self.namespace.read(check).await?
     }
 
+    /// Commits offsets, except for topics newer than `newest_topic` ([`Catalog::newest_topic`]).
     pub(crate) async fn commit_offsets(
         &self,
         name: MemberName,
         offsets: Vec<(PartitionName, CommittedOffset)>,
+        newest_topic: Option<Position>,
     ) -> Result<(), KafkaError> {
         let received = self.namespace.catalog.played();
         let generation = self.check_offsets(&name, &offsets).await?;
@@ -126,6 +130,7 @@ impl Groups {
             member: name.member,
             generation,
             offsets,
+            newest_topic,
         };
         self.namespace.change(&commit).await.map(drop)
     }

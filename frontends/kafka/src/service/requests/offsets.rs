@@ -1,5 +1,7 @@
 //! Requests that commit and delete the offsets of consumer groups.
 
+use milonga_wire::Position;
+
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::{
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
@@ -23,6 +25,8 @@ pub(super) async fn commit(
         instance: request.group_instance_id,
     };
     let knows_member_epochs = request.knows_member_epochs.holds();
+    let keys: Vec<_> = request.topics.iter().map(|it| it.topic.clone()).collect();
+    let (names, newest_topic) = find_names(context, &keys).await;
     let commit = |offsets| async move {
         let is_member = !member.member.is_empty();
         if is_member
@@ -41,7 +45,7 @@ pub(super) async fn commit(
         match context
             .services
             .groups
-            .commit_offsets(member, offsets)
+            .commit_offsets(member, offsets, newest_topic)
             .await
         {
             Err(KafkaError::GroupNotFound) if !knows_member_epochs => {
@@ -50,8 +54,6 @@ pub(super) async fn commit(
             other => other,
         }
     };
-    let keys: Vec<_> = request.topics.iter().map(|it| it.topic.clone()).collect();
-    let names = find_names(context, &keys).await;
     // No topic has the empty name, so nothing is committed for an id that was not found.
     let named = request
         .topics
@@ -81,25 +83,28 @@ pub(super) async fn commit(
     response
 }
 
-/// The name for each key. An old copy of the catalogue could take the id of a deleted topic for
-/// the next one of that name.
+/// The name for each key, and [`Catalog::newest_topic`]. An old copy of the catalogue could take
+/// the id of a deleted topic for the next one of that name.
 async fn find_names(
     context: RequestContext<'_>,
     keys: &[TopicKey],
-) -> Vec<Result<String, KafkaError>> {
+) -> (Vec<Result<String, KafkaError>>, Option<Position>) {
     let find = |catalog: &Catalog| {
         let name_of = |key: &TopicKey| match key {
             TopicKey::Name(name) => Ok(name.clone()),
             TopicKey::Id(_) => catalog.find_topic(key).map(|(name, _)| name.to_owned()),
         };
-        keys.iter().map(name_of).collect()
+        (
+            keys.iter().map(name_of).collect(),
+            catalog.newest_topic(keys.iter()),
+        )
     };
     let namespace = &context.services.namespace;
     if keys.iter().all(|key| matches!(key, TopicKey::Name(_))) {
         return namespace.read_stale(find);
     }
     let found = namespace.read(find).await;
-    found.unwrap_or_else(|error| vec![Err(error); keys.len()])
+    found.unwrap_or_else(|error| (vec![Err(error); keys.len()], None))
 }
 
 fn committed_offset(offset: i64, leader_epoch: i32, metadata: Option<String>) -> CommittedOffset {

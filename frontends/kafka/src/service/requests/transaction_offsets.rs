@@ -1,5 +1,7 @@
 //! The request that adds the offsets of a group to a transaction.
 
+use milonga_wire::Position;
+
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::PartitionResult;
 use crate::protocol::messages::transactions::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
@@ -20,8 +22,14 @@ pub(super) async fn commit(
 ) -> TxnOffsetCommitResponse {
     let arrival = context.services.transactions.arrival();
     let namespace = &context.services.namespace;
-    let find = |catalog: &Catalog| find_partitions(catalog, &request);
-    let mut found = namespace.read_stale(find);
+    let find = |catalog: &Catalog| {
+        let keys = request.topics.iter().map(|it| &it.topic);
+        (
+            find_partitions(catalog, &request),
+            catalog.newest_topic(keys),
+        )
+    };
+    let (mut found, mut newest_topic) = namespace.read_stale(find);
     let added = async {
         check_writer(context)?;
         let has_ids = request
@@ -30,9 +38,9 @@ pub(super) async fn commit(
             .any(|it| matches!(it.topic, TopicKey::Id(_)));
         if has_ids || found.iter().flatten().any(Result::is_err) {
             // Another front end may have just created the topics, or created them again.
-            found = namespace.read(find).await?;
+            (found, newest_topic) = namespace.read(find).await?;
         }
-        Ok(add(context, arrival, &request, &found).await)
+        Ok(add(context, arrival, &request, &found, newest_topic).await)
     };
     // The outer error concerns all partitions, the inner one those that exist.
     let added: Result<_, KafkaError> = added.await;
@@ -76,6 +84,7 @@ async fn add(
     arrival: RequestArrival,
     request: &TxnOffsetCommitRequest,
     found: &FoundPartitions,
+    newest_topic: Option<Position>,
 ) -> Result<(), KafkaError> {
     let producer = ProducerName {
         id: request.producer_id,
@@ -106,7 +115,7 @@ async fn add(
                 .await?;
         }
         transactions
-            .add_member_offsets(arrival, id, producer, member, offsets)
+            .add_member_offsets(arrival, id, producer, member, offsets, newest_topic)
             .await
     };
     added.await.map_err(|error| match error {

@@ -102,7 +102,7 @@ pub(super) async fn add_group(
     let added = async {
         check_writer(context)?;
         transactions
-            .add_offsets(arrival, id, producer, request.group_id, vec![])
+            .add_offsets(arrival, id, producer, request.group_id, vec![], None)
             .await
     };
     AddOffsetsToTxnResponse {

@@ -105,7 +105,7 @@ async fn late_offsets_and_partitions_do_not_join_the_next_transaction() {
             if is_offset {
                 return slow
                     .transactions()
-                    .add_offsets(arrival, "p", producer, "g".into(), offsets)
+                    .add_offsets(arrival, "p", producer, "g".into(), offsets, None)
                     .await;
             }
             slow.transactions()
@@ -155,6 +155,7 @@ async fn a_front_end_starts_after_a_commit_whose_writer_died_before_its_decision
         producer,
         "g".into(),
         vec![offset_of(0)],
+        None,
     );
     added.await.unwrap();
     let mut appends = 0;
@@ -207,7 +208,7 @@ async fn a_commit_that_was_held_up_until_its_front_end_timed_out_is_refused() {
         committed.1.offset = offset;
         front
             .groups()
-            .commit_offsets(member("", -1), vec![committed])
+            .commit_offsets(member("", -1), vec![committed], None)
             .await
     };
     let gate = hold_next_append(&cluster);
@@ -280,7 +281,14 @@ async fn offsets_that_reach_a_transaction_after_a_rebalance_are_refused() {
         .unwrap();
     let (id, generation) = join(&front).await;
     let transactions = front.transactions();
-    let added = transactions.add_offsets(transactions.arrival(), "p", producer, "g".into(), vec![]);
+    let added = transactions.add_offsets(
+        transactions.arrival(),
+        "p",
+        producer,
+        "g".into(),
+        vec![],
+        None,
+    );
     added.await.unwrap();
     let mut request = Writer::new(true);
     ["p", "g"].iter().for_each(|name| request.string(name));
@@ -324,7 +332,7 @@ async fn a_commit_counts_after_a_rebalance_that_another_interrupted() {
 
     let committed = front
         .groups()
-        .commit_offsets(member(&id, unsaved), vec![offset_of(0)]);
+        .commit_offsets(member(&id, unsaved), vec![offset_of(0)], None);
 
     assert_eq!((committed.await, unsaved), (Ok(()), saved + 1));
 }
@@ -365,9 +373,10 @@ async fn all_offsets_of_a_group_are_listed_by_topic() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
-    let committed = front
-        .groups()
-        .commit_offsets(member("", -1), vec![offset_of(0), offset_of(1)]);
+    let committed =
+        front
+            .groups()
+            .commit_offsets(member("", -1), vec![offset_of(0), offset_of(1)], None);
     committed.await.unwrap();
     let mut request = Writer::new(true);
     request.string("g");
@@ -397,6 +406,7 @@ async fn a_front_end_that_a_trim_overtook_knows_the_transactions_again() {
         producer,
         "g".to_owned(),
         vec![offset_of(0)],
+        None,
     );
     added.await.unwrap();
     behind.objects().sync().await.unwrap();
@@ -463,9 +473,14 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
         .transactions()
         .add_partitions(ANYONE, "p", open, vec![("t".to_owned(), 0)]);
     assert_eq!(added.await, fenced);
-    let added =
-        own.transactions()
-            .add_offsets(own.transactions().arrival(), "p", open, "g".into(), vec![]);
+    let added = own.transactions().add_offsets(
+        own.transactions().arrival(),
+        "p",
+        open,
+        "g".into(),
+        vec![],
+        None,
+    );
     assert_eq!(added.await, fenced);
     assert_eq!(
         own.transactions().end(ANYONE, "p", open, true).await,
@@ -508,7 +523,7 @@ async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
 
     let committed = own
         .groups()
-        .commit_offsets(member(&id, generation), vec![offset_of(0)]);
+        .commit_offsets(member(&id, generation), vec![offset_of(0)], None);
 
     assert_eq!(committed.await, Err(KafkaError::UnknownMember));
     assert!(join(&own).await.1 > generation);
@@ -524,7 +539,7 @@ async fn a_group_of_an_old_copy_is_kept_for_another_week() {
     create(&theirs, "t").await;
     let committed = theirs
         .groups()
-        .commit_offsets(member("", -1), vec![offset_of(0)]);
+        .commit_offsets(member("", -1), vec![offset_of(0)], None);
     committed.await.unwrap();
     theirs.cleaner().clean_up_at(0).await.unwrap();
     promote_copy(&original, &copy).await;

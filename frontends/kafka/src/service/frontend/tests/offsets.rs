@@ -254,6 +254,7 @@ async fn a_topic_that_is_created_again_takes_over_no_offset_and_no_sequence() {
                 producer,
                 "g".into(),
                 read,
+                None,
             )
             .await
             .unwrap();

@@ -268,7 +268,7 @@ async fn an_offset_that_was_copied_from_another_cluster_loses_its_leader_epoch()
     let offsets = vec![(("t".to_owned(), 0), copied)];
     front
         .groups()
-        .commit_offsets(member("", -1), offsets)
+        .commit_offsets(member("", -1), offsets, None)
         .await
         .unwrap();
     let groups = vec![OffsetFetchGroup {

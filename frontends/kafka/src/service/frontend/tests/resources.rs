@@ -383,7 +383,7 @@ async fn a_full_disk_stops_only_producers() {
     let offsets = vec![(("t".to_owned(), 0), read)];
     front
         .groups()
-        .commit_offsets(member(&id, generation), offsets)
+        .commit_offsets(member(&id, generation), offsets, None)
         .await
         .unwrap();
     cluster.full("u-00", false);
@@ -645,7 +645,7 @@ async fn the_log_frees_all_that_topics_and_groups_do_not_keep() {
         )];
         front
             .groups()
-            .commit_offsets(member("", -1), read)
+            .commit_offsets(member("", -1), read, None)
             .await
             .unwrap();
     }

@@ -53,7 +53,8 @@ async fn add(front: &Frontend, producer: ProducerName, partitions: i32) {
     };
     let offsets = names(partitions).into_iter().map(|it| (it, offset.clone()));
     let arrival = transactions.arrival();
-    let added = transactions.add_offsets(arrival, "p", producer, "g".into(), offsets.collect());
+    let added =
+        transactions.add_offsets(arrival, "p", producer, "g".into(), offsets.collect(), None);
     added.await.unwrap();
 }
 
