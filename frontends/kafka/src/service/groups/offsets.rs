@@ -94,7 +94,8 @@ impl Groups {
     }
 
     /// Checks that no other member can have read the offsets of `partitions` since
-    /// [`Groups::check_offsets`] returned `checked`.
+    /// [`Groups::check_offsets`] returned `checked`. The offsets are in a transaction by now, so a
+    /// refusal is one after which clients abort it: they may retry after a stale epoch.
     pub(crate) async fn recheck_offsets(
         &self,
         name: &MemberName,
@@ -105,6 +106,7 @@ impl Groups {
             return Ok(());
         }
         let check = |catalog: &Catalog| match name.check_epoch(catalog, partitions.iter()) {
+            Some(Err(KafkaError::StaleMemberEpoch)) => Err(KafkaError::IllegalGeneration),
             Some(checked) => checked,
             None if catalog.generation_of(&name.group) > checked => {
                 Err(KafkaError::IllegalGeneration)

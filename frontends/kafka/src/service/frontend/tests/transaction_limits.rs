@@ -40,3 +40,24 @@ async fn an_offset_for_a_topic_id_is_dropped_if_the_topic_is_replaced_before_the
         assert!(stored.into_keys().eq([("u".to_owned(), 0)]), "{group}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_epoch_forces_an_abort_once_the_offsets_are_in_the_transaction() {
+    let (front, other) = two_front_ends().await;
+    other.hand_over().await;
+    front.namespace().read(|_| ()).await.unwrap();
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: "g".to_owned(),
+        member_id: "a".to_owned(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec!["t".to_owned()]),
+        topic_partitions: Some(vec![]),
+        ..Default::default()
+    };
+    assert_eq!(ask(&front, 1, join).await.member_epoch, 2);
+    let (stale, partitions) = (member("a", 1), [("t".to_owned(), 0)]);
+
+    let rechecked = front.groups().recheck_offsets(&stale, Some(1), &partitions);
+
+    assert_eq!(rechecked.await, Err(KafkaError::IllegalGeneration));
+}
