@@ -45,6 +45,9 @@ pub(crate) struct ProducerState {
     pub(crate) ended: Option<Position>,
     /// Latest time in its last batch, in milliseconds since 1970.
     latest_ms: Option<i64>,
+    /// True if it was known here before its epoch began, so no batch of that epoch was forgotten.
+    /// `ended` does not tell: a marker may follow batches of a deleted topic in the same epoch.
+    has_whole_epoch: bool,
 }
 
 impl ProducerState {
@@ -111,13 +114,15 @@ impl ProducerTable {
         Some(*offset)
     }
 
-    /// The sequence number that a batch must begin with; `None` if its producer has no batch here.
+    /// The sequence number that a batch must begin with; `None` if any may be right.
     fn expected_sequence(&self, header: &BatchHeader) -> Option<i32> {
         let known = self.states.get(&header.producer)?;
         if header.epoch > known.epoch {
             return Some(0);
         }
-        let (_, last, _) = known.batches.back()?;
+        let Some((_, last, _)) = known.batches.back() else {
+            return known.has_whole_epoch.then_some(0);
+        };
         Some(last.checked_add(1).unwrap_or_default())
     }
 
@@ -158,7 +163,9 @@ impl ProducerTable {
 
     /// The state of a producer that has just written. Its sequence numbers restart with each epoch.
     pub(crate) fn touch(&mut self, at: Position, id: i64, epoch: i16) -> &mut ProducerState {
-        if let Some(known) = self.states.get(&id) {
+        let known = self.states.get(&id);
+        let was_known = known.is_some();
+        if let Some(known) = known {
             self.by_last_write.remove(&(known.wrote, id));
         } else if self.states.len() == PRODUCERS_MAX
             && let Some((_, oldest)) = self.by_last_write.pop_first()
@@ -170,6 +177,7 @@ impl ProducerTable {
         producer.wrote = at;
         if epoch > producer.epoch {
             producer.epoch = epoch;
+            producer.has_whole_epoch = was_known;
             producer.batches.clear();
         }
         producer

@@ -4,6 +4,7 @@ use super::transactions::{ask, begin, two_front_ends};
 use super::*;
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
 use crate::protocol::topic_id::TopicKey;
+use crate::state::producers::ProducerTable;
 
 /// The topic is replaced between the look-up of its id and the append.
 #[tokio::test(start_paused = true)]
@@ -60,4 +61,19 @@ async fn a_stale_epoch_forces_an_abort_once_the_offsets_are_in_the_transaction()
     let rechecked = front.groups().recheck_offsets(&stale, Some(1), &partitions);
 
     assert_eq!(rechecked.await, Err(KafkaError::IllegalGeneration));
+}
+
+/// KAFKA-3. A producer that keeps its epoch may have written to a deleted topic of that name.
+#[test]
+fn a_first_batch_after_a_marker_must_begin_with_0_only_if_the_marker_raised_the_epoch() {
+    for (epoch, expected) in [(4, Err(KafkaError::OutOfOrderSequence)), (3, Ok(None))] {
+        let mut producers = ProducerTable::default();
+        producers.touch(Position(1), 7, 3);
+        producers.touch(Position(2), 7, epoch).ended = Some(Position(0));
+        let header = BatchHeader::parse(&transactional((7, epoch, 5), &["a"])).unwrap();
+        let mut check = |order| producers.check_batch(Position(3), &header, order, 0);
+
+        assert_eq!(check(SendOrder::Unknown), Err(KafkaError::NotWritten));
+        assert_eq!(check(SendOrder::Oldest), expected);
+    }
 }
