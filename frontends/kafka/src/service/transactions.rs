@@ -146,8 +146,11 @@ impl Transactions {
                 if before.before != expected {
                     return Err(KafkaError::InvalidProducerEpoch);
                 }
-                self.finish(id, before.ending.clone()).await?;
-                return Ok(before.producer);
+                // A name that the original cluster has issued is fenced here (KAFKA-9).
+                if !before.is_older_than(adopted) {
+                    self.finish(id, before.ending.clone()).await?;
+                    return Ok(before.producer);
+                }
             }
             let next = before.as_ref().map(|it| it.next_producer(adopted, fresh));
             let producer = next.unwrap_or(ProducerName::first(fresh));

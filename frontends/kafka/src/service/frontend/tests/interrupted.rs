@@ -511,6 +511,31 @@ async fn a_promoted_mirror_fences_the_producers_of_its_source() {
         .unwrap();
 }
 
+/// KAFKA-9. Regression: it got the name that the source had issued, which is fenced.
+#[tokio::test(start_paused = true)]
+async fn a_producer_that_repeats_its_renewal_at_a_promoted_mirror_can_go_on() {
+    let original = Cluster::with_writes(1, 1, 1, 1, true);
+    let copy = Cluster::another(1);
+    let theirs = front_end(&original, 1).await;
+    create(&theirs, "t").await;
+    let renew = async |front: &Frontend, before| {
+        let begun = front
+            .transactions()
+            .begin_producer(ANYONE, "p", 60_000, before);
+        begun.await.unwrap()
+    };
+    let first = renew(&theirs, None).await;
+    renew(&theirs, Some(first)).await;
+    promote_copy(&original, &copy).await;
+    let own = front_end(&copy, 2).await;
+
+    let next = renew(&own, Some(first)).await;
+
+    assert_ne!(next.id, first.id);
+    assert_eq!(renew(&own, Some(first)).await, next);
+    begin_transaction(&own, next).await;
+}
+
 /// KAFKA-9. Regression: its offset lay above the partition's end, so the group skipped new records.
 #[tokio::test(start_paused = true)]
 async fn a_promoted_mirror_takes_no_offsets_from_the_consumers_of_its_source() {
