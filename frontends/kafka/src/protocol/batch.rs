@@ -210,6 +210,10 @@ impl BatchRules {
         if limits.sets_append_time {
             return Ok(with_append_time(batch, &header, self.now_ms));
         }
+        // Consumers would take the time of the header for one that a front end has set.
+        if header.has_append_time() {
+            return Err(KafkaError::InvalidTimestamp);
+        }
         let latest_ms = records
             .iter()
             .map(|record| record.time_ms)
@@ -529,6 +533,12 @@ pub(crate) mod tests {
     pub(crate) fn check(batch: &[u8]) -> Result<(), KafkaError> {
         let batch = Bytes::copy_from_slice(batch);
         BatchRules::default().prepare(&batch).map(drop)
+    }
+
+    #[test]
+    fn a_producer_cannot_claim_that_its_time_is_the_append_time() {
+        let claimed = encode((-1, -1, -1), APPEND_TIME, &records(0, &["a"]));
+        assert_eq!(check(&claimed), Err(KafkaError::InvalidTimestamp));
     }
 
     fn records(first_ms: i64, values: &[&str]) -> Vec<TopicRecord> {
