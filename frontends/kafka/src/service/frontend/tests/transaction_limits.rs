@@ -1,8 +1,9 @@
 //! Offsets and batches that must not count, and clients that may not change a transaction.
 
-use super::transactions::{ask, begin, two_front_ends};
+use super::transactions::{add_offset, ask, begin, offset_for, two_front_ends};
 use super::*;
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
+use crate::protocol::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest};
 use crate::protocol::topic_id::TopicKey;
 use crate::state::producers::ProducerTable;
 
@@ -76,4 +77,33 @@ fn a_first_batch_after_a_marker_must_begin_with_0_only_if_the_marker_raised_the_
         assert_eq!(check(SendOrder::Unknown), Err(KafkaError::NotWritten));
         assert_eq!(check(SendOrder::Oldest), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_cannot_extend_or_end_a_transaction() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let mut front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let producer = begin(&front, "p").await;
+    let reader = connect_as(&cluster, Role::Reader);
+    front.access = Access::Certified {
+        caller: milonga_wire::Caller::clone(reader.caller()).into(),
+        namespace: "kafka".to_owned(),
+    };
+    let add_group = AddOffsetsToTxnRequest {
+        transactional_id: "p".into(),
+        producer_id: producer.id,
+        group_id: "g".into(),
+        ..Default::default()
+    };
+    let offset = offset_for(producer, TopicKey::Name("t".into()));
+    let abort = EndTxnRequest {
+        transactional_id: "p".into(),
+        producer_id: producer.id,
+        ..Default::default()
+    };
+
+    assert_eq!(ask(&front, 4, add_group).await.error_code, 53);
+    assert_eq!(add_offset(&front, 5, offset).await, 53);
+    assert_eq!(ask(&front, 5, abort).await.error_code, 53);
 }

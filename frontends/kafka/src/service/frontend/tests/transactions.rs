@@ -92,7 +92,7 @@ async fn renew(front: &Frontend, version: i16, producer: ProducerName) -> (i16, 
 }
 
 /// A request for offset 5 of the group `g`.
-fn offset_for(producer: ProducerName, topic: TopicKey) -> TxnOffsetCommitRequest {
+pub(super) fn offset_for(producer: ProducerName, topic: TopicKey) -> TxnOffsetCommitRequest {
     let partitions = vec![TxnOffsetCommitPartition {
         offset: 5,
         ..Default::default()
@@ -107,7 +107,11 @@ fn offset_for(producer: ProducerName, topic: TopicKey) -> TxnOffsetCommitRequest
     }
 }
 
-async fn add_offset(front: &Frontend, version: i16, request: TxnOffsetCommitRequest) -> i16 {
+pub(super) async fn add_offset(
+    front: &Frontend,
+    version: i16,
+    request: TxnOffsetCommitRequest,
+) -> i16 {
     ask(front, version, request).await.topics[0].partitions[0].error_code
 }
 
