@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::protocol::error::KafkaError;
 use crate::service::membership::Membership;
@@ -24,10 +24,20 @@ const MATCHES_KEPT: Duration = Duration::from_secs(5);
 /// The part of a group that only its coordinator has.
 struct CoordinatedGroup {
     /// One decision at a time: of two on the same state, the log would refuse the second.
-    turn: Semaphore,
+    turn: Arc<Semaphore>,
     deadlines: Mutex<MemberDeadlines>,
     /// The matches of the members' patterns, and the time of the oldest.
     matches: Mutex<(Arc<PatternMatches>, Moment)>,
+}
+
+/// The right to make one decision about a group, and the state to make it on.
+struct Turn {
+    _permit: OwnedSemaphorePermit,
+    local: Arc<CoordinatedGroup>,
+    /// The period between outages in which the request arrived.
+    period: u64,
+    group: Arc<ConsumerGroup>,
+    brokers: Vec<i32>,
 }
 
 /// The coordinator of this front end's share of these groups.
@@ -51,22 +61,26 @@ impl ConsumerGroups {
         name: &str,
         beat: &Heartbeat,
     ) -> Result<HeartbeatAnswer, KafkaError> {
-        let decide = |group: &ConsumerGroup, local: &CoordinatedGroup| {
-            let matches = self.match_patterns(local, group, beat)?;
-            let find = |name: &str| {
-                self.namespace
-                    .topic(name, |it| (it.id(name), it.partitions))
-            };
+        let turn = self.take_turn(name).await?;
+        let matches = self.match_patterns(&turn.local, &turn.group, beat)?;
+        let find = |name: &str| {
+            self.namespace
+                .topic(name, |it| (it.id(name), it.partitions))
+        };
+        let (answer, change) = {
             let known = KnownTopics {
                 find: &find,
                 matches: &matches,
             };
-            let decided = group.heartbeat(beat, &known)?;
-            let now = self.namespace.clock().now();
-            local.deadlines.lock().note_heartbeat(&beat.member, now);
-            Ok(decided)
+            turn.group.heartbeat(beat, &known)?
         };
-        self.decide(name, decide).await
+        let now = self.namespace.clock().now();
+        turn.local
+            .deadlines
+            .lock()
+            .in_period(turn.period)
+            .note_heartbeat(&beat.member, now);
+        self.save(name, turn, change).await.map(|()| answer)
     }
 
     /// Removes members, each given by its id and its `group.instance.id`. Returns the result for
@@ -76,16 +90,15 @@ impl ConsumerGroups {
         name: &str,
         members: &[(String, Option<String>)],
     ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
-        let decide = |group: &ConsumerGroup, _: &CoordinatedGroup| {
-            let found = members
-                .iter()
-                .map(|(id, instance)| group.identify(id, instance.as_deref()));
-            let found: Vec<_> = found.collect();
-            let ids: Vec<_> = found.iter().flatten().map(|id| (*id).clone()).collect();
-            let results = found.into_iter().map(|it| it.map(drop)).collect();
-            Ok((results, group.remove(&ids)))
-        };
-        self.decide(name, decide).await
+        let turn = self.take_turn(name).await?;
+        let found = members
+            .iter()
+            .map(|(id, instance)| turn.group.identify(id, instance.as_deref()));
+        let found: Vec<_> = found.collect();
+        let ids: Vec<_> = found.iter().flatten().map(|id| (*id).clone()).collect();
+        let results = found.into_iter().map(|it| it.map(drop)).collect();
+        let change = turn.group.remove(&ids);
+        self.save(name, turn, change).await.map(|()| results)
     }
 
     /// A group with every change that was acknowledged before this call.
@@ -99,54 +112,81 @@ impl ConsumerGroups {
     pub(crate) async fn maintain(&self) {
         let mut used = self.namespace.read_stale(Catalog::used_consumer_groups);
         used.retain(|name, _| self.check_coordinator(name).is_ok());
-        self.coordinated
-            .lock()
-            .retain(|name, local| used.contains_key(name) || Arc::strong_count(local) > 1);
-        let find_expired = |group: &ConsumerGroup, local: &CoordinatedGroup| {
+        self.coordinated.lock().retain(|name, local| {
+            let is_used = used.contains_key(name);
+            if !is_used {
+                // A request in progress keeps the entry, perhaps until the group is back here.
+                *local.deadlines.lock() = MemberDeadlines::default();
+            }
+            is_used || Arc::strong_count(local) > 1
+        });
+        let find_expired = |group: &ConsumerGroup, local: &CoordinatedGroup, period| {
             let now = self.namespace.clock().now();
-            local.deadlines.lock().find_expired(group, now)
+            local
+                .deadlines
+                .lock()
+                .in_period(period)
+                .find_expired(group, now)
         };
-        used.retain(|name, group| !find_expired(group, &self.local(name)).is_empty());
+        used.retain(|name, group| {
+            let period = self.check_coordinator(name);
+            period.is_ok_and(|it| !find_expired(group, &self.local(name), it).is_empty())
+        });
         for name in used.into_keys().collect::<Vec<_>>() {
-            let expire = |group: &ConsumerGroup, local: &CoordinatedGroup| {
-                Ok(((), group.remove(&find_expired(group, local))))
+            let expire = async {
+                let turn = self.take_turn(&name).await?;
+                let expired = find_expired(&turn.group, &turn.local, turn.period);
+                let change = turn.group.remove(&expired);
+                self.save(&name, turn, change).await
             };
-            if let Err(error) = self.decide(&name, expire).await {
+            if let Err(error) = expire.await {
                 tracing::debug!(?error, name, "expired members could not be removed");
             }
         }
     }
 
-    /// Calls `decide` with the current group, and saves the change that it returns.
-    async fn decide<T>(
-        &self,
-        name: &str,
-        decide: impl FnOnce(
-            &ConsumerGroup,
-            &CoordinatedGroup,
-        ) -> Result<(T, Option<GroupChange>), KafkaError>,
-    ) -> Result<T, KafkaError> {
-        self.check_coordinator(name)?;
+    /// Waits for the earlier decisions about a group, and reads the group.
+    async fn take_turn(&self, name: &str) -> Result<Turn, KafkaError> {
+        let period = self.check_coordinator(name)?;
         let local = self.local(name);
-        let _turn = local.turn.acquire().await;
+        let permit = local.turn.clone().acquire_owned().await;
+        let permit = permit.map_err(|_| KafkaError::NotCoordinator)?;
         let read = |catalog: &Catalog| {
             catalog.check_no_classic_members(name)?;
             Ok::<_, KafkaError>((catalog.consumer_group(name).cloned(), catalog.broker_ids()))
         };
         let (group, brokers) = self.namespace.read(read).await??;
         // Again, now that the copy has all of `brokers`.
-        self.check_coordinator(name)?;
-        let (answer, change) = decide(&group.unwrap_or_default(), &local)?;
+        self.check_period(name, period)?;
+        Ok(Turn {
+            _permit: permit,
+            local,
+            period,
+            group: group.unwrap_or_default(),
+            brokers,
+        })
+    }
+
+    /// Saves the change that was decided in a turn, and ends the turn.
+    async fn save(
+        &self,
+        name: &str,
+        turn: Turn,
+        change: Option<GroupChange>,
+    ) -> Result<(), KafkaError> {
         let Some(change) = change else {
-            return Ok(answer);
+            return Ok(());
         };
+        self.check_period(name, turn.period)?;
+        // The catalogue need not keep the old state alive.
+        drop(turn.group);
         let update = CatalogUpdate::ChangeConsumers {
             group: name.to_owned(),
-            brokers,
+            brokers: turn.brokers,
             change,
         };
         match self.namespace.change(&update).await {
-            Ok(_) => Ok(answer),
+            Ok(_) => Ok(()),
             Err(KafkaError::BatchTooLarge) => Err(KafkaError::GroupTooLarge),
             Err(error) => Err(error),
         }
@@ -186,7 +226,7 @@ impl ConsumerGroups {
         let mut coordinated = self.coordinated.lock();
         let local = coordinated.entry(name.to_owned()).or_insert_with(|| {
             Arc::new(CoordinatedGroup {
-                turn: Semaphore::new(1),
+                turn: Arc::new(Semaphore::new(1)),
                 deadlines: Mutex::default(),
                 matches: Mutex::new((Arc::default(), self.namespace.clock().now())),
             })
@@ -194,9 +234,19 @@ impl ConsumerGroups {
         local.clone()
     }
 
-    fn check_coordinator(&self, name: &str) -> Result<(), KafkaError> {
-        let is_here = !self.membership.is_offline() && self.membership.owns(&work_of(name));
-        is_here.then_some(()).ok_or(KafkaError::NotCoordinator)
+    /// Returns the present period between outages, if this front end coordinates the group.
+    fn check_coordinator(&self, name: &str) -> Result<u64, KafkaError> {
+        let period = self.membership.online_period();
+        period
+            .filter(|_| self.membership.owns(&work_of(name)))
+            .ok_or(KafkaError::NotCoordinator)
+    }
+
+    /// Refuses a request from before an outage, too: its member may have gone on elsewhere, and
+    /// own other partitions than it has reported (KAFKA-35).
+    fn check_period(&self, name: &str, period: u64) -> Result<(), KafkaError> {
+        let is_same = self.check_coordinator(name)? == period;
+        is_same.then_some(()).ok_or(KafkaError::NotCoordinator)
     }
 }
 

@@ -109,6 +109,11 @@ impl Membership {
             || self.shutdown.is_cancelled()
     }
 
+    /// Number of the present period between outages; `None` while this front end is offline.
+    pub(crate) fn online_period(&self) -> Option<u64> {
+        self.follower.online_period().filter(|_| !self.is_offline())
+    }
+
     /// A token that is cancelled when this front end begins to shut down.
     pub(crate) fn shutdown(&self) -> &CancellationToken {
         &self.shutdown

@@ -1,6 +1,7 @@
 //! The timeouts of members, which only their coordinator knows. Pure.
 //!
-//! A new coordinator starts them again, so a change of coordinator removes no member early.
+//! A new coordinator starts them again, so a change of coordinator removes no member early. So does
+//! a coordinator after an outage, during which the members may have been at another.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,12 +17,25 @@ pub(crate) const HEARTBEAT_INTERVAL_MS: i32 = 5_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct MemberDeadlines {
+    /// The coordinator's period between outages in which the timeouts were started.
+    period: u64,
     heard_at: BTreeMap<String, Moment>,
     /// The partitions that each member must give up, and the time since which it must.
     revoking: BTreeMap<String, (BTreeMap<PartitionId, i32>, Moment)>,
 }
 
 impl MemberDeadlines {
+    /// These timeouts, without those of another period between outages.
+    pub(crate) fn in_period(&mut self, period: u64) -> &mut Self {
+        if self.period != period {
+            *self = Self {
+                period,
+                ..Self::default()
+            };
+        }
+        self
+    }
+
     pub(crate) fn note_heartbeat(&mut self, member: &str, now: Moment) {
         self.heard_at.insert(member.to_owned(), now);
     }

@@ -1,5 +1,9 @@
 //! Groups of the `consumer` protocol at running front ends.
 
+use std::pin::pin;
+
+use futures_util::FutureExt;
+
 use super::group_requests::{commit_as, delete_offsets, exchange, list_groups, named, static_join};
 use super::*;
 use crate::protocol::messages::consumer_groups::{
@@ -196,4 +200,45 @@ async fn a_malformed_join_is_refused_and_creates_no_group() {
             .len(),
         32
     );
+}
+
+/// Regression: a coordinator counted its own pause as the silence of the members.
+#[tokio::test(start_paused = true)]
+async fn a_coordinator_that_was_paused_starts_the_timeouts_again() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    send(&front, "a", 0).await.unwrap();
+    // A request in progress keeps the coordinator's part of the group in memory.
+    let mut waiting = Box::pin(send(&front, "b", 7));
+    assert!(waiting.as_mut().now_or_never().is_none());
+
+    tokio::time::advance(SECOND * 60).await;
+    front.log().host().clock.sleep(SECOND * 2).await;
+    drop(waiting);
+    front.log().host().clock.sleep(SECOND * 5).await;
+
+    assert_eq!(send(&front, "a", 2).await, Ok((2, None)));
+}
+
+/// Regression: it was carried out, though its member had gone on at another front end.
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_from_before_an_outage_changes_nothing() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    let clock = &front.log().host().clock;
+    create(&front, "t").await;
+    send(&front, "a", 0).await.unwrap();
+    let mut ahead = Box::pin(send(&front, "b", 7));
+    let mut late = pin!(send(&front, "a", -1));
+    assert!(ahead.as_mut().now_or_never().is_none());
+    assert!(late.as_mut().now_or_never().is_none());
+    drop(ahead);
+
+    tokio::time::advance(OFFLINE_AFTER + SECOND).await;
+    clock.sleep(SECOND * 10).await;
+
+    assert!(!front.is_offline());
+    assert_eq!(late.await, Err(16));
+    assert_eq!(send(&front, "a", 2).await, Ok((2, None)));
 }
