@@ -1,7 +1,7 @@
 //! Groups of the `consumer` protocol at their coordinator. Each decision reads the group from the
 //! catalogue, and saves its change before the member is answered (KAFKA-36).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +15,13 @@ use crate::service::namespace::Namespace;
 use crate::state::catalog::{Catalog, CatalogUpdate};
 use crate::state::consumer_group::deadlines::MemberDeadlines;
 use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
-use crate::state::consumer_group::patterns::{PatternMatches, find_matches};
-use crate::state::consumer_group::{ConsumerGroup, GroupChange};
+use crate::state::consumer_group::patterns::{PatternMatches, compile_pattern};
+use crate::state::consumer_group::{AWAY, ConsumerGroup, GroupChange, JOINING, LEAVING};
 
 /// Time after which patterns are matched against all topics again.
 const MATCHES_KEPT: Duration = Duration::from_secs(5);
+/// Names that are matched against a pattern before other requests get the thread.
+const NAMES_PER_STEP: usize = 16;
 
 /// The part of a group that only its coordinator has.
 struct CoordinatedGroup {
@@ -62,7 +64,15 @@ impl ConsumerGroups {
         beat: &Heartbeat,
     ) -> Result<HeartbeatAnswer, KafkaError> {
         let turn = self.take_turn(name).await?;
-        let matches = self.match_patterns(&turn.local, &turn.group, beat)?;
+        let matches = if matches!(beat.epoch, LEAVING | AWAY) {
+            Arc::default()
+        } else {
+            if beat.epoch != JOINING {
+                turn.group
+                    .identify(&beat.member, beat.instance.as_deref())?;
+            }
+            self.match_patterns(&turn, beat).await?
+        };
         let find = |name: &str| {
             self.namespace
                 .topic(name, |it| (it.id(name), it.partitions))
@@ -193,33 +203,36 @@ impl ConsumerGroups {
     }
 
     /// The matches of a group's patterns, and of that in a heartbeat.
-    fn match_patterns(
+    async fn match_patterns(
         &self,
-        local: &CoordinatedGroup,
-        group: &ConsumerGroup,
+        turn: &Turn,
         beat: &Heartbeat,
     ) -> Result<Arc<PatternMatches>, KafkaError> {
-        let now = self.namespace.clock().now();
-        let mut cached = local.matches.lock();
-        if now.since(cached.1) >= MATCHES_KEPT {
-            *cached = (Arc::default(), now);
-        }
-        let asked = beat.pattern.iter().filter(|it| !it.is_empty());
-        let mut patterns = group.topics.matches.keys().chain(asked);
-        if patterns.clone().all(|it| cached.0.contains_key(it)) {
-            return Ok(cached.0.clone());
+        let clock = self.namespace.clock();
+        let (cached, matched_at) = turn.local.matches.lock().clone();
+        let is_fresh = !cached.is_empty() && clock.now().since(matched_at) < MATCHES_KEPT;
+        let cached = if is_fresh { cached } else { Arc::default() };
+        let mut patterns: BTreeSet<_> = turn.group.topics.matches.keys().collect();
+        patterns.extend(beat.pattern.as_ref().filter(|it| !it.is_empty()));
+        if patterns.iter().all(|it| cached.contains_key(*it)) {
+            return Ok(cached);
         }
         let names: Vec<_> = self
             .namespace
             .read_stale(|it| it.topics.keys().cloned().collect());
-        let matches = patterns.try_fold(PatternMatches::new(), |mut matches, pattern| {
-            let known = cached.0.get(pattern).cloned();
-            let found = known.map_or_else(|| find_matches(pattern, &names), Ok)?;
+        let mut matches = PatternMatches::new();
+        for pattern in patterns {
+            let found = match cached.get(pattern) {
+                Some(known) => known.clone(),
+                None => find_matches(pattern, &names).await?,
+            };
             matches.insert(pattern.clone(), found);
-            Ok::<_, KafkaError>(matches)
-        })?;
-        cached.0 = Arc::new(matches);
-        Ok(cached.0.clone())
+        }
+        let matches = Arc::new(matches);
+        // The time after matching, or slow matches would be too old for the next heartbeat.
+        let oldest = if is_fresh { matched_at } else { clock.now() };
+        *turn.local.matches.lock() = (matches.clone(), oldest);
+        Ok(matches)
     }
 
     fn local(&self, name: &str) -> Arc<CoordinatedGroup> {
@@ -248,6 +261,17 @@ impl ConsumerGroups {
         let is_same = self.check_coordinator(name)? == period;
         is_same.then_some(()).ok_or(KafkaError::NotCoordinator)
     }
+}
+
+/// The names that a pattern matches. Other requests are served meanwhile.
+async fn find_matches(pattern: &str, names: &[String]) -> Result<BTreeSet<String>, KafkaError> {
+    let whole = compile_pattern(pattern)?;
+    let mut found = BTreeSet::new();
+    for step in names.chunks(NAMES_PER_STEP) {
+        tokio::task::yield_now().await;
+        found.extend(step.iter().filter(|it| whole.is_match(it)).cloned());
+    }
+    Ok(found)
 }
 
 /// The name under which the coordination of a group, of either protocol, falls to a front end.

@@ -2,26 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regex_lite::RegexBuilder;
+use regex_lite::{Regex, RegexBuilder};
 
 use crate::protocol::error::KafkaError;
 
 /// Bytes of a pattern's text.
 const PATTERN_BYTES_MAX: usize = 8 << 10;
 /// Bytes of a compiled pattern. The time of a match is bounded by this and the name's length.
-const COMPILED_BYTES_MAX: usize = 256 << 10;
+const COMPILED_BYTES_MAX: usize = 64 << 10;
 
 /// Patterns, each with the names of the topics that match it.
 pub(crate) type PatternMatches = BTreeMap<String, BTreeSet<String>>;
 
-/// The names that a pattern matches as a whole.
+/// An expression that matches the names which a pattern matches as a whole.
 ///
 /// # Errors
 /// [`KafkaError::InvalidRegularExpression`] if the pattern is malformed or too large.
-pub(crate) fn find_matches(
-    pattern: &str,
-    names: &[String],
-) -> Result<BTreeSet<String>, KafkaError> {
+pub(crate) fn compile_pattern(pattern: &str) -> Result<Regex, KafkaError> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(KafkaError::InvalidRegularExpression);
     }
@@ -33,10 +30,5 @@ pub(crate) fn find_matches(
     };
     // Alone first: the brackets around it would make `a)(b` valid.
     compile(pattern)?;
-    let whole = compile(&format!("^(?:{pattern})$"))?;
-    Ok(names
-        .iter()
-        .filter(|it| whole.is_match(it))
-        .cloned()
-        .collect())
+    compile(&format!("^(?:{pattern})$"))
 }

@@ -6,7 +6,7 @@ use milonga_host::{Clock, Moment, Random};
 
 use super::deadlines::{MemberDeadlines, SESSION_TIMEOUT};
 use super::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
-use super::patterns::find_matches;
+use super::patterns::compile_pattern;
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -200,12 +200,14 @@ fn range_gives_a_member_the_same_numbers_of_each_topic() {
 
 #[test]
 fn patterns_match_whole_names_and_are_limited_in_size_and_number() {
-    let names = ["a", "ab", "b", "cb"].map(str::to_owned);
-    assert!(find_matches("a|b", &names).unwrap().iter().eq(["a", "b"]));
-    for refused in ["a)(b", "(?=a)a", "(a{1000}){1000}", &"a".repeat(9_000)] {
+    let whole = compile_pattern("a|b").unwrap();
+    let matched = ["a", "ab", "b", "cb"].map(|it| whole.is_match(it));
+    assert_eq!(matched, [true, false, true, false]);
+    assert!(compile_pattern(&"a".repeat(1_500)).is_ok());
+    for refused in ["a)(b", "(?=a)a", "a{4000}", &"a".repeat(9_000)] {
         assert_eq!(
-            find_matches(refused, &names),
-            Err(KafkaError::InvalidRegularExpression)
+            compile_pattern(refused).err(),
+            Some(KafkaError::InvalidRegularExpression)
         );
     }
     let mut rig = Rig::default();

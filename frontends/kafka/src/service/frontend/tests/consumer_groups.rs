@@ -242,3 +242,15 @@ async fn a_heartbeat_from_before_an_outage_changes_nothing() {
     assert_eq!(late.await, Err(16));
     assert_eq!(send(&front, "a", 2).await, Ok((2, None)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_pattern_of_an_unknown_member_is_not_compiled() {
+    let front = front_end(&Cluster::new(1, 2, 8, 1), 1).await;
+    for (epoch, code) in [(4, 25), (0, 128)] {
+        let request = ConsumerGroupHeartbeatRequest {
+            subscribed_topic_regex: Some("t".repeat(4_000)),
+            ..beat("a", epoch)
+        };
+        assert_eq!(exchange(&front, 1, request).await.error_code, code);
+    }
+}
