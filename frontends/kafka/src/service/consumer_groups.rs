@@ -188,8 +188,6 @@ impl ConsumerGroups {
             return Ok(());
         };
         self.check_period(name, turn.period)?;
-        // The catalogue need not keep the old state alive.
-        drop(turn.group);
         let update = CatalogUpdate::ChangeConsumers {
             group: name.to_owned(),
             brokers: turn.brokers,

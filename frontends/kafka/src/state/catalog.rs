@@ -181,6 +181,8 @@ pub(crate) struct SavedGroup {
     pub(crate) generation: SavedGeneration,
     /// `None` for a classic group. Shared, so that the coordinator decides without the lock.
     pub(crate) consumers: Option<Arc<ConsumerGroup>>,
+    /// [`ConsumerGroup::bytes`] of `consumers`. Not stored.
+    consumer_bytes: usize,
     pub(crate) offsets: BTreeMap<PartitionName, CommittedOffset>,
 }
 
@@ -435,6 +437,7 @@ impl Catalog {
         for group in self.groups.values_mut() {
             if group.has_members() {
                 group.consumers = group.consumers.take().map(|it| Arc::new(it.emptied(at)));
+                group.consumer_bytes = 0;
                 group.generation = SavedGeneration {
                     number: group.generation.number.saturating_add(1),
                     protocol_type: group.generation.protocol_type.clone(),
@@ -541,6 +544,7 @@ impl Catalog {
         }
         saved.generation = generation;
         saved.consumers = None;
+        saved.consumer_bytes = 0;
         saved.changed = at;
         Ok(())
     }
@@ -777,6 +781,7 @@ impl Object for Catalog {
             let group = SavedGroup {
                 changed,
                 generation,
+                consumer_bytes: consumers.as_ref().map_or(0, ConsumerGroup::bytes),
                 consumers: consumers.map(Arc::new),
                 offsets: read_entries(from, offsets)?,
             };

@@ -47,6 +47,11 @@ pub(crate) const LEAVING: i32 = -1;
 /// The epoch of a static member that has stopped, and keeps its partitions for its next start.
 pub(crate) const AWAY: i32 = -2;
 
+/// Bytes that count for a member, besides its texts and partitions.
+const MEMBER_BYTES: usize = 512;
+/// Bytes that count for a partition in a set, and for a text besides its length.
+const ENTRY_BYTES: usize = 32;
+
 /// Topic id and number of a partition.
 pub(crate) type PartitionId = (TopicId, i32);
 pub(crate) type PartitionSet = BTreeSet<PartitionId>;
@@ -168,6 +173,29 @@ impl ConsumerGroup {
             epoch: self.epoch.saturating_add(1),
             ..Self::default()
         }
+    }
+
+    /// An estimate of its memory that is the same on every machine. Partitions count as held from
+    /// the time that they are in a target, so a member that is admitted can get its share.
+    pub(crate) fn bytes(&self) -> usize {
+        let of_text = |text: &String| ENTRY_BYTES + text.len();
+        let (mut bytes, mut held) = (0, 0);
+        for (id, member) in &self.members {
+            let texts = [id, id, &member.client, &member.host].into_iter();
+            let texts = texts.chain(&member.instance).chain(&member.rack);
+            let texts = texts
+                .chain(&member.subscription.names)
+                .chain(&member.subscription.pattern);
+            bytes += MEMBER_BYTES + texts.map(of_text).sum::<usize>();
+            held += member.assigned.len() + member.revoking.len();
+        }
+        let SubscribedTopics { by_name, matches } = &self.topics;
+        let topics = by_name
+            .keys()
+            .chain(matches.keys())
+            .chain(matches.values().flatten());
+        let targeted: usize = self.targets.values().map(BTreeSet::len).sum();
+        bytes + topics.map(of_text).sum::<usize>() + ENTRY_BYTES * (targeted + held.max(targeted))
     }
 
     pub(crate) fn state(&self) -> GroupState {

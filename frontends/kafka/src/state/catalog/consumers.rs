@@ -13,6 +13,9 @@ use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicId;
 use crate::state::consumer_group::{ConsumerGroup, GroupChange};
 
+/// Limit of [`ConsumerGroup::bytes`] for all groups together. Only growth is refused.
+const ALL_GROUPS_BYTES_MAX: usize = 256 << 20;
+
 impl Catalog {
     /// The group, if it exists and has the `consumer` protocol.
     pub(crate) fn consumer_group(&self, name: &str) -> Option<&Arc<ConsumerGroup>> {
@@ -84,24 +87,66 @@ impl Catalog {
             return Err(KafkaError::NotCoordinator);
         }
         self.check_no_classic_members(&name)?;
-        let saved = self
-            .groups
-            .get_mut(&name)
-            .and_then(|it| it.consumers.as_mut());
-        let consumers = if let Some(saved) = saved {
-            Arc::make_mut(saved).apply(at, change)?;
-            saved.clone()
-        } else {
-            let mut first = ConsumerGroup::default();
-            first.apply(at, change)?;
-            Arc::new(first)
-        };
+        let saved = self.consumer_group(&name);
+        let mut consumers = saved.map(|it| ConsumerGroup::clone(it)).unwrap_or_default();
+        consumers.apply(at, change)?;
+        let bytes = consumers.bytes();
+        let before = self.groups.get(&name).map_or(0, |it| it.consumer_bytes);
+        if bytes > before {
+            let total: usize = self.groups.values().map(|it| it.consumer_bytes).sum();
+            if total - before + bytes > ALL_GROUPS_BYTES_MAX {
+                return Err(KafkaError::GroupTooLarge);
+            }
+        }
         let group = self.groups.entry(name).or_default();
         // No later classic generation may have the number of an epoch.
         group.generation.number = group.generation.number.max(consumers.epoch);
         "consumer".clone_into(&mut group.generation.protocol_type);
-        group.consumers = Some(consumers);
+        group.consumers = Some(Arc::new(consumers));
+        group.consumer_bytes = bytes;
         group.changed = at;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::consumer_group::heartbeat::{Heartbeat, KnownTopics};
+    use crate::state::consumer_group::{JOINING, LEAVING};
+
+    fn send(catalog: &mut Catalog, name: &str, id: &str, epoch: i32) -> Result<(), KafkaError> {
+        let beat = Heartbeat {
+            member: id.to_owned(),
+            epoch,
+            ..Heartbeat::default()
+        };
+        let known = KnownTopics {
+            find: &|_| None,
+            matches: &BTreeMap::new(),
+        };
+        let group = catalog.consumer_group(name).cloned().unwrap_or_default();
+        let change = group.heartbeat(&beat, &known)?.1.unwrap();
+        catalog.change_consumers(Position(1), name.to_owned(), &[], change)
+    }
+
+    #[test]
+    fn groups_only_shrink_while_all_together_are_too_large() {
+        let catalog = &mut Catalog::default();
+        for (name, id) in [("g", "a"), ("g", "b"), ("large", "a")] {
+            send(catalog, name, id, JOINING).unwrap();
+        }
+        catalog.groups.get_mut("large").unwrap().consumer_bytes = ALL_GROUPS_BYTES_MAX;
+
+        for name in ["g", "new"] {
+            assert_eq!(
+                send(catalog, name, "c", JOINING),
+                Err(KafkaError::GroupTooLarge)
+            );
+        }
+        assert_eq!(catalog.groups.len(), 2);
+        assert_eq!(send(catalog, "g", "b", LEAVING), Ok(()));
+        assert_eq!(send(catalog, "large", "a", LEAVING), Ok(()));
+        assert_eq!(send(catalog, "new", "c", JOINING), Ok(()));
     }
 }

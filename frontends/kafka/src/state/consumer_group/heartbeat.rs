@@ -14,8 +14,8 @@ use crate::protocol::topic_id::TopicId;
 
 /// Members of a group.
 const MEMBERS_MAX: usize = 5_000;
-/// Bytes of all names that the members of a group have sent. Every front end keeps them in memory.
-const NAME_BYTES_MAX: usize = 32 << 20;
+/// Limit of [`ConsumerGroup::bytes`]. Every front end keeps the group in memory.
+const GROUP_BYTES_MAX: usize = 32 << 20;
 /// Different patterns in a group. Each is matched against all topics again and again.
 const PATTERNS_MAX: usize = 64;
 
@@ -81,7 +81,7 @@ impl ConsumerGroup {
             next.to_mut()
                 .members
                 .insert(beat.member.clone(), member.clone());
-            next.check_size()?;
+            next.check_counts()?;
         }
         if needs_targets {
             let next = next.to_mut();
@@ -105,6 +105,9 @@ impl ConsumerGroup {
         }
         let change = match next {
             Cow::Borrowed(_) => None,
+            Cow::Owned(next) if next.bytes() > GROUP_BYTES_MAX => {
+                return Err(KafkaError::GroupTooLarge);
+            }
             Cow::Owned(next) => self.change_to(&next),
         };
         Ok((answer, change))
@@ -187,20 +190,8 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    fn check_size(&self) -> Result<(), KafkaError> {
-        let name_bytes = |(id, member): (&String, &ConsumerMember)| {
-            let texts = [id, &member.client, &member.host].into_iter();
-            let texts = texts.chain(&member.instance).chain(&member.rack);
-            let texts = texts
-                .chain(&member.subscription.names)
-                .chain(&member.subscription.pattern);
-            texts
-                .map(|it| size_of::<String>() + it.len())
-                .sum::<usize>()
-        };
-        let fits = self.members.len() <= MEMBERS_MAX
-            && self.patterns().len() <= PATTERNS_MAX
-            && self.members.iter().map(name_bytes).sum::<usize>() <= NAME_BYTES_MAX;
+    fn check_counts(&self) -> Result<(), KafkaError> {
+        let fits = self.members.len() <= MEMBERS_MAX && self.patterns().len() <= PATTERNS_MAX;
         fits.then_some(()).ok_or(KafkaError::GroupTooLarge)
     }
 

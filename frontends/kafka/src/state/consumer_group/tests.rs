@@ -224,6 +224,23 @@ fn patterns_match_whole_names_and_are_limited_in_size_and_number() {
     }
 }
 
+#[test]
+fn matched_topics_and_their_partitions_count_towards_the_size_of_a_group() {
+    let by_pattern = Heartbeat {
+        client: "c".repeat((32 << 20) - 10_000),
+        pattern: Some(PATTERN.to_owned()),
+        ..beat("a", JOINING, Some(&[]))
+    };
+    for (length, partitions, fits) in [(1, 1, true), (1, 200, false), (5_000, 1, false)] {
+        let rig = Rig {
+            topics: [("u".repeat(length), (T, partitions))].into(),
+            ..Rig::default()
+        };
+        let refusal = rig.decide(&by_pattern).err();
+        assert_eq!(refusal, (!fits).then_some(KafkaError::GroupTooLarge));
+    }
+}
+
 /// A consumer, which sends only what has changed unless it has missed a response.
 struct Client {
     join: Heartbeat,
