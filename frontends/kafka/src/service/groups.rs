@@ -171,7 +171,10 @@ impl Groups {
         beat: &Heartbeat,
     ) -> Result<HeartbeatAnswer, KafkaError> {
         let classic = self.handles.lock().get(name).cloned();
-        if let Some(classic) = classic.filter(|_| self.coordinates(name)) {
+        if classic.is_some() && self.has_consumer_members(name) {
+            // Both protocols have joined at once, and the log has decided (KAFKA-39).
+            self.close_group(name);
+        } else if let Some(classic) = classic.filter(|_| self.coordinates(name)) {
             // The catalogue does not know members whose first generation is being formed.
             if self.has_classic_members(name) {
                 return Err(KafkaError::GroupNotFound);
@@ -180,6 +183,11 @@ impl Groups {
             self.maintain_group(name, &classic).await;
         }
         self.consumers.heartbeat(name, beat).await
+    }
+
+    fn has_consumer_members(&self, name: &str) -> bool {
+        self.namespace
+            .read_stale(|it| it.check_no_consumer_members(name).is_err())
     }
 
     fn has_classic_members(&self, name: &str) -> bool {
@@ -194,7 +202,7 @@ impl Groups {
             && self
                 .namespace
                 .read_stale(|it| it.consumer_group(name).is_some())
-            && !self.has_classic_members(name)
+            && (self.has_consumer_members(name) || !self.has_classic_members(name))
     }
 
     /// Removes members, each given by its id and its `group.instance.id`. Returns the result for

@@ -254,3 +254,25 @@ async fn the_pattern_of_an_unknown_member_is_not_compiled() {
         assert_eq!(exchange(&front, 1, request).await.error_code, code);
     }
 }
+
+/// KAFKA-39. Regression: each was refused because of the other.
+#[tokio::test(start_paused = true)]
+async fn of_simultaneous_joins_with_both_protocols_the_saved_one_stays() {
+    let cluster = Cluster::new(1, 2, 8, 1);
+    let front = front_end(&cluster, 1).await;
+    create(&front, "t").await;
+    let groups = front.groups();
+    let classic = || groups.join("g", joining(""), "consumer".to_owned(), false);
+    let mut consumer = pin!(send(&front, "a", 0));
+    assert!(consumer.as_mut().now_or_never().is_none());
+
+    let (_, joined) = tokio::join!(biased; classic(), consumer);
+
+    assert_eq!(joined, Ok((2, Some(1))));
+    assert_eq!(commit_as(&front, 9, ("a", 2), named("t")).await, 0);
+    assert_eq!(send(&front, "a", 2).await, Ok((2, None)));
+    assert_eq!(
+        classic().await.1.err(),
+        Some(KafkaError::InconsistentProtocol)
+    );
+}
