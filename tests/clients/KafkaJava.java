@@ -21,6 +21,7 @@ import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.errors.InvalidProducerEpochException;
 import org.apache.kafka.common.errors.ProducerFencedException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
@@ -94,7 +95,8 @@ public class KafkaJava {
             first.send(new ProducerRecord<>(topic, "x", "x"));
             first.commitTransaction();
             check(false, "two producers with one name");
-        } catch (ProducerFencedException fenced) {
+        } catch (ProducerFencedException | InvalidProducerEpochException fenced) {
+            // With transactions v2 the write is its first request, and gets the latter, as from Kafka 4.4.0.
             first.close();
         }
 
