@@ -14,8 +14,9 @@ from pathlib import Path
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
+from harness.apache_kafka import java, single_broker
+
 FOLDER = Path(os.environ["WORK"]) / "mirror_maker"
-BROKER_PORT, CONTROLLER_PORT = subprocess.check_output(["free_ports.sh", "2"], text=True).split()
 LONG_AGO_MS = int(time.time() - 30 * 24 * 3600) * 1000
 # Time, key and value. Keys repeat, so a compaction that comes too early is noticed.
 RECORDS = [(LONG_AGO_MS + number, b"%d" % (number % 5), b"%d" % number) for number in range(10)]
@@ -79,10 +80,6 @@ def wait_for(what, condition):
         time.sleep(1)
 
 
-def java(jars, *arguments):
-    return ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp", f"{jars}/*", *arguments]
-
-
 @contextlib.contextmanager
 def running(jars, main_class, config):
     with config.with_suffix(".log").open("w") as log:
@@ -91,21 +88,6 @@ def running(jars, main_class, config):
                 yield
             finally:
                 process.kill()
-
-
-def kafka(jars):
-    config = FOLDER / "kafka.properties"
-    config.write_text(f"""
-        process.roles=broker,controller
-        node.id=1
-        controller.quorum.voters=1@127.0.0.1:{CONTROLLER_PORT}
-        controller.listener.names=CONTROLLER
-        listeners=PLAINTEXT://127.0.0.1:{BROKER_PORT},CONTROLLER://127.0.0.1:{CONTROLLER_PORT}
-        log.dirs={FOLDER}/kafka
-        offsets.topic.replication.factor=1
-        offsets.topic.num.partitions=1""")
-    subprocess.run(java(jars, "kafka.tools.StorageTool", "format", "-t", "bWlsb25nYS1jbGllbnRzMQ", "-c", config), check=True)
-    return running(jars, "kafka.Kafka", config)
 
 
 def mirror_maker(jars):
@@ -159,8 +141,8 @@ def compare_validation():
 
 
 FOLDER.mkdir()
-with kafka(sys.argv[1]):
-    source = System(f"127.0.0.1:{BROKER_PORT}")
+with single_broker(sys.argv[1], FOLDER) as address:
+    source = System(address)
     target = System(f"{os.environ['KAFKA_1']},{os.environ['KAFKA_2']}")
     move()
     compare_validation()

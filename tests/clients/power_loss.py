@@ -19,6 +19,7 @@ from confluent_kafka import Producer, libversion
 from confluent_kafka.admin import NewTopic
 
 from harness import wait_until
+from harness.apache_kafka import format_broker
 from harness.kafka import SHORT_TIMEOUTS, Kafka
 from harness.machines import PORTS, MachineCluster, front_ends
 from harness.network import Network, require_namespaces
@@ -48,23 +49,14 @@ class ApacheKafka:
     name = "kafka"
 
     def __init__(self, jars):
-        self.java = ["java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{jars}/*"]
+        self.jars = jars
 
     def start(self, machines, folder):
         """Returns the process of each machine that serves Kafka's protocol."""
-        voters = ",".join(f"{machine.number}@{machine.host}:9093" for machine in machines)
-        configs = {machine: folder / f"{machine.number}.properties" for machine in machines}
-        for machine, config in configs.items():
-            config.write_text(f"""
-                process.roles=broker,controller
-                node.id={machine.number}
-                controller.quorum.voters={voters}
-                controller.listener.names=CONTROLLER
-                listeners=PLAINTEXT://{machine.host}:{PORT},CONTROLLER://{machine.host}:9093
-                log.dirs={folder}/{machine.number}
-                min.insync.replicas=2""")
-            machine.run([*self.java, "kafka.tools.StorageTool", "format", "-t", "bWlsb25nYS1jbGllbnRzMQ", "-c", config])
-        return [serve(machine, folder, [*self.java, "kafka.Kafka", config]) for machine, config in configs.items()]
+        controllers = {machine.number: f"{machine.host}:9093" for machine in machines}
+        settings = {"min.insync.replicas": 2}
+        commands = [format_broker(self.jars, folder, it.number, f"{it.host}:{PORT}", controllers, settings) for it in machines]
+        return [serve(machine, folder, command) for machine, command in zip(machines, commands)]
 
 
 class Milonga:
