@@ -15,6 +15,7 @@ use milonga_wire::{Position, Role, Span};
 use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
+use self::client::{ask, call, exchange};
 use super::*;
 use crate::protocol::batch::tests::{batch, transactional, values};
 use crate::protocol::batch::{BatchHeader, TopicRecord, of_records};
@@ -46,6 +47,7 @@ use crate::state::partition::Partition;
 use crate::state::producers::SendOrder;
 
 mod admin;
+mod client;
 mod consumer_groups;
 mod group_requests;
 mod histories;
@@ -178,35 +180,6 @@ async fn read_all(
         from = stored.last().unwrap().0.end();
     }
     (stored, all.aborted)
-}
-
-/// Sends a request. Returns the response behind its throttle time.
-async fn call(front: &Frontend, api: ApiKey, version: i16, mut body: Writer) -> Reader {
-    let is_flexible = api.is_flexible(version);
-    let mut head = Writer::default();
-    head.i16(api as i16);
-    head.i16(version);
-    head.i32(0);
-    head.nullable_string(None);
-    if is_flexible {
-        head.i8(0);
-    }
-    body.end();
-    let frame = [head.finish(), body.finish()].concat();
-    let request = RequestFrame::parse(frame.into(), "h").unwrap();
-    let context = RequestContext {
-        services: &front.services,
-        access: &front.access,
-        client_id: "",
-        host: "h",
-        is_librdkafka: false,
-    };
-    let answer = requests::answer(context, &request).await.unwrap();
-    let mut response = Reader::new(answer.response.join_rest());
-    response.set_flexible(is_flexible);
-    response.end().unwrap();
-    response.i32().unwrap();
-    response
 }
 
 async fn create(front: &Frontend, topic: &str) {

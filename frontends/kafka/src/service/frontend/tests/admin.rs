@@ -1,6 +1,6 @@
 //! Answers to admin tools about topics, settings and disks.
 
-use super::metadata::{ask, look_up};
+use super::metadata::look_up;
 use super::*;
 use crate::protocol::messages::placement::{DescribeLogDirsRequest, ElectLeadersRequest};
 use crate::protocol::messages::settings::{

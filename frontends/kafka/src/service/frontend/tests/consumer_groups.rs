@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use futures_util::FutureExt;
 
-use super::group_requests::{commit_as, delete_offsets, exchange, list_groups, named, static_join};
+use super::group_requests::{commit_as, delete_offsets, list_groups, named, static_join};
 use super::*;
 use crate::protocol::messages::consumer_groups::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,

@@ -9,40 +9,8 @@ use crate::protocol::messages::offsets::{
     OffsetCommitPartition, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchGroup,
     OffsetFetchRequest,
 };
-use crate::protocol::request::Request;
-use crate::protocol::schema::{Field, TopicPartitions};
+use crate::protocol::schema::TopicPartitions;
 use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
-
-/// Sends a request in a version, and decodes its response.
-pub(super) async fn exchange<R: Request>(
-    front: &Frontend,
-    version: i16,
-    request: R,
-) -> R::Response {
-    let is_flexible = R::API.is_flexible(version);
-    let mut head = Writer::default();
-    head.i16(R::API as i16);
-    head.i16(version);
-    head.i32(0);
-    head.nullable_string(None);
-    let mut body = Writer::new(is_flexible);
-    body.end();
-    request.write(&mut body, version);
-    let frame = RequestFrame::parse([head.finish(), body.finish()].concat().into(), "h").unwrap();
-    let context = RequestContext {
-        services: &front.services,
-        access: &front.access,
-        client_id: "c",
-        host: "h",
-        is_librdkafka: false,
-    };
-    let answer = Box::pin(requests::answer(context, &frame));
-    let answer = front.namespace().clock().within(SECOND * 60, answer).await;
-    let mut response = Reader::new(answer.unwrap().unwrap().response.join_rest());
-    response.set_flexible(is_flexible);
-    response.end().unwrap();
-    R::Response::read(&mut response, version).unwrap()
-}
 
 pub(super) fn named(topic: &str) -> TopicKey {
     TopicKey::Name(topic.to_owned())

@@ -1,6 +1,6 @@
 //! The requests with which tools inspect producers and their transactions.
 
-use super::transactions::{ask, begin, send, two_front_ends};
+use super::transactions::{begin, send, two_front_ends};
 use super::*;
 use crate::protocol::messages::producers::{
     DescribeProducersRequest, DescribeTransactionsRequest, ListTransactionsRequest,
@@ -11,7 +11,7 @@ use crate::protocol::schema::TopicPartitions;
 async fn list(fronts: &(Frontend, Frontend), request: &ListTransactionsRequest) -> String {
     let mut all = vec![];
     for front in [&fronts.0, &fronts.1] {
-        let response = ask(front, 2, request.clone()).await;
+        let response = exchange(front, 2, request.clone()).await;
         assert_eq!(response.error_code, 0);
         let listed = response.transactions.into_iter();
         all.extend(listed.map(|it| format!("{}={}", it.transactional_id, it.state)));
@@ -58,7 +58,7 @@ async fn each_transaction_is_listed_once_if_it_passes_all_filters() {
         transactional_id_pattern: Some("a)|(b".into()),
         ..Default::default()
     };
-    let refused = ask(front, 2, invalid).await;
+    let refused = exchange(front, 2, invalid).await;
     assert_eq!(refused.error_code, 128);
     assert_eq!(refused.unknown_state_filters, ["Nope"]);
 }
@@ -78,10 +78,10 @@ async fn a_partition_and_the_coordinator_describe_the_same_open_transaction() {
     };
 
     let topics = vec![topic(vec![0, 0, 1])];
-    let producers = ask(&leader, 0, DescribeProducersRequest { topics }).await;
+    let producers = exchange(&leader, 0, DescribeProducersRequest { topics }).await;
     let transactional_ids = vec!["p".into(), "unknown".into()];
     let request = DescribeTransactionsRequest { transactional_ids };
-    let transactions = ask(&coordinator, 0, request).await.transactions;
+    let transactions = exchange(&coordinator, 0, request).await.transactions;
 
     let partitions = &producers.topics[0].partitions;
     assert!(partitions.iter().map(|it| it.error_code).eq([0, 3]));

@@ -4,36 +4,7 @@ use super::*;
 use crate::protocol::messages::cluster::{
     DescribeTopicPartitionsRequest, MetadataRequest, MetadataRequestTopic, MetadataTopic,
 };
-use crate::protocol::request::Request;
-use crate::protocol::schema::Field;
 use crate::protocol::topic_id::TopicId;
-
-/// Sends a request in the newest version that is served.
-pub(super) async fn ask<R: Request>(front: &Frontend, request: R) -> R::Response {
-    let version = *R::API.versions().end();
-    let mut head = Writer::default();
-    head.i16(R::API as i16);
-    head.i16(version);
-    head.i32(0);
-    head.nullable_string(None);
-    let mut body = Writer::new(true);
-    body.end();
-    request.write(&mut body, version);
-    let frame = [head.finish(), body.finish()].concat();
-    let frame = RequestFrame::parse(frame.into(), "h").unwrap();
-    let context = RequestContext {
-        services: &front.services,
-        access: &front.access,
-        client_id: "",
-        host: "h",
-        is_librdkafka: false,
-    };
-    let answer = requests::answer(context, &frame).await.unwrap();
-    let mut response = Reader::new(answer.response.join_rest());
-    response.set_flexible(true);
-    response.end().unwrap();
-    R::Response::read(&mut response, version).unwrap()
-}
 
 /// Asks for a topic as a producer does, which creates it.
 pub(super) async fn look_up(front: &Frontend, name: &str, topic_id: TopicId) -> MetadataTopic {

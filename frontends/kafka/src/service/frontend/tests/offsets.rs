@@ -5,7 +5,12 @@ use crate::protocol::batch::with_latest_ms;
 use crate::service::connection::ConnectionError;
 
 /// Sends `body`, followed by a number for each of some entries for partition 0 of the topic `t`.
-async fn ask(front: &Frontend, api: ApiKey, mut body: Writer, numbers: &[i64]) -> Reader {
+async fn call_with_numbers(
+    front: &Frontend,
+    api: ApiKey,
+    mut body: Writer,
+    numbers: &[i64],
+) -> Reader {
     let entries = numbers.iter().map(|number| (0, *number));
     let topics = vec![("t".to_owned(), entries.collect())];
     body.topics(&topics, |body, number| body.i64(*number));
@@ -21,7 +26,7 @@ async fn search(front: &Frontend, times_ms: &[i64]) -> Vec<(i16, i64, i64)> {
     let mut head = Writer::default();
     head.i32(-1);
     head.i8(1);
-    let mut response = ask(front, ApiKey::ListOffsets, head, times_ms).await;
+    let mut response = call_with_numbers(front, ApiKey::ListOffsets, head, times_ms).await;
     let found = response.topics(|body| Ok((body.i16()?, body.i64()?, body.i64()?)));
     let (_, found) = found.unwrap().remove(0);
     found.into_iter().map(|(_, found)| found).collect()
@@ -29,7 +34,8 @@ async fn search(front: &Frontend, times_ms: &[i64]) -> Vec<(i16, i64, i64)> {
 
 /// The error code of a deletion.
 async fn delete(front: &Frontend, below: i64) -> i16 {
-    let mut response = ask(front, ApiKey::DeleteRecords, Writer::default(), &[below]).await;
+    let mut response =
+        call_with_numbers(front, ApiKey::DeleteRecords, Writer::default(), &[below]).await;
     let deleted = response.topics(|body| body.i64().and(body.i16()));
     deleted.unwrap()[0].1[0].1
 }

@@ -9,40 +9,9 @@ use crate::protocol::messages::records::{
     FetchPartition, FetchRequest, FetchResponse, FetchedPartition, ListOffsetsPartition,
     ListOffsetsRequest, ProducePartition, ProduceRequest, ProducedPartition,
 };
-use crate::protocol::request::Request;
-use crate::protocol::schema::{ByTopic, Field, TopicPartitions};
+use crate::protocol::schema::{ByTopic, TopicPartitions};
 use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
 use crate::service::requests::topic_keys::TopicTarget;
-
-/// Sends a request over a new connection, and decodes the response.
-async fn exchange<R: Request>(front: &Frontend, version: i16, request: &R) -> R::Response {
-    let is_flexible = R::API.is_flexible(version);
-    let mut head = Writer::default();
-    head.i16(R::API as i16);
-    head.i16(version);
-    head.i32(0);
-    head.nullable_string(None);
-    let mut body = Writer::new(is_flexible);
-    body.end();
-    request.write(&mut body, version);
-    let frame = [head.finish(), body.finish()].concat();
-    let mut client = connection_to(front);
-    client
-        .write_u32(frame.len().try_into().unwrap())
-        .await
-        .unwrap();
-    client.write_all(&frame).await.unwrap();
-    let answered = front
-        .log()
-        .host()
-        .clock
-        .within(SECOND * 30, answer(&mut client));
-    let mut from = Reader::new(answered.await.unwrap().unwrap().into());
-    from.i32().unwrap();
-    from.set_flexible(is_flexible);
-    from.end().unwrap();
-    R::Response::read(&mut from, version).unwrap()
-}
 
 fn id_of(front: &Frontend, topic: &str) -> TopicKey {
     TopicKey::Id(front.namespace().topic(topic, |it| it.id(topic)).unwrap())
@@ -82,7 +51,7 @@ async fn produce_to(front: &Frontend, topic: &TopicKey, records: Bytes) -> Produ
         )],
         ..Default::default()
     };
-    let mut answered = exchange(front, 13, &request).await.topics.remove(0);
+    let mut answered = exchange(front, 13, request).await.topics.remove(0);
     assert_eq!(answered.topic, *topic);
     answered.partitions.remove(0)
 }
@@ -114,7 +83,7 @@ fn fetch_request(
 async fn fetch_one(front: &Frontend, topic: &TopicKey, entry: FetchPartition) -> FetchedPartition {
     let mut request = fetch_request((0, -1), &[]);
     request.topics.push(keyed(topic, entry));
-    exchange(front, 18, &request)
+    exchange(front, 18, request)
         .await
         .topics
         .remove(0)
@@ -142,7 +111,7 @@ async fn list_offset(front: &Frontend, version: i16, timestamp: i64) -> (i16, i6
         }),
         ..Default::default()
     };
-    let response = exchange(front, version, &request).await;
+    let response = exchange(front, version, request).await;
     let found = &response.topics[0].partitions[0];
     (
         found.error_code,
@@ -160,7 +129,7 @@ async fn delete_below(front: &Frontend, offset: i64) {
     let response = exchange(
         front,
         2,
-        &DeleteRecordsRequest {
+        DeleteRecordsRequest {
             topics,
             timeout_ms: 0,
         },
@@ -223,7 +192,7 @@ async fn the_only_leader_epoch_ends_behind_the_last_acknowledged_record() {
         let response = exchange(
             &other,
             4,
-            &EpochEndsRequest {
+            EpochEndsRequest {
                 replica_id: -1,
                 topics,
             },
@@ -279,7 +248,7 @@ async fn an_offset_that_was_copied_from_another_cluster_loses_its_leader_epoch()
     let response = exchange(
         &front,
         9,
-        &OffsetFetchRequest {
+        OffsetFetchRequest {
             groups,
             ..Default::default()
         },
@@ -294,11 +263,11 @@ async fn an_offset_that_was_copied_from_another_cluster_loses_its_leader_epoch()
 #[tokio::test(start_paused = true)]
 async fn a_session_reports_only_records_errors_and_changed_offsets() {
     let (front, t, u) = two_topics(&Cluster::new(1, 1, 8, 1)).await;
-    let full = exchange(&front, 18, &fetch_request((0, 0), &[(&t, 0), (&u, 1)])).await;
+    let full = exchange(&front, 18, fetch_request((0, 0), &[(&t, 0), (&u, 1)])).await;
     assert_eq!(listed(&full), [(&t, 0, true), (&u, 0, false)]);
     let id = full.session_id;
     let next = async |epoch, changed: &[_]| {
-        exchange(&front, 18, &fetch_request((id, epoch), changed)).await
+        exchange(&front, 18, fetch_request((id, epoch), changed)).await
     };
 
     assert_eq!(listed(&next(1, &[(&t, 1)]).await), []);
@@ -313,7 +282,7 @@ async fn a_session_reports_only_records_errors_and_changed_offsets() {
     write(&front, "t", timed(&[0])).await.unwrap();
     let mut forgetting = fetch_request((id, 7), &[]);
     forgetting.forgotten_topics.push(keyed(&t, 0));
-    assert_eq!(listed(&exchange(&front, 18, &forgetting).await), []);
+    assert_eq!(listed(&exchange(&front, 18, forgetting).await), []);
 }
 
 /// Within a session the client cannot change the order itself.
@@ -327,7 +296,7 @@ async fn partitions_of_a_session_take_turns_in_full_responses() {
     let full = exchange(
         &front,
         18,
-        &small(fetch_request((0, 0), &[(&t, 0), (&u, 0)])),
+        small(fetch_request((0, 0), &[(&t, 0), (&u, 0)])),
     )
     .await;
     assert_eq!(listed(&full), [(&t, 0, true), (&u, 0, false)]);
@@ -335,7 +304,7 @@ async fn partitions_of_a_session_take_turns_in_full_responses() {
     for (epoch, topic) in [(1, &u), (2, &t)] {
         let request = small(fetch_request((full.session_id, epoch), &[]));
         assert_eq!(
-            listed(&exchange(&front, 18, &request).await),
+            listed(&exchange(&front, 18, request).await),
             [(topic, 0, true)]
         );
     }
@@ -344,7 +313,7 @@ async fn partitions_of_a_session_take_turns_in_full_responses() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_does_not_continue_its_session_is_refused() {
     let (front, t, _) = two_topics(&Cluster::new(1, 1, 8, 1)).await;
-    let id = exchange(&front, 18, &fetch_request((0, 0), &[(&t, 0)]))
+    let id = exchange(&front, 18, fetch_request((0, 0), &[(&t, 0)]))
         .await
         .session_id;
 
@@ -357,7 +326,7 @@ async fn a_request_that_does_not_continue_its_session_is_refused() {
         (18, (id, -1), (0, 0)),
         (18, (id, 2), (70, 0)),
     ] {
-        let response = exchange(&front, version, &fetch_request(session, &[])).await;
+        let response = exchange(&front, version, fetch_request(session, &[])).await;
         assert_eq!((response.error_code, response.session_id), expected);
     }
 }
@@ -375,7 +344,7 @@ async fn a_fetch_has_one_batch_however_low_its_limits_are() {
             topics: vec![keyed(&t, entry.clone()), keyed(&u, entry)],
             ..Default::default()
         };
-        let response = exchange(&front, 18, &request).await;
+        let response = exchange(&front, 18, request).await;
         assert_eq!(listed(&response), [(&t, 0, true), (&u, 0, false)]);
     }
 }

@@ -1,6 +1,6 @@
 //! Offsets and batches that must not count, and clients that may not change a transaction.
 
-use super::transactions::{add_offset, ask, begin, offset_for, two_front_ends};
+use super::transactions::{add_offset, begin, offset_for, two_front_ends};
 use super::*;
 use crate::protocol::messages::consumer_groups::ConsumerGroupHeartbeatRequest;
 use crate::protocol::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest};
@@ -56,7 +56,7 @@ async fn a_stale_epoch_forces_an_abort_once_the_offsets_are_in_the_transaction()
         topic_partitions: Some(vec![]),
         ..Default::default()
     };
-    assert_eq!(ask(&front, 1, join).await.member_epoch, 2);
+    assert_eq!(exchange(&front, 1, join).await.member_epoch, 2);
     let (stale, partitions) = (member("a", 1), [("t".to_owned(), 0)]);
 
     let rechecked = front.groups().recheck_offsets(&stale, Some(1), &partitions);
@@ -103,7 +103,7 @@ async fn a_reader_cannot_extend_or_end_a_transaction() {
         ..Default::default()
     };
 
-    assert_eq!(ask(&front, 4, add_group).await.error_code, 53);
+    assert_eq!(exchange(&front, 4, add_group).await.error_code, 53);
     assert_eq!(add_offset(&front, 5, offset).await, 53);
-    assert_eq!(ask(&front, 5, abort).await.error_code, 53);
+    assert_eq!(exchange(&front, 5, abort).await.error_code, 53);
 }

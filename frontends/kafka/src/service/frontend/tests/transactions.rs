@@ -6,35 +6,9 @@ use crate::protocol::messages::transactions::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest,
     TxnOffsetCommitPartition, TxnOffsetCommitRequest,
 };
-use crate::protocol::request::Request;
-use crate::protocol::schema::{Field, TopicPartitions};
+use crate::protocol::schema::TopicPartitions;
 use crate::protocol::topic_id::{KeyedPartitions, TopicId, TopicKey};
 use crate::state::transaction_table::ProducerName;
-
-/// Sends a request over a new connection.
-pub(super) async fn ask<R: Request>(front: &Frontend, version: i16, request: R) -> R::Response {
-    let is_flexible = R::API.is_flexible(version);
-    let mut head = Writer::default();
-    head.i16(R::API as i16);
-    head.i16(version);
-    head.i32(0);
-    head.nullable_string(None);
-    let mut body = Writer::new(is_flexible);
-    body.end();
-    request.write(&mut body, version);
-    let frame = [head.finish(), body.finish()].concat();
-    let mut client = connection_to(front);
-    let length = u32::try_from(frame.len()).unwrap();
-    client.write_u32(length).await.unwrap();
-    client.write_all(&frame).await.unwrap();
-    let clock = front.namespace().clock();
-    let response = clock.within(SECOND * 60, answer(&mut client)).await;
-    let mut response = Reader::new(response.unwrap().unwrap().into());
-    response.i32().unwrap();
-    response.set_flexible(is_flexible);
-    response.end().unwrap();
-    R::Response::read(&mut response, version).unwrap()
-}
 
 pub(super) async fn begin(front: &Frontend, id: &str) -> ProducerName {
     let begun = front.transactions().begin_producer(ANYONE, id, 5_000, None);
@@ -69,7 +43,7 @@ async fn end(
         committed,
         ..Default::default()
     };
-    let response = ask(front, version, request).await;
+    let response = exchange(front, version, request).await;
     let next = ProducerName {
         id: response.producer_id,
         epoch: response.producer_epoch,
@@ -87,7 +61,7 @@ async fn renew(front: &Frontend, version: i16, producer: ProducerName) -> (i16, 
         producer_epoch: producer.epoch,
         ..Default::default()
     };
-    let response = ask(front, version, request).await;
+    let response = exchange(front, version, request).await;
     (response.error_code, response.producer_epoch)
 }
 
@@ -112,7 +86,7 @@ pub(super) async fn add_offset(
     version: i16,
     request: TxnOffsetCommitRequest,
 ) -> i16 {
-    ask(front, version, request).await.topics[0].partitions[0].error_code
+    exchange(front, version, request).await.topics[0].partitions[0].error_code
 }
 
 async fn stable_offset(front: &Frontend) -> u64 {
@@ -146,7 +120,7 @@ async fn a_write_adds_its_partition_only_from_version_12() {
             topics: vec![KeyedPartitions { topic, partitions }],
             ..Default::default()
         };
-        ask(&leader, version, request).await.topics[0].partitions[0].error_code
+        exchange(&leader, version, request).await.topics[0].partitions[0].error_code
     };
 
     assert_eq!((produce(10).await, produce(11).await), (48, 120));
@@ -238,7 +212,7 @@ async fn offsets_need_their_group_added_first_only_before_version_5() {
         group_id: "other".into(),
         ..Default::default()
     };
-    assert_eq!(ask(&front, 4, add_group).await.error_code, 0);
+    assert_eq!(exchange(&front, 4, add_group).await.error_code, 0);
     assert_eq!(add_offset(&front, 4, by_name()).await, 120);
 
     assert_eq!(add_offset(&front, 5, by_name()).await, 0);
@@ -285,7 +259,7 @@ async fn a_known_partition_is_not_added_together_with_an_unknown_one() {
         ..Default::default()
     };
 
-    let response = ask(&front, 3, request).await;
+    let response = exchange(&front, 3, request).await;
 
     let codes = response.topics[0].partitions.iter().map(|it| it.error_code);
     assert!(codes.eq([55, 3]));
