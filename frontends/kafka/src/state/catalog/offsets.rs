@@ -4,8 +4,18 @@
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, CommittedOffset};
+use super::Catalog;
 use crate::protocol::topic_id::TopicKey;
+
+/// An offset that a group has committed.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CommittedOffset {
+    /// May be negative: some clients commit numbers with a special meaning.
+    pub(crate) offset: i64,
+    /// The leader epoch of the last record that was consumed, or -1, as the client has sent it.
+    pub(crate) leader_epoch: i32,
+    pub(crate) metadata: String,
+}
 
 /// An offset that counts once its transaction commits.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]

@@ -1,0 +1,274 @@
+//! The groups in the catalogue, with their classic generations and their offsets. Pure.
+//!
+//! - KAFKA-4 The generations of a group only rise. Its members and offsets are those that the
+//!   coordinator of the newest generation has written. A commit does not count if its front end
+//!   timed out after receiving it: the client may have committed later offsets elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use milonga_wire::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, CommittedOffset, PendingOffset};
+use crate::protocol::error::KafkaError;
+use crate::protocol::messages::groups::ConsumerSubscription;
+use crate::state::consumer_group::ConsumerGroup;
+
+/// A member of a group, as its coordinator saves it.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SavedMember {
+    pub(crate) id: String,
+    /// The `group.instance.id` of a static member, which survives restarts.
+    pub(crate) instance: Option<String>,
+    pub(crate) client: String,
+    pub(crate) host: String,
+    pub(crate) session_ms: u32,
+    pub(crate) rebalance_ms: u32,
+    /// Assignment protocols, the preferred one first, each with the member's metadata.
+    pub(crate) protocols: Vec<(String, Bytes)>,
+    pub(crate) assignment: Bytes,
+}
+
+impl SavedMember {
+    /// Time without a heartbeat after which it is removed.
+    pub(crate) fn session(&self) -> Duration {
+        Duration::from_millis(self.session_ms.into())
+    }
+
+    pub(crate) fn knows(&self, protocol: &str) -> bool {
+        self.protocols.iter().any(|(known, _)| known == protocol)
+    }
+
+    /// Its protocols, each with the topics that a consumer's metadata begins with.
+    pub(crate) fn subscriptions(&self) -> Vec<(&str, Option<BTreeSet<String>>)> {
+        self.protocols
+            .iter()
+            .map(|(name, metadata)| {
+                let subscription = ConsumerSubscription::parse(metadata.clone()).ok();
+                (
+                    name.as_str(),
+                    subscription.map(|it| BTreeSet::from_iter(it.topics)),
+                )
+            })
+            .collect()
+    }
+
+    pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
+        let found = self.protocols.iter().find(|(known, _)| known == protocol);
+        found.map(|(_, bytes)| bytes.clone()).unwrap_or_default()
+    }
+}
+
+/// The members of one generation of a group.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SavedGeneration {
+    pub(crate) number: i32,
+    pub(crate) protocol_type: String,
+    pub(crate) protocol: String,
+    /// `None` without members.
+    pub(crate) leader: Option<String>,
+    pub(crate) members: Vec<SavedMember>,
+    /// True if the subscriptions and assignments of the members were left out.
+    pub(crate) is_abridged: bool,
+}
+
+impl SavedGeneration {
+    /// This generation without subscriptions and assignments, for a group too large for one record.
+    pub(crate) fn abridged(mut self) -> Self {
+        self.is_abridged = true;
+        for member in &mut self.members {
+            member.assignment.clear();
+            for (_, metadata) in &mut member.protocols {
+                metadata.clear();
+            }
+        }
+        self
+    }
+}
+
+/// Topic and number of a partition.
+pub(crate) type PartitionName = (String, i32);
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct SavedGroup {
+    /// Position of the last change.
+    pub(super) changed: Position,
+    pub(crate) generation: SavedGeneration,
+    /// `None` for a classic group. Shared, so that the coordinator decides without the lock.
+    pub(crate) consumers: Option<Arc<ConsumerGroup>>,
+    /// [`ConsumerGroup::bytes`] of `consumers`. Not stored.
+    pub(super) consumer_bytes: usize,
+    pub(crate) offsets: BTreeMap<PartitionName, CommittedOffset>,
+}
+
+impl SavedGroup {
+    /// True if it has members, of either protocol.
+    pub(super) fn has_members(&self) -> bool {
+        !self.generation.members.is_empty()
+            || self
+                .consumers
+                .as_ref()
+                .is_some_and(|it| !it.members.is_empty())
+    }
+
+    /// The topics among `asked` whose offsets a member may still need.
+    ///
+    /// # Errors
+    /// [`KafkaError::NonEmptyGroup`] if the group has members that are not consumers.
+    pub(crate) fn subscribed_among(
+        &self,
+        mut asked: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, KafkaError> {
+        let generation = &self.generation;
+        if !generation.members.is_empty() && generation.protocol_type != "consumer" {
+            return Err(KafkaError::NonEmptyGroup);
+        }
+        let mut subscribed = BTreeSet::new();
+        if let Some(consumers) = &self.consumers {
+            subscribed.extend(consumers.topics.by_name.keys().cloned());
+        }
+        for member in &generation.members {
+            match ConsumerSubscription::parse(member.metadata(&generation.protocol)) {
+                Ok(subscription) => subscribed.extend(subscription.topics),
+                Err(_) => return Ok(asked),
+            }
+        }
+        asked.retain(|topic| subscribed.contains(topic));
+        Ok(asked)
+    }
+}
+
+impl Catalog {
+    /// Number of the last saved generation of a group.
+    pub(crate) fn generation_of(&self, group: &str) -> Option<i32> {
+        self.groups.get(group).map(|group| group.generation.number)
+    }
+
+    /// Groups with members.
+    pub(crate) fn used_groups(&self) -> Vec<String> {
+        let used = self
+            .groups
+            .iter()
+            .filter(|(_, group)| !group.generation.members.is_empty());
+        used.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Groups without members that were not changed since a position.
+    pub(crate) fn unused_groups(&self, since: Position) -> Vec<String> {
+        let unused = self
+            .groups
+            .iter()
+            .filter(|(_, group)| !group.has_members() && group.changed < since);
+        unused.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(super) fn save(
+        &mut self,
+        at: Position,
+        group: String,
+        generation: SavedGeneration,
+    ) -> Result<(), KafkaError> {
+        self.check_no_consumer_members(&group)?;
+        let saved = self.groups.entry(group).or_default();
+        // A repeated request changes nothing.
+        if generation.number <= saved.generation.number && generation != saved.generation {
+            return Err(KafkaError::NotCoordinator);
+        }
+        saved.generation = generation;
+        saved.consumers = None;
+        saved.consumer_bytes = 0;
+        saved.changed = at;
+        Ok(())
+    }
+
+    pub(super) fn rename(&mut self, group: &str, generation: i32, from: &str, to: &str) {
+        let saved = self
+            .groups
+            .get_mut(group)
+            .map(|group| &mut group.generation);
+        let Some(saved) = saved.filter(|saved| saved.number == generation) else {
+            return;
+        };
+        for member in saved.members.iter_mut().filter(|member| member.id == from) {
+            to.clone_into(&mut member.id);
+        }
+        if saved.leader.as_deref() == Some(from) {
+            saved.leader = Some(to.to_owned());
+        }
+    }
+
+    pub(super) fn commit(
+        &mut self,
+        at: Position,
+        group: String,
+        (member, generation): (&str, Option<i32>),
+        offsets: Vec<(PartitionName, CommittedOffset)>,
+    ) -> Result<(), KafkaError> {
+        if let Some(epoch) = generation {
+            let names = offsets.iter().map(|(name, _)| name);
+            self.check_consumer_commit(&group, (member, epoch), names)
+                .transpose()?;
+        }
+        let saved = self.groups.entry(group).or_default();
+        match generation {
+            Some(number) if saved.consumers.is_none() && number != saved.generation.number => {
+                return Err(KafkaError::IllegalGeneration);
+            }
+            None if saved.has_members() => return Err(KafkaError::UnknownMember),
+            Some(_) | None => {}
+        }
+        saved.offsets.extend(offsets);
+        saved.changed = at;
+        Ok(())
+    }
+
+    pub(super) fn commit_transaction(
+        &mut self,
+        at: Position,
+        group: String,
+        mut offsets: Vec<(PartitionName, PendingOffset)>,
+    ) {
+        offsets.retain(|((topic, _), it)| self.has_topic_as_of(topic, it.as_of));
+        let saved = self.groups.entry(group).or_default();
+        saved
+            .offsets
+            .extend(offsets.into_iter().map(|(name, it)| (name, it.offset)));
+        saved.changed = at;
+    }
+
+    pub(super) fn delete_offsets(
+        &mut self,
+        group: &str,
+        names: &[PartitionName],
+    ) -> Result<(), KafkaError> {
+        let saved = self
+            .groups
+            .get_mut(group)
+            .ok_or(KafkaError::GroupNotFound)?;
+        let topics = names.iter().map(|(topic, _)| topic.clone()).collect();
+        if !saved.subscribed_among(topics)?.is_empty() {
+            return Err(KafkaError::SubscribedToTopic);
+        }
+        for name in names {
+            saved.offsets.remove(name);
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_group(
+        &mut self,
+        group: &str,
+        since: Option<Position>,
+    ) -> Result<(), KafkaError> {
+        let saved = self.groups.get(group).ok_or(KafkaError::GroupNotFound)?;
+        let is_changed = since.is_some_and(|since| saved.changed >= since);
+        if is_changed || saved.has_members() {
+            return Err(KafkaError::NonEmptyGroup);
+        }
+        self.groups.remove(group);
+        Ok(())
+    }
+}
