@@ -71,7 +71,9 @@ def settings(tools):
     tools.run(CONFIGS, "--describe --all --topic orders", " retention.ms=604800000")
     tools.run(CONFIGS, "--describe --all --entity-type brokers", "node.id=0", "node.id=1", "replication.factor=3")
     tools.run(CONFIGS, "--alter --broker 0 --add-config log.retention.ms=1", "read-only", fails=True)
-    tools.run(CONFIGS, "--alter --group g --add-config consumer.session.timeout.ms=50000", "read-only", fails=True)
+    tools.run(CONFIGS, "--alter --group h --add-config consumer.session.timeout.ms=50", "45000 to 60000", fails=True)
+    tools.run(CONFIGS, "--alter --group h --add-config consumer.session.timeout.ms=50000", "Completed")
+    tools.run(CONFIGS, "--describe --entity-type groups", "DYNAMIC_GROUP_CONFIG:consumer.session.timeout.ms=50000")
     for kind in "users", "clients", "client-metrics":
         assert tools.run(CONFIGS, f"--describe --entity-type {kind}") == ""
     tools.run("AclCommand", "--list", "there are no ACLs", fails=True)

@@ -1,5 +1,4 @@
-//! The limits and defaults of a front end, under the names of Kafka's broker settings, and
-//! the settings of groups, which are the same for all.
+//! The limits and defaults of a front end, under the names of Kafka's broker settings.
 //!
 //! - KAFKA-47 A setting of a broker is shown only if it applies, with the value that the front end
 //!   uses. Tools compute their own timeouts and sizes from them.
@@ -7,7 +6,7 @@
 use std::fmt::Display;
 
 use crate::protocol::messages::settings::{
-    SOURCE_DEFAULT, SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT,
+    SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT,
 };
 use crate::service::cleaner::UNUSED_MS;
 use crate::service::groups::METADATA_BYTES_MAX;
@@ -15,8 +14,7 @@ use crate::service::options::IDLE_TIMEOUT;
 use crate::service::services::Services;
 use crate::service::transactions::TIMEOUT_MS_MAX;
 use crate::state::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
-use crate::state::consumer_group::deadlines::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT};
-use crate::state::shown_settings::{ShownSetting, show_topic_defaults};
+use crate::state::shown_settings::{ShownSetting, show_defaults};
 
 /// The settings of this front end, in the order of their names.
 pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
@@ -54,38 +52,9 @@ pub(crate) async fn show(services: &Services) -> Vec<ShownSetting> {
         fixed("transactional.id.expiration.ms", TYPE_INT, &UNUSED_MS,
             "A transactional id expires after this time without use."),
     ];
-    all.extend(show_topic_defaults());
-    all.extend(show_timers(
-        "group.consumer.heartbeat.interval.ms",
-        "group.consumer.session.timeout.ms",
-    ));
+    all.extend(show_defaults());
     all.sort_by_key(|it| it.name);
     all
-}
-
-/// The settings of any group, in the order of their names.
-pub(crate) fn show_group() -> [ShownSetting; 2] {
-    show_timers(
-        "consumer.heartbeat.interval.ms",
-        "consumer.session.timeout.ms",
-    )
-}
-
-/// The timers of `consumer` groups, which a broker and a group show under different names.
-fn show_timers(heartbeat: &'static str, session: &'static str) -> [ShownSetting; 2] {
-    let show = |name, ms, meaning| ShownSetting::fixed(name, ms, SOURCE_DEFAULT, TYPE_INT, meaning);
-    [
-        show(
-            heartbeat,
-            HEARTBEAT_INTERVAL_MS.to_string(),
-            "The time between heartbeats in a `consumer` group.",
-        ),
-        show(
-            session,
-            SESSION_TIMEOUT.as_millis().to_string(),
-            "A member of a `consumer` group is removed after this time without a heartbeat.",
-        ),
-    ]
 }
 
 fn fixed(name: &'static str, value_type: i8, value: &dyn Display, meaning: &str) -> ShownSetting {

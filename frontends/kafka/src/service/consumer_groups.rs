@@ -130,22 +130,23 @@ impl ConsumerGroups {
             }
             is_used || Arc::strong_count(local) > 1
         });
-        let find_expired = |group: &ConsumerGroup, local: &CoordinatedGroup, period| {
+        let find_expired = |name: &str, group: &ConsumerGroup, period| {
+            let settings = self.namespace.read_stale(|it| it.group_settings(name));
             let now = self.namespace.clock().now();
-            local
+            self.local(name)
                 .deadlines
                 .lock()
                 .in_period(period)
-                .find_expired(group, now)
+                .find_expired(group, settings.session_timeout, now)
         };
         used.retain(|name, group| {
             let period = self.check_coordinator(name);
-            period.is_ok_and(|it| !find_expired(group, &self.local(name), it).is_empty())
+            period.is_ok_and(|it| !find_expired(name, group, it).is_empty())
         });
         for name in used.into_keys().collect::<Vec<_>>() {
             let expire = async {
                 let turn = self.take_turn(&name).await?;
-                let expired = find_expired(&turn.group, &turn.local, turn.period);
+                let expired = find_expired(&name, &turn.group, turn.period);
                 let change = turn.group.remove(&expired);
                 self.save(&name, turn, change).await
             };

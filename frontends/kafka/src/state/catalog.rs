@@ -3,6 +3,7 @@
 
 mod brokers;
 mod consumers;
+mod group_settings;
 mod groups;
 mod offsets;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub(crate) use self::topics::{
 use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicId;
 use crate::state::consumer_group::{ConsumerGroup, GroupChange};
+use crate::state::group_settings::GivenSettings;
 use crate::state::settings::is_retention;
 use crate::state::time_marks::{TimeMark, TimeMarks};
 
@@ -113,6 +115,11 @@ pub(crate) enum CatalogUpdate {
         brokers: Vec<i32>,
         change: GroupChange,
     },
+    /// Changes settings of a group; `None` restores the default (KAFKA-60).
+    ConfigureGroup {
+        group: String,
+        settings: BTreeMap<String, Option<String>>,
+    },
 }
 
 /// Outcome of an update that was not refused.
@@ -137,12 +144,14 @@ struct OwningCluster {
 /// The first item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum CatalogSnapshot {
-    /// Followed by so many topics and refused topics, then by each group with its offsets.
+    /// Followed by so many topics, refused topics and settings of groups, then by each group with
+    /// its offsets.
     V1 {
         owner: Option<OwningCluster>,
         brokers: Vec<BrokerEntry>,
         topics: u64,
         refused: u64,
+        configured_groups: u64,
         times: TimeMarks,
     },
 }
@@ -159,6 +168,8 @@ pub(crate) struct Catalog {
     /// All front ends ever registered: an address keeps its broker id.
     brokers: Vec<BrokerEntry>,
     pub(crate) groups: BTreeMap<String, SavedGroup>,
+    /// The groups that were given settings.
+    pub(crate) configured_groups: BTreeMap<String, GivenSettings>,
     pub(crate) times: TimeMarks,
 }
 
@@ -279,6 +290,9 @@ impl Object for Catalog {
                 brokers,
                 change,
             } => self.change_consumers(at, group, &brokers, change)?,
+            CatalogUpdate::ConfigureGroup { group, settings } => {
+                self.configure_group(group, settings)?;
+            }
             CatalogUpdate::DeleteOffsets { group, partitions } => {
                 self.delete_offsets(&group, &partitions)?;
             }
@@ -306,9 +320,11 @@ impl Object for Catalog {
             brokers: self.brokers.clone(),
             topics: self.topics.len() as u64,
             refused: self.refused.len() as u64,
+            configured_groups: self.configured_groups.len() as u64,
         });
         self.topics.iter().for_each(|topic| to.write(&topic));
         self.refused.iter().for_each(|topic| to.write(&topic));
+        self.configured_groups.iter().for_each(|it| to.write(&it));
         for (name, group) in &self.groups {
             to.write(&(
                 name,
@@ -328,6 +344,7 @@ impl Object for Catalog {
             brokers,
             topics,
             refused,
+            configured_groups,
         } = from.read_required()?;
         let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
         let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
@@ -338,6 +355,7 @@ impl Object for Catalog {
             names_by_id: ids.collect(),
             topics,
             refused: read_entries(from, refused)?,
+            configured_groups: read_entries(from, configured_groups)?,
             groups: BTreeMap::new(),
         };
         while let Some((name, changed, generation, consumers, offsets)) =

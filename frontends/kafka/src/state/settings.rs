@@ -6,25 +6,24 @@
 //! Source: Kafka's documentation, "Topic Configs". `tests/clients/mirror_maker.py` compares names,
 //! defaults and valid values with those of a real broker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use milonga_objects::directory::INTERNAL_PREFIX;
 
-use self::Support::{Harmless, Limited, Works};
-use self::ValueKind::{Boolean, GzipLevel, ListOf, Number, OneOf, Ratio, Replicas};
 use crate::protocol::batch::BatchLimits;
-use crate::protocol::error::{AdminError, KafkaError};
-use crate::protocol::messages::settings::{
-    TYPE_BOOLEAN, TYPE_DOUBLE, TYPE_INT, TYPE_LIST, TYPE_LONG, TYPE_STRING,
-};
+use crate::protocol::error::AdminError;
 use crate::state::partition::{CompactionRules, RetentionLimits};
+use crate::state::setting_values::Support::{Harmless, Limited, Works};
+use crate::state::setting_values::ValueKind::{
+    Boolean, GzipLevel, ListOf, Number, OneOf, Ratio, Replicas,
+};
+use crate::state::setting_values::{INT, LONG, SettingRow, check_row, find_row, items};
+pub(crate) use crate::state::setting_values::{SettingChange, refuse};
 
 /// The setting that makes a topic a change feed: `map:NAME`, or `etcd:PREFIX`.
 pub(crate) const CHANGES: &str = "milonga.changes";
 
-const INT: i64 = i32::MAX as i64;
-const LONG: i64 = i64::MAX;
 const UNLIMITED: &str = "9223372036854775807";
 /// The highest `max.decompressed.message.bytes`, which stands for no limit.
 const RECORD_BYTES_MAX: i64 = INT - 8;
@@ -33,7 +32,7 @@ const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "
 /// Name, default, valid values and support of each setting. `docs/kafka.md` says why the harmless
 /// ones are so.
 #[rustfmt::skip] // One row for each.
-const SETTINGS: [(&str, &str, ValueKind, Support); 37] = [
+pub(super) const SETTINGS: [SettingRow; 37] = [
     ("cleanup.policy", "delete", ListOf(&["compact", "delete"]), Works),
     ("compression.gzip.level", "-1", GzipLevel, Harmless),
     ("compression.lz4.level", "9", Number(1, 17), Harmless),
@@ -78,41 +77,6 @@ const SETTINGS: [(&str, &str, ValueKind, Support); 37] = [
 /// The settings that were given to a topic, by name, as [`apply_changes`] returns them.
 pub(crate) type TopicSettings = BTreeMap<String, String>;
 
-/// The meaning of a setting here.
-#[derive(Clone, Copy)]
-enum Support {
-    Works,
-    /// It is stored and shown, and has no effect.
-    Harmless,
-    /// Only these values work. Others are refused, with this reason.
-    Limited(ValueKind, &'static str),
-}
-
-/// A set of valid values.
-#[derive(Clone, Copy)]
-enum ValueKind {
-    /// Whole numbers from the first to the second, inclusive.
-    Number(i64, i64),
-    GzipLevel,
-    Ratio,
-    Boolean,
-    OneOf(&'static [&'static str]),
-    ListOf(&'static [&'static str]),
-    Replicas,
-}
-
-/// A change of one setting.
-#[derive(Clone, Debug)]
-pub(crate) enum SettingChange {
-    Set(String),
-    /// Restores the default.
-    Reset,
-    /// Adds items to a list.
-    Append(String),
-    /// Removes items from a list.
-    Subtract(String),
-}
-
 /// Checks changes of settings, and returns all settings after them. `log_replicas` is the number of
 /// copies that the log guarantees for each acknowledged record.
 pub(crate) fn apply_changes(
@@ -122,22 +86,9 @@ pub(crate) fn apply_changes(
 ) -> Result<TopicSettings, AdminError> {
     let replicas_before = replicas_min(&settings);
     for (name, change) in changes {
-        let value = match change {
-            SettingChange::Reset => {
-                settings.remove(&name);
-                continue;
-            }
-            SettingChange::Set(value) => value,
-            SettingChange::Append(added) => {
-                let mut list = list_of(&settings, &name)?;
-                list.extend(items(&added));
-                list.join(",")
-            }
-            SettingChange::Subtract(removed) => {
-                let mut list = list_of(&settings, &name)?;
-                list.retain(|item| !items(&removed).any(|it| it == *item));
-                list.join(",")
-            }
+        let own = settings.remove(&name);
+        let Some(value) = change.applied_to(&SETTINGS, &name, own.as_deref())? else {
+            continue;
         };
         let value = check_value(&name, &value)?;
         settings.insert(name, value);
@@ -157,35 +108,9 @@ pub(crate) fn apply_changes(
     Ok(settings)
 }
 
-/// The refusal of a setting. `why` continues a sentence that begins with its name.
-pub(crate) fn refuse(name: &str, why: &str) -> AdminError {
-    KafkaError::InvalidConfig.because(format!("`{name:.100}` {why}"))
-}
-
 /// Names and defaults of all settings of Kafka.
 pub(crate) fn defaults() -> impl Iterator<Item = (&'static str, &'static str)> {
     SETTINGS.iter().map(|(name, default, ..)| (*name, *default))
-}
-
-/// The type of one of the [`defaults`], and sentences about its values and its effect.
-pub(crate) fn explain(name: &str) -> (i8, String) {
-    let found = SETTINGS.iter().find(|(known, ..)| *known == name);
-    let (.., kind, support) = found.expect("the name is from the table");
-    let (valid, effect) = match support {
-        Works => (kind, "It works as in Kafka.".to_owned()),
-        Harmless => (kind, "It has no effect here.".to_owned()),
-        Limited(valid, why) => (valid, format!("Others are refused: {why}.")),
-    };
-    let value_type = match kind {
-        Number(_, LONG) => TYPE_LONG,
-        Number(..) | GzipLevel => TYPE_INT,
-        Ratio => TYPE_DOUBLE,
-        Boolean => TYPE_BOOLEAN,
-        OneOf(_) => TYPE_STRING,
-        ListOf(_) | Replicas => TYPE_LIST,
-    };
-    let valid = valid.describe();
-    (value_type, format!("The value is {valid}. {effect}"))
 }
 
 /// Retention of a topic. Without the policy `delete`, records stay however old they are.
@@ -257,41 +182,13 @@ fn default_of(name: &str) -> &'static str {
     found.expect("the table has the settings that are read").1
 }
 
-fn list_of<'a>(settings: &'a TopicSettings, name: &str) -> Result<Vec<&'a str>, AdminError> {
-    match SETTINGS.iter().find(|(known, ..)| *known == name) {
-        Some((_, default, ListOf(_) | Replicas, _)) => {
-            Ok(items(settings.get(name).map_or(default, String::as_str)).collect())
-        }
-        Some(_) | None => Err(refuse(name, "is not a list")),
-    }
-}
-
-/// The items of a list with commas. An empty text has none.
-fn items(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|_| !list.is_empty())
-}
-
 /// Checks one value, and returns it in the form in which Kafka shows it.
 fn check_value(name: &str, value: &str) -> Result<String, AdminError> {
     if name == CHANGES {
         return check_source(value).map(|()| value.to_owned());
     }
-    let Some((.., kind, support)) = SETTINGS.iter().find(|(known, ..)| *known == name) else {
-        return Err(refuse(
-            name,
-            "is not a setting of topics in Kafka 4.4; omit it",
-        ));
-    };
-    let Some(value) = kind.parse(value.trim()) else {
-        return Err(refuse(name, &format!("must be {}", kind.describe())));
-    };
-    match support {
-        Limited(kind, why) if kind.parse(&value).is_none() => Err(refuse(
-            name,
-            &format!("must be {} here: {why}", kind.describe()),
-        )),
-        Works | Harmless | Limited(..) => Ok(value),
-    }
+    let unknown = || refuse(name, "is not a setting of topics in Kafka 4.4; omit it");
+    check_row(find_row(&SETTINGS, name).ok_or_else(unknown)?, value)
 }
 
 fn check_source(source: &str) -> Result<(), AdminError> {
@@ -303,57 +200,6 @@ fn check_source(source: &str) -> Result<(), AdminError> {
         Some(("map" | "etcd", _)) => Ok(()),
         Some(_) | None => Err(refuse(CHANGES, "must be `map:NAME` or `etcd:PREFIX`")),
     }
-}
-
-impl ValueKind {
-    /// The usual form of a value, if it is valid.
-    fn parse(self, value: &str) -> Option<String> {
-        match self {
-            Number(least, most) => {
-                let number: i64 = value.parse().ok()?;
-                (least..=most).contains(&number).then(|| number.to_string())
-            }
-            GzipLevel => Number(-1, 9).parse(value).filter(|level| level != "0"),
-            Ratio => {
-                let ratio: f64 = value.parse().ok()?;
-                (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
-            }
-            Boolean => OneOf(&["true", "false"]).parse(&value.to_ascii_lowercase()),
-            OneOf(words) => words.contains(&value).then(|| value.to_owned()),
-            ListOf(words) => parse_list(value, |item| words.contains(&item)),
-            Replicas => parse_list(value, |item| value == "*" || is_replica(item)),
-        }
-    }
-
-    fn describe(self) -> String {
-        match self {
-            Number(i64::MIN, LONG) => "a whole number".to_owned(),
-            Number(least, LONG) => format!("a whole number, at least {least}"),
-            Number(least, most) => format!("a whole number from {least} to {most}"),
-            GzipLevel => "a whole number from 1 to 9, or -1".to_owned(),
-            Ratio => "a number from 0 to 1".to_owned(),
-            Boolean => "`true` or `false`".to_owned(),
-            OneOf(words) => format!("`{}`", words.join("` or `")),
-            ListOf(words) => format!("a list of `{}`", words.join("` and `")),
-            Replicas => "`*`, or a list of `PARTITION:BROKER`".to_owned(),
-        }
-    }
-}
-
-/// A list without blanks and repetitions, if its items are valid and it fits into a response.
-fn parse_list(list: &str, is_valid: impl Fn(&str) -> bool) -> Option<String> {
-    let mut seen = BTreeSet::new();
-    let distinct: Vec<_> = items(list).filter(|item| seen.insert(*item)).collect();
-    let joined = distinct.join(",");
-    let fits = i16::try_from(joined.len()).is_ok();
-    (fits && distinct.into_iter().all(is_valid)).then_some(joined)
-}
-
-fn is_replica(item: &str) -> bool {
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-    let numbers = item.split_once(':');
-    item.is_empty()
-        || numbers.is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
 #[cfg(test)]

@@ -123,6 +123,10 @@ fn the_catalogue_keeps_its_bytes() {
             partitions: vec![("t".into(), 2)],
         },
         first_consumer(),
+        CatalogUpdate::ConfigureGroup {
+            group: "d".into(),
+            settings: [("k".into(), None), ("l".into(), Some("w".into()))].into(),
+        },
     ];
 
     check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));

@@ -12,6 +12,7 @@ pub(crate) const RESOURCE_GROUP: i8 = 32;
 pub(crate) const SOURCE_TOPIC: i8 = 1;
 pub(crate) const SOURCE_STATIC_BROKER: i8 = 4;
 pub(crate) const SOURCE_DEFAULT: i8 = 5;
+pub(crate) const SOURCE_GROUP: i8 = 8;
 /// Types of a setting's value.
 pub(crate) const TYPE_BOOLEAN: i8 = 1;
 pub(crate) const TYPE_STRING: i8 = 2;

@@ -12,7 +12,6 @@ use crate::protocol::topic_id::TopicId;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::groups::group_operations;
 use crate::state::consumer_group::assignors::Assignor;
-use crate::state::consumer_group::deadlines::HEARTBEAT_INTERVAL_MS;
 use crate::state::consumer_group::heartbeat::Heartbeat;
 use crate::state::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING, PartitionId};
 
@@ -51,10 +50,12 @@ pub(super) async fn heartbeat(
             topic_partitions: topics.collect(),
         }
     });
+    let namespace = &context.services.namespace;
+    let interval = namespace.read_stale(|it| it.group_settings(&group).heartbeat_interval);
     ConsumerGroupHeartbeatResponse {
         member_id: Some(beat.member),
         member_epoch: answer.epoch,
-        heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,
+        heartbeat_interval_ms: interval.as_millis().try_into().unwrap_or(i32::MAX),
         assignment,
         ..Default::default()
     }

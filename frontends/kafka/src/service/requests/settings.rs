@@ -1,4 +1,4 @@
-//! Requests that change settings. Only those of topics can be changed.
+//! Requests that change settings. Only those of topics and groups can be changed.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,8 @@ use crate::protocol::messages::settings::{
 };
 use crate::service::requests::context::RequestContext;
 use crate::service::topics::OtherSettings;
+use crate::state::catalog::CatalogUpdate;
+use crate::state::group_settings::check_changes;
 use crate::state::settings::SettingChange;
 use crate::state::topic_rules::count_each;
 
@@ -56,17 +58,23 @@ async fn alter(
     for (resource, count) in count_each(request.resources, key_of) {
         let name = resource.resource_name;
         let altered = async {
-            if resource.resource_type != RESOURCE_TOPIC {
-                return Err(refuse_resource(resource.resource_type));
-            }
+            let forbidden = match resource.resource_type {
+                RESOURCE_TOPIC => KafkaError::TopicForbidden,
+                RESOURCE_GROUP => KafkaError::GroupForbidden,
+                other => return Err(refuse_resource(other)),
+            };
             if count > 1 {
-                let why = "the request names this topic twice".to_owned();
+                let why = "the request names this resource twice".to_owned();
                 return Err(KafkaError::InvalidRequest.because(why));
             }
             if !context.access.may_manage() {
-                return Err(KafkaError::TopicForbidden.into());
+                return Err(forbidden.into());
             }
             let changes = parse_changes(resource.configs)?;
+            if resource.resource_type == RESOURCE_GROUP {
+                return configure_group(context, &name, changes, others, request.validate_only)
+                    .await;
+            }
             topics
                 .configure(&name, changes, others, request.validate_only)
                 .await
@@ -82,6 +90,44 @@ async fn alter(
     response
 }
 
+async fn configure_group(
+    context: RequestContext<'_>,
+    group: &str,
+    mut changes: BTreeMap<String, SettingChange>,
+    others: OtherSettings,
+    validate_only: bool,
+) -> Result<(), AdminError> {
+    check_group_name(group)?;
+    let namespace = &context.services.namespace;
+    let given = namespace.read(|it| it.given_settings(group)).await?;
+    if others == OtherSettings::Reset {
+        for name in given.keys() {
+            changes.entry(name.clone()).or_insert(SettingChange::Reset);
+        }
+    }
+    let settings = check_changes(&given, changes)?;
+    let why = "the settings of all groups are too large together; delete those of unused groups";
+    namespace
+        .read_stale(|it| it.changed_settings(group, settings.clone()))
+        .map_err(|error| error.because(why.to_owned()))?;
+    if !validate_only && !settings.is_empty() {
+        let group = group.to_owned();
+        namespace
+            .change(&CatalogUpdate::ConfigureGroup { group, settings })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Checks that a name is not empty, and fits into a string of any response.
+pub(super) fn check_group_name(name: &str) -> Result<(), AdminError> {
+    if name.is_empty() || i16::try_from(name.len()).is_err() {
+        let why = "the name of the group is empty or too long";
+        return Err(KafkaError::InvalidRequest.because(why.to_owned()));
+    }
+    Ok(())
+}
+
 fn refuse_resource(resource_type: i8) -> AdminError {
     let why = match resource_type {
         RESOURCE_BROKER => {
@@ -89,8 +135,7 @@ fn refuse_resource(resource_type: i8) -> AdminError {
              `milonga kafka`"
         }
         RESOURCE_BROKER_LOGGER => "the log level of a front end is set when it starts",
-        RESOURCE_GROUP => "the settings of groups are read-only",
-        _ => "only the settings of topics can be changed",
+        _ => "only the settings of topics and groups can be changed",
     };
     KafkaError::InvalidRequest.because(why.to_owned())
 }

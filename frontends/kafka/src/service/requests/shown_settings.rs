@@ -11,8 +11,10 @@ use crate::protocol::messages::settings::{
 };
 use crate::service::broker_settings;
 use crate::service::requests::context::RequestContext;
+use crate::service::requests::settings::check_group_name;
 use crate::service::services::Services;
-use crate::state::shown_settings::{ShownSetting, show_topic};
+use crate::state::catalog::Catalog;
+use crate::state::shown_settings::{ShownSetting, show_group, show_topic};
 use crate::state::topic_rules::{count_each, missing_topic};
 
 const RESOURCE_TYPES: [i8; 5] = [
@@ -84,7 +86,12 @@ async fn settings_of(
             let why = format!("this front end has the id {own_id}; each shows its own settings");
             Err(KafkaError::InvalidRequest.because(why))
         }
-        RESOURCE_GROUP => Ok(broker_settings::show_group().into()),
+        RESOURCE_GROUP => {
+            check_group_name(name)?;
+            Ok(show_group(
+                &services.namespace.read_stale(|it| it.given_settings(name)),
+            ))
+        }
         RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => Ok(vec![]),
         _ => Err(KafkaError::InvalidRequest.because("the type is unknown".to_owned())),
     }
@@ -109,7 +116,7 @@ fn describe_setting(setting: ShownSetting) -> DescribedConfig {
     }
 }
 
-/// Lists topics and front ends. Kafka lists other resources only if a setting was given to them.
+/// Lists topics, front ends, and the groups that were given a setting.
 pub(super) async fn list_resources(
     context: RequestContext<'_>,
     request: ListConfigResourcesRequest,
@@ -124,10 +131,19 @@ pub(super) async fn list_resources(
         return response;
     }
     let membership = &context.services.membership;
-    let listed = membership.list_brokers(|it| it.topics.keys().cloned().collect());
-    let (brokers, topics): (_, Vec<String>) = listed.await;
+    let names = |it: &Catalog| -> [Vec<String>; 2] {
+        [
+            it.topics.keys().cloned().collect(),
+            it.configured_groups.keys().cloned().collect(),
+        ]
+    };
+    let (brokers, [topics, groups]) = membership.list_brokers(names).await;
     let brokers = brokers.keys().map(i32::to_string).collect();
-    for (resource_type, names) in [(RESOURCE_BROKER, brokers), (RESOURCE_TOPIC, topics)] {
+    for (resource_type, names) in [
+        (RESOURCE_GROUP, groups),
+        (RESOURCE_BROKER, brokers),
+        (RESOURCE_TOPIC, topics),
+    ] {
         if types.is_empty() || types.contains(&resource_type) {
             let list = |resource_name| ListedResource {
                 resource_name,

@@ -10,11 +10,6 @@ use milonga_host::Moment;
 
 use super::{ConsumerGroup, PartitionId};
 
-/// Time without a heartbeat after which a member is removed. Kafka's default.
-pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
-/// Time between the heartbeats of a member. Kafka's default.
-pub(crate) const HEARTBEAT_INTERVAL_MS: i32 = 5_000;
-
 #[derive(Debug, Default)]
 pub(crate) struct MemberDeadlines {
     /// The coordinator's period between outages in which the timeouts were started.
@@ -42,7 +37,12 @@ impl MemberDeadlines {
 
     /// The members that are silent, or keep partitions beyond their rebalance timeout. Starts the
     /// timeouts that are new.
-    pub(crate) fn find_expired(&mut self, group: &ConsumerGroup, now: Moment) -> Vec<String> {
+    pub(crate) fn find_expired(
+        &mut self,
+        group: &ConsumerGroup,
+        session_timeout: Duration,
+        now: Moment,
+    ) -> Vec<String> {
         self.heard_at.retain(|id, _| group.members.contains_key(id));
         self.revoking.retain(|id, (partitions, _)| {
             group
@@ -53,7 +53,7 @@ impl MemberDeadlines {
         let mut expired = vec![];
         for (id, member) in &group.members {
             let heard_at = self.heard_at.entry(id.clone()).or_insert(now);
-            let mut is_expired = now.since(*heard_at) >= SESSION_TIMEOUT;
+            let mut is_expired = now.since(*heard_at) >= session_timeout;
             if !member.revoking.is_empty() {
                 let entry = self.revoking.entry(id.clone());
                 let (_, since) = entry.or_insert_with(|| (member.revoking.clone(), now));

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use milonga_host::{Clock, Moment, Random};
 
-use super::deadlines::{MemberDeadlines, SESSION_TIMEOUT};
+use super::deadlines::MemberDeadlines;
 use super::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
 use super::patterns::compile_pattern;
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const T: TopicId = TopicId(0, 1);
 const PATTERN: &str = "[uv]";
 
@@ -152,7 +153,12 @@ fn a_member_expires_if_it_is_silent_or_keeps_a_revoked_partition() {
     for (seconds, expired) in [(0, ""), (19, ""), (20, "a"), (44, "a"), (45, "ab")] {
         let now = start.plus(SECOND * seconds);
         deadlines.note_heartbeat("a", now);
-        assert_eq!(deadlines.find_expired(&rig.group, now).concat(), expired);
+        assert_eq!(
+            deadlines
+                .find_expired(&rig.group, SESSION_TIMEOUT, now)
+                .concat(),
+            expired
+        );
     }
 }
 
@@ -326,7 +332,9 @@ impl Simulation {
 
     fn pass(&mut self, time: Duration) {
         self.now = self.now.plus(time);
-        let expired = self.deadlines.find_expired(&self.rig.group, self.now);
+        let expired = self
+            .deadlines
+            .find_expired(&self.rig.group, SESSION_TIMEOUT, self.now);
         self.rig.save(self.rig.group.remove(&expired)).unwrap();
     }
 
