@@ -1,6 +1,8 @@
 //! Groups of the `consumer` protocol at their coordinator. Each decision reads the group from the
 //! catalogue, and saves its change before the member is answered (KAFKA-36).
 
+mod classic_members;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::protocol::error::KafkaError;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
-use crate::state::catalog::{Catalog, CatalogUpdate};
+use crate::state::catalog::{Catalog, CatalogUpdate, SavedGeneration};
 use crate::state::consumer_group::deadlines::MemberDeadlines;
 use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer, KnownTopics};
 use crate::state::consumer_group::patterns::{PatternMatches, compile_pattern};
@@ -39,6 +41,8 @@ struct Turn {
     /// The period between outages in which the request arrived.
     period: u64,
     group: Arc<ConsumerGroup>,
+    /// The members of a group that is classic. `group` then has none.
+    generation: Option<SavedGeneration>,
     brokers: Vec<i32>,
 }
 
@@ -71,36 +75,46 @@ impl ConsumerGroups {
                 turn.group
                     .identify(&beat.member, beat.instance.as_deref())?;
             }
-            self.match_patterns(&turn, beat).await?
+            self.match_patterns(&turn, beat.pattern.as_ref()).await?
         };
-        let find = |name: &str| {
-            self.namespace
-                .topic(name, |it| (it.id(name), it.partitions))
-        };
-        let (answer, change) = {
-            let known = KnownTopics {
-                find: &find,
-                matches: &matches,
-            };
-            turn.group.heartbeat(beat, &known)?
-        };
-        let now = self.namespace.clock().now();
-        turn.local
-            .deadlines
-            .lock()
-            .in_period(turn.period)
-            .note_heartbeat(&beat.member, now);
+        let (answer, change) = self.with_topics(&matches, |known| match &turn.generation {
+            Some(generation) if beat.epoch == JOINING => {
+                turn.group.upgrade(generation, beat, known)
+            }
+            Some(_) | None => turn.group.heartbeat(beat, known),
+        })?;
+        self.note_heartbeat(&turn, &beat.member);
         self.save(name, turn, change).await.map(|()| answer)
     }
 
+    fn with_topics<T>(
+        &self,
+        matches: &PatternMatches,
+        decide: impl FnOnce(&KnownTopics<'_>) -> T,
+    ) -> T {
+        let find = &|name: &str| {
+            self.namespace
+                .topic(name, |it| (it.id(name), it.partitions))
+        };
+        decide(&KnownTopics { find, matches })
+    }
+
+    fn note_heartbeat(&self, turn: &Turn, member: &str) {
+        let now = self.namespace.clock().now();
+        let mut deadlines = turn.local.deadlines.lock();
+        deadlines.in_period(turn.period).note_heartbeat(member, now);
+    }
+
     /// Removes members, each given by its id and its `group.instance.id`. Returns the result for
-    /// each.
+    /// each, or `None` if that is up to the classic group.
     pub(crate) async fn remove(
         &self,
         name: &str,
         members: &[(String, Option<String>)],
-    ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
-        let turn = self.take_turn(name).await?;
+    ) -> Result<Option<Vec<Result<(), KafkaError>>>, KafkaError> {
+        let Some(turn) = self.take_turn_if_used(name).await? else {
+            return Ok(None);
+        };
         let found = members
             .iter()
             .map(|(id, instance)| turn.group.identify(id, instance.as_deref()));
@@ -108,7 +122,7 @@ impl ConsumerGroups {
         let ids: Vec<_> = found.iter().flatten().map(|id| (*id).clone()).collect();
         let results = found.into_iter().map(|it| it.map(drop)).collect();
         let change = turn.group.remove(&ids);
-        self.save(name, turn, change).await.map(|()| results)
+        self.save(name, turn, change).await.map(|()| Some(results))
     }
 
     /// A group with every change that was acknowledged before this call.
@@ -163,19 +177,35 @@ impl ConsumerGroups {
         let permit = local.turn.clone().acquire_owned().await;
         let permit = permit.map_err(|_| KafkaError::NotCoordinator)?;
         let read = |catalog: &Catalog| {
-            catalog.check_no_classic_members(name)?;
-            Ok::<_, KafkaError>((catalog.consumer_group(name).cloned(), catalog.broker_ids()))
+            (
+                catalog.consumer_base(name),
+                catalog.used_generation(name).cloned(),
+                catalog.broker_ids(),
+            )
         };
-        let (group, brokers) = self.namespace.read(read).await??;
+        let (group, generation, brokers) = self.namespace.read(read).await?;
         // Again, now that the copy has all of `brokers`.
         self.check_period(name, period)?;
         Ok(Turn {
             _permit: permit,
             local,
             period,
-            group: group.unwrap_or_default(),
+            group,
+            generation,
             brokers,
         })
+    }
+
+    /// Takes a turn for a request of the classic protocol. `None` if the group is classic or empty.
+    async fn take_turn_if_used(&self, name: &str) -> Result<Option<Turn>, KafkaError> {
+        if !self
+            .namespace
+            .read_stale(|it| it.has_consumer_members(name))
+        {
+            return Ok(None);
+        }
+        let turn = self.take_turn(name).await?;
+        Ok(Some(turn).filter(|it| !it.group.members.is_empty()))
     }
 
     /// Saves the change that was decided in a turn, and ends the turn.
@@ -205,14 +235,14 @@ impl ConsumerGroups {
     async fn match_patterns(
         &self,
         turn: &Turn,
-        beat: &Heartbeat,
+        added: Option<&String>,
     ) -> Result<Arc<PatternMatches>, KafkaError> {
         let clock = self.namespace.clock();
         let (cached, matched_at) = turn.local.matches.lock().clone();
         let is_fresh = !cached.is_empty() && clock.now().since(matched_at) < MATCHES_KEPT;
         let cached = if is_fresh { cached } else { Arc::default() };
         let mut patterns: BTreeSet<_> = turn.group.topics.matches.keys().collect();
-        patterns.extend(beat.pattern.as_ref().filter(|it| !it.is_empty()));
+        patterns.extend(added.filter(|it| !it.is_empty()));
         if patterns.iter().all(|it| cached.contains_key(*it)) {
             return Ok(cached);
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Moment};
+use milonga_wire::Position;
 use tokio::sync::watch;
 
 use crate::state::catalog::SavedGeneration;
@@ -12,6 +13,8 @@ use crate::state::classic_group::ClassicGroup;
 /// A group that this front end coordinates.
 pub(crate) struct GroupHandle {
     clock: Clock,
+    /// The [`SavedGeneration::origin`] with which it was loaded.
+    pub(crate) origin: Option<Position>,
     group: Mutex<ClassicGroup>,
     pub(crate) changed: watch::Sender<()>,
     /// Another front end coordinates it now.
@@ -21,6 +24,7 @@ pub(crate) struct GroupHandle {
 impl GroupHandle {
     pub(crate) fn new(saved: SavedGeneration, clock: &Clock) -> Self {
         Self {
+            origin: saved.origin,
             group: Mutex::new(ClassicGroup::restored(saved, clock.now())),
             clock: clock.clone(),
             changed: watch::Sender::new(()),

@@ -22,6 +22,7 @@ use crate::state::catalog::{
 };
 use crate::state::classic_group::{Admission, ClassicGroup, JoinAnswer};
 use crate::state::consumer_group::heartbeat::{Heartbeat, HeartbeatAnswer};
+use crate::state::consumer_group::{ConsumerGroup, ConsumerMember};
 use crate::state::group_state::GroupState;
 
 /// Longest polling interval for a group that clients wait for.
@@ -40,6 +41,18 @@ pub(crate) struct MemberName {
 }
 
 impl MemberName {
+    /// The classic member of this name in a group of the `consumer` protocol.
+    pub(crate) fn find_in<'a>(
+        &self,
+        group: &'a ConsumerGroup,
+    ) -> Result<&'a ConsumerMember, KafkaError> {
+        group.find_classic(
+            &self.member,
+            self.instance.as_deref(),
+            Some(self.generation),
+        )
+    }
+
     fn check(&self, group: &ClassicGroup) -> Result<(), KafkaError> {
         group.check_member((&self.member, self.generation), self.instance.as_deref())
     }
@@ -82,32 +95,35 @@ impl Groups {
     pub(crate) async fn join(
         &self,
         name: &str,
-        joins: SavedMember,
+        mut joins: SavedMember,
         protocol_type: String,
         requires_id: bool,
     ) -> (String, Result<JoinAnswer, KafkaError>) {
-        let group = match self.group(name).await {
-            Ok(group) => group,
-            Err(error) => return (joins.id, Err(error)),
-        };
         let member = joins.id.clone();
-        if let Err(error) = self
-            .namespace
-            .read_stale(|it| it.check_no_consumer_members(name))
-        {
-            return (member, Err(error));
-        }
         let random = self.namespace.log().host().random.next();
         let prefix = joins.instance.as_ref().unwrap_or(&joins.client);
         let fresh = format!("{prefix}-{random:016x}");
+        let joined =
+            self.consumers
+                .join_classic(name, (&mut joins, &protocol_type), &fresh, requires_id);
+        match joined.await.transpose() {
+            Some(answer @ (Ok(_) | Err(KafkaError::MemberIdRequired))) => {
+                return (joins.id, answer);
+            }
+            Some(Err(error)) => return (member, Err(error)),
+            None => {}
+        }
+        let group = match self.group(name).await {
+            Ok(group) => group,
+            Err(error) => return (member, Err(error)),
+        };
         match group.change(|group, now| group.join(now, (joins, protocol_type), fresh, requires_id))
         {
             Ok(Admission::Member(id)) => {
-                if let Some((generation, from, to)) = group.change(|group, _| group.take_renamed())
-                {
+                if let Some((from, to)) = group.change(|group, _| group.take_renamed()) {
                     let rename = CatalogUpdate::RenameMember {
                         group: name.to_owned(),
-                        generation,
+                        origin: group.origin,
                         from,
                         to,
                     };
@@ -128,7 +144,14 @@ impl Groups {
     /// The protocol type and the protocol of a member's generation.
     pub(crate) async fn protocol(&self, name: &MemberName) -> Result<(String, String), KafkaError> {
         let group = self.group(&name.group).await?;
-        group.change(|group, _| name.check(group).map(|()| group.protocol()))
+        group.change(|group, _| {
+            name.check(group)?;
+            // Before a downgrade, each member was told its own protocol.
+            if group.state() == GroupState::PreparingRebalance {
+                return Err(KafkaError::RebalanceInProgress);
+            }
+            Ok(group.protocol())
+        })
     }
 
     /// Takes the assignments of a group's leader, and waits for the member's assignment.
@@ -157,6 +180,9 @@ impl Groups {
     }
 
     pub(crate) async fn heartbeat(&self, name: MemberName) -> Result<(), KafkaError> {
+        if self.consumers.heartbeat_classic(&name).await?.is_some() {
+            return Ok(());
+        }
         let group = self.group(&name.group).await?;
         group.change(|group, now| {
             name.check(group)?;
@@ -171,23 +197,46 @@ impl Groups {
         beat: &Heartbeat,
     ) -> Result<HeartbeatAnswer, KafkaError> {
         let classic = self.handles.lock().get(name).cloned();
-        if classic.is_some() && self.has_consumer_members(name) {
-            // Both protocols have joined at once, and the log has decided (KAFKA-39).
-            self.close_group(name);
-        } else if let Some(classic) = classic.filter(|_| self.coordinates(name)) {
-            // The catalogue does not know members whose first generation is being formed.
-            if self.has_classic_members(name) {
+        if let Some(classic) = classic.filter(|_| self.coordinates(name)) {
+            // The catalogue may not know yet that the last member has left.
+            self.maintain_group(name, &classic).await;
+            // Nor does it know members whose first generation is being formed.
+            let (protocol_type, _) = classic.change(|group, _| group.protocol());
+            if protocol_type != "consumer" && self.has_classic_members(name) {
                 return Err(KafkaError::GroupNotFound);
             }
-            // It may not know yet that the last one has left, either.
-            self.maintain_group(name, &classic).await;
         }
-        self.consumers.heartbeat(name, beat).await
+        let answer = self.consumers.heartbeat(name, beat).await;
+        let classic = self.handles.lock().get(name).cloned();
+        if let Some(classic) = classic {
+            self.close_if_upgraded(name, &classic).await;
+        }
+        answer
+    }
+
+    /// Closes a classic group that is no longer valid. Members that left it after its last saved
+    /// generation are removed from its successor, which would wait for their sessions to end.
+    async fn close_if_upgraded(&self, name: &str, group: &GroupHandle) {
+        if self.is_valid(name, group) {
+            return;
+        }
+        self.close_handle(name, group);
+        let departed = group.change(|group, _| group.take_departed());
+        let departed: Vec<_> = departed.into_iter().map(|id| (id, None)).collect();
+        if let Err(error) = self.consumers.remove(name, &departed).await {
+            tracing::debug!(?error, name, "members that have left could not be removed");
+        }
+    }
+
+    /// KAFKA-63.
+    fn is_valid(&self, name: &str, group: &GroupHandle) -> bool {
+        self.namespace
+            .read_stale(|it| it.is_classic_since(name, group.origin))
     }
 
     fn has_consumer_members(&self, name: &str) -> bool {
         self.namespace
-            .read_stale(|it| it.check_no_consumer_members(name).is_err())
+            .read_stale(|it| it.has_consumer_members(name))
     }
 
     fn has_classic_members(&self, name: &str) -> bool {
@@ -212,8 +261,8 @@ impl Groups {
         name: &str,
         members: &[(String, Option<String>)],
     ) -> Result<Vec<Result<(), KafkaError>>, KafkaError> {
-        if self.is_consumer_group(name) {
-            return self.consumers.remove(name, members).await;
+        if let Some(left) = self.consumers.remove(name, members).await? {
+            return Ok(left);
         }
         let group = self.group(name).await?;
         let left = members
@@ -321,8 +370,9 @@ impl Groups {
                 group.change(|group, _| group.keep_unsaved(number));
             }
         }
+        self.close_if_upgraded(name, group).await;
         if group.change(|group, _| group.is_idle()) {
-            self.close_group(name);
+            self.close_handle(name, group);
         }
     }
 
@@ -339,11 +389,18 @@ impl Groups {
             self.close_group(name);
             return Err(KafkaError::NotCoordinator);
         }
-        if let Some(known) = self.handles.lock().get(name) {
-            return Ok(known.clone());
+        let known = self.handles.lock().get(name).cloned();
+        match known {
+            Some(known) if self.is_valid(name, &known) => return Ok(known),
+            Some(known) => self.close_handle(name, &known),
+            None => {}
         }
         let saved = self.saved_generation(name).await?.unwrap_or_default();
         let loaded = GroupHandle::new(saved, self.namespace.clock());
+        if !self.is_valid(name, &loaded) {
+            // It was upgraded just now. The client repeats its request.
+            return Err(KafkaError::NotCoordinator);
+        }
         let mut groups = self.handles.lock();
         let group = groups.entry(name.to_owned());
         Ok(group.or_insert_with(|| Arc::new(loaded)).clone())
@@ -378,6 +435,18 @@ impl Groups {
         let closed = self.handles.lock().remove(name);
         if let Some(closed) = closed {
             closed.close();
+        }
+    }
+
+    /// Like [`Groups::close_group`], but spares a later copy of the group.
+    fn close_handle(&self, name: &str, group: &GroupHandle) {
+        group.close();
+        let mut handles = self.handles.lock();
+        if handles
+            .get(name)
+            .is_some_and(|it| it.is_closed.load(Ordering::Relaxed))
+        {
+            handles.remove(name);
         }
     }
 

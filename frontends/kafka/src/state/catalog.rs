@@ -67,7 +67,8 @@ pub(crate) enum CatalogUpdate {
     /// Replaces the id of a static member that has restarted.
     RenameMember {
         group: String,
-        generation: i32,
+        /// [`SavedGeneration::origin`] at the coordinator.
+        origin: Option<Position>,
         from: String,
         to: String,
     },
@@ -201,6 +202,7 @@ impl Catalog {
                     ..SavedGeneration::default()
                 };
                 group.changed = at;
+                group.revision = Some(at);
             }
         }
     }
@@ -259,10 +261,10 @@ impl Object for Catalog {
             }
             CatalogUpdate::RenameMember {
                 group,
-                generation,
+                origin,
                 from,
                 to,
-            } => self.rename(&group, generation, &from, &to),
+            } => self.rename(at, &group, origin, (&from, &to))?,
             CatalogUpdate::Commit {
                 broker,
                 received,
@@ -328,7 +330,7 @@ impl Object for Catalog {
         for (name, group) in &self.groups {
             to.write(&(
                 name,
-                group.changed,
+                (group.changed, group.revision),
                 &group.generation,
                 group.consumers.as_deref(),
                 group.offsets.len() as u64,
@@ -358,11 +360,12 @@ impl Object for Catalog {
             configured_groups: read_entries(from, configured_groups)?,
             groups: BTreeMap::new(),
         };
-        while let Some((name, changed, generation, consumers, offsets)) =
+        while let Some((name, (changed, revision), generation, consumers, offsets)) =
             from.read::<(String, _, _, Option<ConsumerGroup>, u64)>()?
         {
             let group = SavedGroup {
                 changed,
+                revision,
                 generation,
                 consumer_bytes: consumers.as_ref().map_or(0, ConsumerGroup::bytes),
                 consumers: consumers.map(Arc::new),

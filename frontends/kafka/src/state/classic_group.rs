@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::Moment;
+use milonga_wire::Position;
 
 use crate::protocol::error::KafkaError;
 use crate::state::catalog::{SavedGeneration, SavedMember};
@@ -80,13 +81,18 @@ pub(crate) struct ClassicGroup {
     renamed: Option<(String, String)>,
     /// The group became empty, which is not saved yet.
     is_unsaved: bool,
+    /// The [`SavedGeneration::origin`] of all its generations.
+    origin: Option<Position>,
+    /// The members of the saved generation that have left.
+    departed: Vec<String>,
 }
 
 impl ClassicGroup {
     /// The group as its last coordinator saved it. Members get a full session timeout. They
-    /// rebalance if their assignments were not saved.
+    /// rebalance if their assignments were not saved, or not made by a leader.
     pub(crate) fn restored(saved: SavedGeneration, now: Moment) -> Self {
-        let is_abridged = saved.is_abridged;
+        let must_rebalance =
+            saved.is_abridged || (saved.leader.is_none() && !saved.members.is_empty());
         let members = saved.members.into_iter().map(|saved| {
             let id = saved.id.clone();
             let is_waiting = false;
@@ -110,8 +116,10 @@ impl ClassicGroup {
             phase: Phase::Stable,
             renamed: None,
             is_unsaved: false,
+            origin: saved.origin,
+            departed: vec![],
         };
-        if is_abridged {
+        if must_rebalance {
             group.begin_rebalance(now, None, false);
         }
         group
@@ -130,6 +138,7 @@ impl ClassicGroup {
             leader: self.leader.clone(),
             members: members.collect(),
             is_abridged: false,
+            origin: self.origin,
         }
     }
 
@@ -161,9 +170,7 @@ impl ClassicGroup {
         id: String,
         requires_id: bool,
     ) -> Result<Admission, KafkaError> {
-        if !(SESSION_TIMEOUTS.0..=SESSION_TIMEOUTS.1).contains(&joins.session()) {
-            return Err(KafkaError::InvalidSessionTimeout);
-        }
+        check_session(&joins)?;
         let named = self.static_member(joins.instance.as_deref());
         let mut replaced = None;
         match (joins.id.is_empty(), named) {
@@ -487,7 +494,10 @@ impl ClassicGroup {
             None => id,
         };
         if self.pending.remove(id).is_none() {
-            self.members.remove(id).ok_or(KafkaError::UnknownMember)?;
+            let member = self.members.remove(id).ok_or(KafkaError::UnknownMember)?;
+            if !member.saved.assignment.is_empty() {
+                self.departed.push(member.saved.id);
+            }
             self.continue_without(now);
             self.tick(now);
         }
@@ -499,10 +509,14 @@ impl ClassicGroup {
         std::mem::take(&mut self.is_unsaved).then(|| self.saved(BTreeMap::new()))
     }
 
-    /// The generation, and the old and new id of a static member that has restarted.
-    pub(crate) fn take_renamed(&mut self) -> Option<(i32, String, String)> {
-        let (from, to) = self.renamed.take()?;
-        Some((self.generation, from, to))
+    /// The members that have left, and that the log may still have.
+    pub(crate) fn take_departed(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.departed)
+    }
+
+    /// The old and the new id of a static member that has restarted.
+    pub(crate) fn take_renamed(&mut self) -> Option<(String, String)> {
+        self.renamed.take()
     }
 
     /// Puts back a generation that could not be saved.
@@ -535,6 +549,14 @@ impl ClassicGroup {
             .map(|(id, member)| (id.clone(), member.saved.assignment.clone()));
         self.saved(assigned.collect())
     }
+}
+
+/// Checks the session timeout that a member asks for.
+pub(crate) fn check_session(joins: &SavedMember) -> Result<(), KafkaError> {
+    let is_valid = (SESSION_TIMEOUTS.0..=SESSION_TIMEOUTS.1).contains(&joins.session());
+    is_valid
+        .then_some(())
+        .ok_or(KafkaError::InvalidSessionTimeout)
 }
 
 impl Member {

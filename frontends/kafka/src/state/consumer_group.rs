@@ -23,14 +23,17 @@
 //! Source: KIP-848; KIP-1251 for older epochs.
 
 pub(crate) mod assignors;
+mod classic_members;
 pub(crate) mod deadlines;
 pub(crate) mod heartbeat;
+mod migration;
 pub(crate) mod patterns;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
@@ -81,9 +84,27 @@ pub(crate) struct ConsumerMember {
     pub(crate) assigned: BTreeMap<PartitionId, i32>,
     /// Likewise, the partitions that it must give up.
     pub(crate) revoking: BTreeMap<PartitionId, i32>,
+    /// `None` if it speaks the `consumer` protocol.
+    pub(crate) classic: Option<ClassicDetails>,
+}
+
+/// The part of a member that only the classic protocol has.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ClassicDetails {
+    session_ms: u32,
+    /// Assignment protocols, the preferred one first, each with the member's metadata.
+    protocols: Vec<(String, Bytes)>,
+    /// It was taken over from a classic generation, and has not joined since.
+    is_inherited: bool,
 }
 
 impl ConsumerMember {
+    /// True if it may have a generation above its epoch: one that was never saved, and so gave it
+    /// no partitions.
+    fn is_inherited(&self) -> bool {
+        self.classic.as_ref().is_some_and(|it| it.is_inherited)
+    }
+
     /// The epoch since which it holds a partition, if it does.
     fn holds_since(&self, partition: &PartitionId) -> Option<i32> {
         self.assigned
@@ -119,6 +140,8 @@ impl SubscribedTopics {
 pub(crate) struct ConsumerGroup {
     /// Position of the last change; `None` for a group that is not saved yet.
     revision: Option<Position>,
+    /// The number of the classic generation that it has succeeded.
+    last_generation: i32,
     /// Rises whenever the targets are computed.
     pub(crate) epoch: i32,
     pub(crate) members: BTreeMap<String, ConsumerMember>,
@@ -140,6 +163,15 @@ pub(crate) struct GroupChange {
 }
 
 impl ConsumerGroup {
+    /// The group without members that succeeds a classic generation, saved at `revision`.
+    pub(crate) fn succeeding(last_generation: i32, revision: Option<Position>) -> Self {
+        Self {
+            revision,
+            last_generation,
+            ..Self::default()
+        }
+    }
+
     /// The change that makes `next` of this group, if they differ.
     fn change_to(&self, next: &Self) -> Option<GroupChange> {
         (self != next).then(|| GroupChange {
@@ -171,6 +203,7 @@ impl ConsumerGroup {
         Self {
             revision: Some(at),
             epoch: self.epoch.saturating_add(1),
+            last_generation: self.last_generation.saturating_add(1),
             ..Self::default()
         }
     }
@@ -187,6 +220,10 @@ impl ConsumerGroup {
                 .chain(&member.subscription.names)
                 .chain(&member.subscription.pattern);
             bytes += MEMBER_BYTES + texts.map(of_text).sum::<usize>();
+            let protocols = member.classic.iter().flat_map(|it| &it.protocols);
+            bytes += protocols
+                .map(|(name, it)| of_text(name) + it.len())
+                .sum::<usize>();
             held += member.assigned.len() + member.revoking.len();
         }
         let SubscribedTopics { by_name, matches } = &self.topics;
@@ -247,7 +284,13 @@ impl ConsumerGroup {
         let was_held = |it| member.holds_since(&it).is_some_and(|since| since <= epoch);
         let is_valid = member.epoch != AWAY
             && (epoch == member.epoch || (epoch < member.epoch && partitions.all(was_held)));
-        is_valid.then_some(()).ok_or(KafkaError::StaleMemberEpoch)
+        if is_valid || (epoch > member.epoch && member.is_inherited()) {
+            Ok(())
+        } else if member.classic.is_some() {
+            Err(KafkaError::IllegalGeneration)
+        } else {
+            Err(KafkaError::StaleMemberEpoch)
+        }
     }
 
     /// Checks that a member which reads offsets has its current epoch.

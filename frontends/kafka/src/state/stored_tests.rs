@@ -45,6 +45,7 @@ fn the_catalogue_keeps_its_bytes() {
         leader: Some("m".into()),
         members: vec![member],
         is_abridged: false,
+        origin: None,
     };
     let join = |port| CatalogUpdate::Join {
         address: BrokerAddress {
@@ -93,7 +94,7 @@ fn the_catalogue_keeps_its_bytes() {
         },
         CatalogUpdate::RenameMember {
             group: "g".into(),
-            generation: 3,
+            origin: None,
             from: "m".into(),
             to: "n".into(),
         },
@@ -256,6 +257,7 @@ fn first_consumer() -> CatalogUpdate {
         pattern: Some("p".into()),
         assignor: Some(Assignor::Range),
         owned: None,
+        classic: None,
     };
     let known = KnownTopics {
         find: &|name| (name == "t").then_some((TopicId(4, 5), 1)),

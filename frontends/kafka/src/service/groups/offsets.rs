@@ -68,8 +68,9 @@ impl Groups {
             let checked = self
                 .namespace
                 .read_stale(|it| name.check_epoch(it, partitions));
-            checked.unwrap_or(Err(KafkaError::UnknownMember))?;
-            return Ok(Some(name.generation));
+            if let Some(checked) = checked {
+                return checked.map(|()| Some(name.generation));
+            }
         }
         let group = self.group(&name.group).await?;
         let saved = || {
@@ -145,6 +146,11 @@ impl MemberName {
         catalog: &Catalog,
         partitions: impl Iterator<Item = &'a PartitionName>,
     ) -> Option<Result<(), KafkaError>> {
+        let group = catalog.consumer_group(&self.group)?;
+        // Told that it is unknown, a static member would join again and fence its successor.
+        if self.find_in(group) == Err(KafkaError::FencedInstance) {
+            return Some(Err(KafkaError::FencedInstance));
+        }
         catalog.check_consumer_commit(&self.group, (&self.member, self.generation), partitions)
     }
 }

@@ -64,7 +64,10 @@ pub(super) async fn heartbeat(
 /// A message for the errors that clients pass on to the application.
 fn explain(error: KafkaError) -> Option<&'static str> {
     Some(match error {
-        KafkaError::GroupNotFound => "the group has classic members; stop them all first",
+        KafkaError::GroupNotFound => {
+            "the classic group cannot be converted: its members are no consumers, use an assignor \
+             with data of its own, or have too large subscriptions; stop them all first"
+        }
         KafkaError::GroupTooLarge => "the group has too many members, subscriptions or patterns",
         KafkaError::InvalidRegularExpression => "the regular expression is malformed or too large",
         KafkaError::UnreleasedInstance => "another member with this instance id has not left",
@@ -125,6 +128,7 @@ fn parse_heartbeat(
         owned: request
             .topic_partitions
             .map(|it| it.into_iter().flat_map(partitions_of).collect()),
+        classic: None,
     };
     Ok((request.group_id, beat))
 }
@@ -178,7 +182,7 @@ fn describe_group(group: &ConsumerGroup) -> DescribedConsumerGroup {
         subscribed_topic_regex: member.subscription.pattern.clone(),
         assignment: name_topics(by_topic(member.assigned.keys())),
         target_assignment: name_topics(by_topic(group.target_of(id).iter())),
-        member_type: 1,
+        member_type: member.classic.is_none().into(),
     };
     DescribedConsumerGroup {
         group_state: group.state().name().to_owned(),

@@ -94,14 +94,23 @@ pub(super) async fn sync(
         .collect();
     let groups = &context.services.groups;
     let assigned = async {
-        let (protocol_type, protocol_name) = groups.protocol(&member).await?;
+        let ((protocol_type, protocol_name), ready) =
+            match groups.consumers.sync_classic(&member).await? {
+                Some((protocol, assignment)) => {
+                    (("consumer".to_owned(), protocol), Some(assignment))
+                }
+                None => (groups.protocol(&member).await?, None),
+            };
         if request.protocol_type.is_some_and(|it| it != protocol_type)
             || request.protocol_name.is_some_and(|it| it != protocol_name)
         {
             return Err(KafkaError::InconsistentProtocol);
         }
         Ok(SyncGroupResponse {
-            assignment: groups.sync(member, assignments).await?,
+            assignment: match ready {
+                Some(assignment) => assignment,
+                None => groups.sync(member, assignments).await?,
+            },
             protocol_type: Some(protocol_type),
             protocol_name: Some(protocol_name),
             ..Default::default()

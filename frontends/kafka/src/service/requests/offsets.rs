@@ -28,18 +28,13 @@ pub(super) async fn commit(
     let keys: Vec<_> = request.topics.iter().map(|it| it.topic.clone()).collect();
     let (names, newest_topic) = find_names(context, &keys).await;
     let commit = |offsets| async move {
-        let is_member = !member.member.is_empty();
-        if is_member
-            && !knows_member_epochs
-            && context.services.groups.is_consumer_group(&member.group)
-        {
-            let group = context
-                .services
-                .groups
-                .consumers
-                .describe(&member.group)
-                .await?;
-            group.identify(&member.member, None)?;
+        let has_epoch = |catalog: &Catalog| {
+            let found = catalog
+                .consumer_group(&member.group)
+                .and_then(|it| it.members.get(&member.member));
+            found.is_some_and(|it| it.classic.is_none())
+        };
+        if !knows_member_epochs && context.services.namespace.read_stale(has_epoch) {
             return Err(KafkaError::UnsupportedVersion);
         }
         match context

@@ -1,14 +1,16 @@
 //! The catalogue's rules for groups of the `consumer` protocol. Pure.
 //!
-//! - KAFKA-39 A group has members of one protocol at most. Without members it takes the protocol of
-//!   the next one, and keeps its offsets.
+//! - KAFKA-39 All members of a group are in its classic generation, or all are in its
+//!   [`ConsumerGroup`]. It keeps its offsets when that changes.
+//! - KAFKA-63 A coordinator's copy of a classic group changes nothing once the group has had the
+//!   `consumer` protocol, even if it is classic again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use milonga_wire::Position;
 
-use super::{Catalog, PartitionName};
+use super::{Catalog, PartitionName, SavedGeneration};
 use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicId;
 use crate::state::consumer_group::{ConsumerGroup, GroupChange};
@@ -36,23 +38,35 @@ impl Catalog {
         self.brokers().map(|(id, ..)| id).collect()
     }
 
-    /// Checks that a member of the `consumer` protocol may join (KAFKA-39).
-    pub(crate) fn check_no_classic_members(&self, name: &str) -> Result<(), KafkaError> {
-        let is_free = self
-            .groups
-            .get(name)
-            .is_none_or(|it| it.generation.members.is_empty());
-        is_free.then_some(()).ok_or(KafkaError::GroupNotFound)
+    /// The state to which the next [`GroupChange`] applies. For a classic group it has no members.
+    pub(crate) fn consumer_base(&self, name: &str) -> Arc<ConsumerGroup> {
+        let Some(group) = self.groups.get(name) else {
+            return Arc::default();
+        };
+        let succeed = || {
+            Arc::new(ConsumerGroup::succeeding(
+                group.generation.number,
+                group.revision,
+            ))
+        };
+        group.consumers.clone().unwrap_or_else(succeed)
     }
 
-    /// Checks that a classic member may join (KAFKA-39).
-    pub(crate) fn check_no_consumer_members(&self, name: &str) -> Result<(), KafkaError> {
-        let is_free = self
-            .consumer_group(name)
-            .is_none_or(|it| it.members.is_empty());
-        is_free
-            .then_some(())
-            .ok_or(KafkaError::InconsistentProtocol)
+    /// The saved generation of a classic group with members.
+    pub(crate) fn used_generation(&self, name: &str) -> Option<&SavedGeneration> {
+        Some(&self.groups.get(name)?.generation).filter(|it| !it.members.is_empty())
+    }
+
+    /// True if the group has the `consumer` protocol and members, which may be classic ones.
+    pub(crate) fn has_consumer_members(&self, name: &str) -> bool {
+        self.consumer_group(name)
+            .is_some_and(|it| !it.members.is_empty())
+    }
+
+    /// True if a classic group with this [`SavedGeneration::origin`] is still valid (KAFKA-63).
+    pub(crate) fn is_classic_since(&self, name: &str, origin: Option<Position>) -> bool {
+        let saved = self.groups.get(name).and_then(|it| it.generation.origin);
+        saved == origin && !self.has_consumer_members(name)
     }
 
     /// Checks the commit of a member with its epoch (KAFKA-38). `None` if the group is classic.
@@ -86,9 +100,8 @@ impl Catalog {
         if self.broker_ids() != brokers {
             return Err(KafkaError::NotCoordinator);
         }
-        self.check_no_classic_members(&name)?;
-        let saved = self.consumer_group(&name);
-        let mut consumers = saved.map(|it| ConsumerGroup::clone(it)).unwrap_or_default();
+
+        let mut consumers = Arc::unwrap_or_clone(self.consumer_base(&name));
         consumers.apply(at, change)?;
         let bytes = consumers.bytes();
         let before = self.groups.get(&name).map_or(0, |it| it.consumer_bytes);
@@ -99,11 +112,20 @@ impl Catalog {
             }
         }
         let group = self.groups.entry(name).or_default();
-        // No later classic generation may have the number of an epoch.
-        group.generation.number = group.generation.number.max(consumers.epoch);
-        "consumer".clone_into(&mut group.generation.protocol_type);
-        group.consumers = Some(Arc::new(consumers));
-        group.consumer_bytes = bytes;
+        if let Some(generation) = consumers.downgraded(group.generation.number) {
+            group.generation = generation;
+            (group.consumers, group.consumer_bytes) = (None, 0);
+        } else {
+            group.generation = SavedGeneration {
+                // No later classic generation may have the number of an epoch.
+                number: group.generation.number.max(consumers.epoch),
+                protocol_type: "consumer".to_owned(),
+                origin: Some(at),
+                ..SavedGeneration::default()
+            };
+            (group.consumers, group.consumer_bytes) = (Some(Arc::new(consumers)), bytes);
+        }
+        group.revision = Some(at);
         group.changed = at;
         Ok(())
     }

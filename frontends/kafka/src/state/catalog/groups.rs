@@ -68,11 +68,13 @@ pub(crate) struct SavedGeneration {
     pub(crate) number: i32,
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
-    /// `None` without members.
+    /// `None` without members, and after a downgrade, until the members have rebalanced.
     pub(crate) leader: Option<String>,
     pub(crate) members: Vec<SavedMember>,
     /// True if the subscriptions and assignments of the members were left out.
     pub(crate) is_abridged: bool,
+    /// Position of the group's last change under the `consumer` protocol (KAFKA-63).
+    pub(crate) origin: Option<Position>,
 }
 
 impl SavedGeneration {
@@ -97,6 +99,8 @@ pub(crate) struct SavedGroup {
     /// Position of the last change.
     pub(super) changed: Position,
     pub(crate) generation: SavedGeneration,
+    /// Position of the last change of `generation` (KAFKA-61).
+    pub(super) revision: Option<Position>,
     /// `None` for a classic group. Shared, so that the coordinator decides without the lock.
     pub(crate) consumers: Option<Arc<ConsumerGroup>>,
     /// [`ConsumerGroup::bytes`] of `consumers`. Not stored.
@@ -171,33 +175,44 @@ impl Catalog {
         group: String,
         generation: SavedGeneration,
     ) -> Result<(), KafkaError> {
-        self.check_no_consumer_members(&group)?;
+        if !self.is_classic_since(&group, generation.origin) {
+            return Err(KafkaError::NotCoordinator);
+        }
         let saved = self.groups.entry(group).or_default();
         // A repeated request changes nothing.
         if generation.number <= saved.generation.number && generation != saved.generation {
             return Err(KafkaError::NotCoordinator);
         }
         saved.generation = generation;
+        saved.revision = Some(at);
         saved.consumers = None;
         saved.consumer_bytes = 0;
         saved.changed = at;
         Ok(())
     }
 
-    pub(super) fn rename(&mut self, group: &str, generation: i32, from: &str, to: &str) {
-        let saved = self
-            .groups
-            .get_mut(group)
-            .map(|group| &mut group.generation);
-        let Some(saved) = saved.filter(|saved| saved.number == generation) else {
-            return;
+    pub(super) fn rename(
+        &mut self,
+        at: Position,
+        group: &str,
+        origin: Option<Position>,
+        (from, to): (&str, &str),
+    ) -> Result<(), KafkaError> {
+        if !self.is_classic_since(group, origin) {
+            return Err(KafkaError::NotCoordinator);
+        }
+        let Some(group) = self.groups.get_mut(group) else {
+            return Ok(());
         };
+        group.revision = Some(at);
+        let saved = &mut group.generation;
         for member in saved.members.iter_mut().filter(|member| member.id == from) {
             to.clone_into(&mut member.id);
         }
         if saved.leader.as_deref() == Some(from) {
             saved.leader = Some(to.to_owned());
         }
+        Ok(())
     }
 
     pub(super) fn commit(

@@ -188,7 +188,7 @@ async fn a_restarted_static_member_replaces_itself() {
     );
     assert_eq!(rig.group.generation_of("b").unwrap().unwrap().generation, 1);
     assert_eq!(rig.group.assignment("b", 1), Some(Ok("a".into())));
-    let renamed = Some((1, "a".to_owned(), "b".to_owned()));
+    let renamed = Some(("a".to_owned(), "b".to_owned()));
     assert_eq!(rig.group.take_renamed(), renamed);
     assert_eq!(join(&mut rig, "a", "c"), Err(KafkaError::FencedInstance));
 }

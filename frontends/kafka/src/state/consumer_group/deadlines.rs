@@ -8,15 +8,23 @@ use std::time::Duration;
 
 use milonga_host::Moment;
 
-use super::{ConsumerGroup, PartitionId};
+use super::{ConsumerGroup, ConsumerMember, PartitionId};
 
 #[derive(Debug, Default)]
 pub(crate) struct MemberDeadlines {
     /// The coordinator's period between outages in which the timeouts were started.
     period: u64,
     heard_at: BTreeMap<String, Moment>,
-    /// The partitions that each member must give up, and the time since which it must.
-    revoking: BTreeMap<String, (BTreeMap<PartitionId, i32>, Moment)>,
+    /// The members that must give up partitions or join again, and the time since which they must.
+    awaited: BTreeMap<String, (MemberProgress, Moment)>,
+}
+
+/// A member's epoch, the number of its partitions, and those that it must give up. Each step
+/// towards its target changes one.
+type MemberProgress = (i32, usize, BTreeMap<PartitionId, i32>);
+
+fn progress_of(member: &ConsumerMember) -> MemberProgress {
+    (member.epoch, member.assigned.len(), member.revoking.clone())
 }
 
 impl MemberDeadlines {
@@ -35,8 +43,8 @@ impl MemberDeadlines {
         self.heard_at.insert(member.to_owned(), now);
     }
 
-    /// The members that are silent, or keep partitions beyond their rebalance timeout. Starts the
-    /// timeouts that are new.
+    /// The members that are silent, or have not done their part within their rebalance timeout.
+    /// Starts the timeouts that are new. Classic members have their own `session_timeout`.
     pub(crate) fn find_expired(
         &mut self,
         group: &ConsumerGroup,
@@ -44,21 +52,27 @@ impl MemberDeadlines {
         now: Moment,
     ) -> Vec<String> {
         self.heard_at.retain(|id, _| group.members.contains_key(id));
-        self.revoking.retain(|id, (partitions, _)| {
+        self.awaited.retain(|id, (progress, _)| {
             group
                 .members
                 .get(id)
-                .is_some_and(|it| it.revoking == *partitions)
+                .is_some_and(|it| progress_of(it) == *progress)
         });
         let mut expired = vec![];
         for (id, member) in &group.members {
             let heard_at = self.heard_at.entry(id.clone()).or_insert(now);
-            let mut is_expired = now.since(*heard_at) >= session_timeout;
-            if !member.revoking.is_empty() {
-                let entry = self.revoking.entry(id.clone());
-                let (_, since) = entry.or_insert_with(|| (member.revoking.clone(), now));
+            let own = member
+                .classic
+                .as_ref()
+                .map(|it| Duration::from_millis(it.session_ms.into()));
+            let mut is_expired = now.since(*heard_at) >= own.unwrap_or(session_timeout);
+            if !member.revoking.is_empty() || (own.is_some() && group.must_rejoin(id, member)) {
+                let entry = self.awaited.entry(id.clone());
+                let (_, since) = entry.or_insert_with(|| (progress_of(member), now));
                 is_expired |=
                     now.since(*since) >= Duration::from_millis(member.rebalance_ms.into());
+            } else {
+                self.awaited.remove(id);
             }
             if is_expired {
                 expired.push(id.clone());

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assignors::{Assignor, Subscriber};
 use super::patterns::PatternMatches;
 use super::{
-    AWAY, ConsumerGroup, ConsumerMember, GroupChange, JOINING, LEAVING, PartitionSet,
-    SubscribedTopics, Subscription,
+    AWAY, ClassicDetails, ConsumerGroup, ConsumerMember, GroupChange, JOINING, LEAVING,
+    PartitionSet, SubscribedTopics, Subscription,
 };
 use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicId;
@@ -35,6 +35,8 @@ pub(crate) struct Heartbeat {
     pub(crate) assignor: Option<Assignor>,
     /// The partitions that the member consumes.
     pub(crate) owned: Option<PartitionSet>,
+    /// Present if this stands for the join of a classic member.
+    pub(crate) classic: Option<ClassicDetails>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -67,14 +69,25 @@ impl ConsumerGroup {
             return Ok((answer, self.leave(beat)?));
         }
         // Most heartbeats change nothing, and copy only their member.
-        let mut next = Cow::Borrowed(self);
+        self.advance(Cow::Borrowed(self), beat, known)
+    }
+
+    /// Applies the heartbeat of a member that stays to `next`. The change leads from this group to
+    /// the result.
+    pub(super) fn advance(
+        &self,
+        mut next: Cow<'_, Self>,
+        beat: &Heartbeat,
+        known: &KnownTopics<'_>,
+    ) -> Result<(HeartbeatAnswer, Option<GroupChange>), KafkaError> {
         if beat.epoch == JOINING {
             next.to_mut().admit(beat)?;
         }
         let before = next.find_member(beat)?;
         check_epoch(before, beat)?;
         let member = updated(before, beat);
-        let needs_targets = !next.targets.contains_key(&beat.member)
+        let needs_targets = self.members.is_empty()
+            || !next.targets.contains_key(&beat.member)
             || member.subscription != before.subscription
             || !next.topics.is_current_for(&member.subscription, known);
         if member != *before || beat.epoch == JOINING {
@@ -151,6 +164,7 @@ impl ConsumerGroup {
         self.identify(&beat.member, beat.instance.as_deref())?;
         self.members
             .get(&beat.member)
+            .filter(|it| it.classic.is_some() == beat.classic.is_some())
             .ok_or(KafkaError::UnknownMember)
     }
 
@@ -178,11 +192,14 @@ impl ConsumerGroup {
         let named = beat.instance.as_ref().and_then(|it| self.static_member(it));
         let place = named.unwrap_or(&beat.member).clone();
         let mut member = self.members.remove(&place).unwrap_or_default();
-        if place != beat.member && member.epoch != AWAY {
+        // A classic member does not announce its restart, and expects to fence its predecessor.
+        let is_free = member.epoch == AWAY || member.classic.is_some() || beat.classic.is_some();
+        if place != beat.member && !is_free {
             return Err(KafkaError::UnreleasedInstance);
         }
         member.epoch = member.epoch.max(JOINING);
         member.instance.clone_from(&beat.instance);
+        member.classic.clone_from(&beat.classic);
         self.members.insert(beat.member.clone(), member);
         if let Some(target) = self.targets.remove(&place) {
             self.targets.insert(beat.member.clone(), target);
@@ -244,6 +261,10 @@ impl ConsumerGroup {
             .map(|(id, _)| id.clone())
             .zip(targets)
             .collect();
+        if self.members.values().any(|it| it.classic.is_some()) {
+            // The epoch may become the number of a generation (KAFKA-4).
+            self.epoch = self.epoch.max(self.last_generation);
+        }
         // Kafka counts the empty group as epoch 1.
         self.epoch = self.epoch.max(1).saturating_add(1);
     }
@@ -279,7 +300,11 @@ impl ConsumerGroup {
 
 impl SubscribedTopics {
     /// False if a topic of the subscription was created, has grown or was deleted.
-    fn is_current_for(&self, subscription: &Subscription, known: &KnownTopics<'_>) -> bool {
+    pub(super) fn is_current_for(
+        &self,
+        subscription: &Subscription,
+        known: &KnownTopics<'_>,
+    ) -> bool {
         let mut patterns = subscription.pattern.iter();
         let mut names = self.names_in(subscription);
         patterns.all(|it| self.matches.get(it) == known.matches.get(it))

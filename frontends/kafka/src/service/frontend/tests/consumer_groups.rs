@@ -13,7 +13,7 @@ use crate::protocol::messages::offsets::{OffsetFetchGroup, OffsetFetchRequest};
 use crate::state::catalog::Catalog;
 
 /// A heartbeat for the group `g`. A join subscribes to the topics that begin with `t`.
-fn beat(id: &str, member_epoch: i32) -> ConsumerGroupHeartbeatRequest {
+pub(super) fn beat(id: &str, member_epoch: i32) -> ConsumerGroupHeartbeatRequest {
     let is_join = member_epoch == 0;
     ConsumerGroupHeartbeatRequest {
         group_id: "g".to_owned(),
@@ -27,7 +27,11 @@ fn beat(id: &str, member_epoch: i32) -> ConsumerGroupHeartbeatRequest {
 }
 
 /// Returns the error code, or the member's epoch and the number of topics that it is told.
-async fn send(front: &Frontend, id: &str, epoch: i32) -> Result<(i32, Option<usize>), i16> {
+pub(super) async fn send(
+    front: &Frontend,
+    id: &str,
+    epoch: i32,
+) -> Result<(i32, Option<usize>), i16> {
     let response = exchange(front, 1, beat(id, epoch)).await;
     let topics = response.assignment.map(|it| it.topic_partitions.len());
     match response.error_code {
@@ -142,7 +146,7 @@ async fn the_offsets_of_a_transaction_are_checked_again_once_they_are_added() {
 
 /// KAFKA-39.
 #[tokio::test(start_paused = true)]
-async fn only_an_empty_group_changes_its_protocol_and_it_keeps_its_offsets() {
+async fn a_group_with_opaque_assignments_changes_its_protocol_only_when_empty() {
     let cluster = Cluster::new(1, 2, 8, 1);
     let front = front_end(&cluster, 1).await;
     create(&front, "t").await;
