@@ -29,7 +29,6 @@ KNOWN = {
     "order of leases": "etcd lists them by expiry",
     "hash": "etcd's depends on its storage",
     "hash of a compaction": "etcd answers with the hash that it stored then, and names the compaction before",
-    "prev_kv at the compaction": "etcd has dropped the previous values of events at the compacted revision",
 }
 # Not drawn or not compared, since etcd's answer depends on chance or time: ties among more than twelve sorted keys, the
 # order of a lease's keys, the remaining time of a lease, and the division of events and keys into messages.
@@ -332,9 +331,6 @@ class Comparison:
         for watcher in sorted({*ours, *theirs}):
             for one, other in zip(ours[watcher], theirs[watcher]):
                 is_event = not isinstance(one, tuple) and not isinstance(other, tuple)
-                if is_event and one.kv.mod_revision in self.compactions[-1:] and one.HasField("prev_kv"):
-                    self.note("prev_kv at the compaction")
-                    one.ClearField("prev_kv")
                 self.expect_equal(f"watcher {watcher}", one, other)
                 self.counts["events" if is_event else "other watch responses"] += 1
             self.expect_equal(f"watcher {watcher}, in their number", len(ours[watcher]), len(theirs[watcher]))

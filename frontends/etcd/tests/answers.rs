@@ -85,7 +85,7 @@ impl Requests {
         let filter = self.pick(&[None, None, Some("NOPUT"), Some("NODELETE")]);
         let mut start = self.pick(&[0, 0, self.near(20).min(self.revision + 1)]);
         if start == self.compacted {
-            // From there, etcd leaves out the previous values of the first events.
+            // `etcd_differential.py` compares watches from there.
             start += 1;
         }
         let create = json!({

@@ -100,6 +100,25 @@ async fn of_several_errors_the_same_is_named_as_by_etcd_3_7_4() {
     }
 }
 
+/// Kubernetes' storage test `WatchFromZero` depends on it.
+#[tokio::test(start_paused = true)]
+async fn a_new_watch_gets_no_previous_value_at_the_compacted_revision_as_in_etcd_3_7_4() {
+    let front = frontend(&Cluster::new(1, 1, 8, 1)).await;
+    for _ in 2..=4 {
+        put_key(&front).await;
+    }
+    post(&front, "kv/compaction", json!({"revision": 3})).await;
+    let request = WatchCommand::Create(WatchCreateRequest {
+        prev_kv: true,
+        ..watch("a", 3)
+    });
+
+    let [_, at, after] = watch_responses(&front, vec![request]).await;
+
+    assert_eq!(at.events[0].prev_kv, None);
+    assert_eq!(after.events[0].prev_kv, at.events[0].kv);
+}
+
 /// Regression: it got the whole history.
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_a_negative_revision_is_refused_as_by_etcd_3_7_4() {

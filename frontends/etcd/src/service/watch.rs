@@ -123,8 +123,7 @@ impl WatchSession {
                     .filter(|_| !needs_newest);
                 let reached = next.map_or(revision, |next| next - 1);
                 self.send(created, reached.min(revision).max(1)).await?;
-                match id.and_then(|id| self.watchers_mut().end_if_before(id, compacted, compacted))
-                {
+                match id.and_then(|id| self.watchers_mut().hide_compacted(id, compacted)) {
                     Some(ended) => self.send(ended, revision).await,
                     None => Ok(()),
                 }

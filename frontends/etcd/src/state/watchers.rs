@@ -52,6 +52,8 @@ struct Watcher {
     start: i64,
     /// Revision of the last event that was sent.
     last_event: i64,
+    /// The compacted revision when it was created.
+    compacted: i64,
     request: WatchCreateRequest,
 }
 
@@ -103,6 +105,7 @@ impl Watchers {
             range,
             start,
             last_event: 0,
+            compacted: 0,
             request,
         };
         self.all.insert(id, watcher);
@@ -209,13 +212,15 @@ impl Watchers {
         due.map(|(id, _)| *id).collect()
     }
 
+    /// Keeps compacted history from a new watcher, even if it is not dropped yet. The watcher ends
+    /// if it starts below `compacted`, and gets no previous values at that revision, as in etcd.
+    pub(crate) fn hide_compacted(&mut self, id: i64, compacted: i64) -> Option<WatchResponse> {
+        self.all.get_mut(&id)?.compacted = compacted;
+        self.end_if_before(id, compacted, compacted)
+    }
+
     /// Ends a watcher that needs events below `revision`. It may start again at `compacted`.
-    pub(crate) fn end_if_before(
-        &mut self,
-        id: i64,
-        revision: i64,
-        compacted: i64,
-    ) -> Option<WatchResponse> {
+    fn end_if_before(&mut self, id: i64, revision: i64, compacted: i64) -> Option<WatchResponse> {
         self.next_revision(id).filter(|next| *next < revision)?;
         let canceled = self.cancel(id)?;
         if self.compacted.len() == COMPACTED_MAX {
@@ -301,8 +306,9 @@ impl Watcher {
         };
         let is_wanted =
             kv.mod_revision >= next && !self.request.filters.contains(&(unwanted as i32));
+        let has_previous = self.request.prev_kv && kv.mod_revision > self.compacted;
         is_wanted.then(|| Event {
-            prev_kv: event.prev_kv.clone().filter(|_| self.request.prev_kv),
+            prev_kv: event.prev_kv.clone().filter(|_| has_previous),
             ..event.clone()
         })
     }
