@@ -8,6 +8,7 @@
 //! Topics, Cleaner           creation, settings and deletion; retention and compaction
 //! Compactor, Snapshots      rewrites of batches; index pages and snapshots of partitions
 //! Feeds, Transactions       the change feeds that run here; the transactions of producers
+//! Shares                    the locks and sessions of share groups, in the partitions led here
 //! Partitions, Groups        the partitions that are open here; the groups coordinated here
 //! Membership                this front end among the others: its id, heartbeats, share of the work
 //! LogFollower               keeps the copies current, and knows of outages
@@ -38,6 +39,8 @@ mod partitions;
 mod requests;
 mod response_budget;
 mod services;
+mod share_groups;
+mod shares;
 mod snapshots;
 mod topics;
 mod transactions;

@@ -1,9 +1,9 @@
 //! The state of topics, groups and transactions, and all decisions about it. Pure.
 //!
-//! `catalog.rs`, `partition.rs` and `transaction_table.rs` are replicated objects, whose updates
-//! and snapshots are stored in the log. Both grow in one way. An update is an enum that gains
-//! variants at its end. A snapshot begins with an enum whose variant names the form of all that
-//! follows. A stored variant, and the structs within it, never change.
+//! `catalog.rs`, `partition.rs`, `share/partition.rs` and `transaction_table.rs` are replicated
+//! objects, whose updates and snapshots are stored in the log. Both grow in one way. An update is
+//! an enum that gains variants at its end. A snapshot begins with an enum whose variant names the
+//! form of all that follows. A stored variant, and the structs within it, never change.
 
 pub(crate) mod cache;
 pub(crate) mod catalog;
@@ -24,6 +24,7 @@ pub(crate) mod replicas;
 pub(crate) mod retries;
 mod setting_values;
 pub(crate) mod settings;
+pub(crate) mod share;
 pub(crate) mod shown_settings;
 pub(crate) mod snapshot_plan;
 #[cfg(test)]

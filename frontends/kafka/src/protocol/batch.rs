@@ -268,10 +268,10 @@ pub(crate) struct KeyedRecord<'a> {
     /// Size without its length.
     body_bytes: usize,
     /// Offset delta within the batch.
-    number: u32,
+    pub(crate) number: u32,
     time_ms: i64,
     pub(crate) key: Option<&'a [u8]>,
-    pub(crate) has_value: bool,
+    pub(crate) value: Option<&'a [u8]>,
 }
 
 /// The records of a batch, decompressed; `None` if that fails.
@@ -305,21 +305,13 @@ pub(crate) fn keyed_records<'a>(
         if number >= header.records || all.last().is_some_and(|last| last.number >= number) {
             return None;
         }
-        let key = match usize::try_from(varint(&mut record)?) {
-            Ok(length) => {
-                let (key, behind) = record.split_at_checked(length)?;
-                record = behind;
-                Some(key)
-            }
-            Err(_) => None,
-        };
         all.push(KeyedRecord {
             whole: &from[..from.len() - rest.len()],
             body_bytes: length,
             number,
             time_ms,
-            key,
-            has_value: varint(&mut record)? >= 0,
+            key: take_bytes(&mut record).ok()?,
+            value: take_bytes(&mut record).ok()?,
         });
     }
     (all.len() == header.count as usize).then_some(all)
@@ -382,6 +374,16 @@ fn record_times(batch: &[u8], from: u32) -> Option<Vec<(u32, i64)>> {
 fn varint(bytes: &mut &[u8]) -> Option<i64> {
     let value = codec::varint(bytes)?;
     Some((value >> 1).cast_signed() ^ -((value & 1).cast_signed()))
+}
+
+/// Reads a key or a value, which may be null.
+fn take_bytes<'a>(from: &mut &'a [u8]) -> Result<Option<&'a [u8]>, KafkaError> {
+    let Ok(length) = usize::try_from(varint(from).ok_or(KafkaError::CorruptBatch)?) else {
+        return Ok(None);
+    };
+    from.split_off(..length)
+        .map(Some)
+        .ok_or(KafkaError::CorruptBatch)
 }
 
 fn put_varint(to: &mut Vec<u8>, value: i64) {
@@ -557,15 +559,7 @@ pub(crate) mod tests {
         let records = keyed_records(&header, &batch[HEADER_BYTES..]).unwrap();
         records
             .into_iter()
-            .map(|record| {
-                let mut rest = record.whole;
-                varint(&mut rest).unwrap();
-                rest = &rest[1..];
-                let [.., key] = [(); 3].map(|()| varint(&mut rest).unwrap());
-                rest = &rest[usize::try_from(key).unwrap_or(0)..];
-                let length = usize::try_from(varint(&mut rest).unwrap()).unwrap();
-                String::from_utf8(rest[..length].to_vec()).unwrap()
-            })
+            .map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap())
             .collect()
     }
 

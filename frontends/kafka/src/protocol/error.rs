@@ -116,9 +116,16 @@ pub(crate) enum KafkaError {
     UnsupportedAssignor = 112,
     /// The member's epoch is not valid for its offsets. It repeats the request with its next one.
     StaleMemberEpoch = 113,
+    /// The member of a share group does not hold a record that it acknowledges.
+    InvalidRecordState = 121,
+    /// This front end does not have the share session. Clients begin another.
+    UnknownShareSession = 122,
+    /// A request of the share session was lost or repeated. Clients begin another.
+    InvalidShareSessionEpoch = 123,
+    TooManyShareSessions = 133,
 }
 
-/// A refused change of a topic. Admin tools show the message.
+/// A refusal with a message, which clients and admin tools show.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct AdminError {
     pub(crate) error: KafkaError,

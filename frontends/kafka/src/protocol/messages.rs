@@ -14,6 +14,7 @@ pub(crate) mod producers;
 pub(crate) mod records;
 pub(crate) mod security;
 pub(crate) mod settings;
+pub(crate) mod share_groups;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::protocol::codec::{EncodedParts, Malformed, Reader, Writer};
 use crate::protocol::messages::{
     cluster, consumer_groups, groups, offsets, placement, producers, records, security, settings,
-    topics, transactions,
+    share_groups, topics, transactions,
 };
 use crate::protocol::schema::Field;
 
@@ -154,6 +154,20 @@ served! {
         settings::ListConfigResourcesRequest => settings::ListConfigResourcesResponse;
     DescribeTopicPartitions = 75, versions 0..=0, flexible 0..,
         cluster::DescribeTopicPartitionsRequest => cluster::DescribeTopicPartitionsResponse;
+    ShareGroupHeartbeat = 76, versions 1..=1, flexible 0..,
+        share_groups::ShareGroupHeartbeatRequest => consumer_groups::ConsumerGroupHeartbeatResponse;
+    ShareGroupDescribe = 77, versions 1..=1, flexible 0..,
+        share_groups::ShareGroupDescribeRequest => share_groups::ShareGroupDescribeResponse;
+    ShareFetch = 78, versions 1..=2, flexible 0..,
+        share_groups::ShareFetchRequest => share_groups::ShareFetchResponse;
+    ShareAcknowledge = 79, versions 1..=2, flexible 0..,
+        share_groups::ShareAcknowledgeRequest => share_groups::ShareAcknowledgeResponse;
+    DescribeShareGroupOffsets = 90, versions 0..=1, flexible 0..,
+        share_groups::DescribeShareOffsetsRequest => share_groups::DescribeShareOffsetsResponse;
+    AlterShareGroupOffsets = 91, versions 0..=0, flexible 0..,
+        share_groups::AlterShareOffsetsRequest => share_groups::AlterShareOffsetsResponse;
+    DeleteShareGroupOffsets = 92, versions 0..=0, flexible 0..,
+        share_groups::DeleteShareOffsetsRequest => share_groups::DeleteShareOffsetsResponse;
 }
 
 /// A request whose header is read, and whose body is still encoded.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use milonga_client::agreed_time;
-use milonga_objects::directory::Folder;
+use milonga_objects::directory::{DirectoryEntry, Folder};
 use milonga_objects::{Object, PlayError};
 use milonga_wire::Position;
 
@@ -16,6 +16,7 @@ use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::partitions::{CONCURRENT_PARTITIONS_MAX, Partitions};
+use crate::service::shares::Shares;
 use crate::service::transactions::Transactions;
 use crate::state::catalog::{CatalogUpdate, PartitionName, folder_of, object_of};
 use crate::state::partition::PartitionUpdate;
@@ -33,6 +34,7 @@ pub(crate) struct Cleaner {
     partitions: Arc<Partitions>,
     transactions: Arc<Transactions>,
     feeds: Arc<Feeds>,
+    shares: Arc<Shares>,
     compactor: Compactor,
 }
 
@@ -43,6 +45,7 @@ impl Cleaner {
         partitions: Arc<Partitions>,
         transactions: Arc<Transactions>,
         feeds: Arc<Feeds>,
+        shares: Arc<Shares>,
     ) -> Self {
         Self {
             namespace,
@@ -50,6 +53,7 @@ impl Cleaner {
             partitions,
             transactions,
             feeds,
+            shares,
             compactor: Compactor::default(),
         }
     }
@@ -96,7 +100,9 @@ impl Cleaner {
             .trimmed()
             .await
             .map_err(PlayError::from)?;
-        let (led, deleted) = self.list_share().await?;
+        let listed = BTreeMap::from_iter(self.namespace.objects().all().await?);
+        self.shares.clean_up(&listed).await?;
+        let (led, deleted) = self.list_own_work(listed).await?;
         for folder in deleted {
             let _ = self.namespace.objects().remove(&folder).await;
         }
@@ -130,9 +136,11 @@ impl Cleaner {
 
     /// The partitions that were ever used and that this front end leads, and its share of the
     /// folders that deleted topics have left behind.
-    async fn list_share(&self) -> Result<(Vec<PartitionName>, Vec<String>), KafkaError> {
+    async fn list_own_work(
+        &self,
+        mut listed: BTreeMap<String, DirectoryEntry>,
+    ) -> Result<(Vec<PartitionName>, Vec<String>), KafkaError> {
         let namespace = &self.namespace;
-        let mut listed = BTreeMap::from_iter(namespace.objects().all().await?);
         // Read after the objects: a topic is older than its folder.
         let topics = namespace.read(|catalog| catalog.topics.clone()).await?;
         let mut led = vec![];

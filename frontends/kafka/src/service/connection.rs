@@ -93,6 +93,7 @@ pub(super) async fn serve_requests(
         uncharged_bytes: 0,
     };
     let mut sequences = ConnectionSequences::default();
+    let connection = services.shares.connect();
     loop {
         let wait = quota.charge();
         let frame = tokio::select! {
@@ -139,6 +140,7 @@ pub(super) async fn serve_requests(
             access,
             client_id: &request.client_id,
             host,
+            connection: connection.id,
             is_librdkafka,
         };
         if header.api == ApiKey::Produce {

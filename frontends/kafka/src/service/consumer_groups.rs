@@ -278,9 +278,8 @@ impl ConsumerGroups {
 
     /// Returns the present period between outages, if this front end coordinates the group.
     fn check_coordinator(&self, name: &str) -> Result<u64, KafkaError> {
-        let period = self.membership.online_period();
-        period
-            .filter(|_| self.membership.owns(&work_of(name)))
+        self.membership
+            .period_as_owner(&work_of(name))
             .ok_or(KafkaError::NotCoordinator)
     }
 

@@ -17,6 +17,7 @@ use crate::service::metrics;
 use crate::service::options::FrontendOptions;
 use crate::service::services::Services;
 use crate::state::catalog::Catalog;
+use crate::state::share::partition::SharePartition;
 use crate::state::transaction_table::TransactionTable;
 
 /// Serves Kafka's protocol. Clones share everything. Any number of front ends serve the same
@@ -75,14 +76,15 @@ impl Frontend {
         ))
     }
 
-    /// The background work that writes snapshots of the catalogue and of the transactions, so that
-    /// their history is freed. Run it beside the connections.
+    /// The background work that writes snapshots of the catalogue, the transactions and the share
+    /// partitions, so that their history is freed. Run it beside the connections.
     pub async fn run_retention(&self) {
         // With a limit, one large snapshot would be the last, and block all trims.
         RetentionTask::new(self.objects())
             .memory(u64::MAX)
             .only::<Catalog>()
             .only::<TransactionTable>()
+            .only::<SharePartition>()
             .run()
             .await;
     }

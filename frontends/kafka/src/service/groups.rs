@@ -17,6 +17,7 @@ use crate::service::consumer_groups::{ConsumerGroups, work_of};
 use crate::service::group_handle::GroupHandle;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
+use crate::service::share_groups::ShareGroups;
 use crate::state::catalog::{
     BrokerAddress, Catalog, CatalogUpdate, SavedGeneration, SavedGroup, SavedMember,
 };
@@ -72,6 +73,7 @@ pub(crate) struct Groups {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
     pub(crate) consumers: ConsumerGroups,
+    pub(crate) shares: ShareGroups,
     /// The classic groups that are loaded here, by name.
     handles: Mutex<BTreeMap<String, Arc<GroupHandle>>>,
 }
@@ -79,6 +81,7 @@ pub(crate) struct Groups {
 impl Groups {
     pub(crate) fn new(namespace: Arc<Namespace>, membership: Arc<Membership>) -> Self {
         Self {
+            shares: ShareGroups::new(namespace.clone(), membership.clone()),
             consumers: ConsumerGroups::new(namespace.clone(), membership.clone()),
             namespace,
             membership,
@@ -99,6 +102,13 @@ impl Groups {
         protocol_type: String,
         requires_id: bool,
     ) -> (String, Result<JoinAnswer, KafkaError>) {
+        if self
+            .namespace
+            .read_stale(|it| it.shares.check_absent(name))
+            .is_err()
+        {
+            return (joins.id, Err(KafkaError::InconsistentProtocol));
+        }
         let member = joins.id.clone();
         let random = self.namespace.log().host().random.next();
         let prefix = joins.instance.as_ref().unwrap_or(&joins.client);
@@ -314,13 +324,26 @@ impl Groups {
                 None => GroupState::Stable,
             },
         };
-        let list = |catalog: &Catalog| catalog.groups.iter().map(summarize).collect();
+        let list = |catalog: &Catalog| {
+            let shares = catalog
+                .shares
+                .all()
+                .iter()
+                .map(|(name, group)| GroupSummary {
+                    name: name.to_string(),
+                    kind: "share",
+                    protocol_type: "share".to_owned(),
+                    state: group.state(),
+                });
+            catalog.groups.iter().map(summarize).chain(shares).collect()
+        };
         let mut groups: Vec<_> = self.namespace.read(list).await?;
         groups.retain(|it| self.coordinator(&it.name).0 == self.membership.broker_id());
         let handles = self.handles.lock().clone();
         for summary in &mut groups {
             // Rebalances are not saved.
             if let Some(handle) = handles.get(&summary.name)
+                && summary.kind != "share"
                 && !self.is_consumer_group(&summary.name)
             {
                 summary.kind = "classic";
@@ -345,6 +368,7 @@ impl Groups {
     /// Expires members of this coordinator's groups, and saves and closes empty groups.
     pub(crate) async fn maintain(&self) {
         self.consumers.maintain().await;
+        self.shares.maintain().await;
         // Members may have died with their coordinator, and never contact the next one.
         for name in self.namespace.read_stale(Catalog::used_groups) {
             if self.coordinates(&name) {

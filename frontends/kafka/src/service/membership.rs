@@ -140,6 +140,11 @@ impl Membership {
         self.owner_of(part).0 == self.broker_id()
     }
 
+    /// The present period between outages, if a part of the work falls to this front end.
+    pub(crate) fn period_as_owner(&self, part: &str) -> Option<u64> {
+        self.online_period().filter(|_| self.owns(part))
+    }
+
     /// True if clients are sent to this front end for the partition.
     pub(crate) fn leads(&self, topic: &str, number: i32) -> bool {
         self.owns(&name_of(topic, number))

@@ -70,5 +70,12 @@ fn lag(services: &Services) -> Vec<(GroupPartition, u64)> {
             }));
         });
     }
+    for share in services.shares.list() {
+        let name = &share.name;
+        all.push((
+            (name.group.to_string(), name.topic.clone(), name.number),
+            share.lag(),
+        ));
+    }
     all
 }

@@ -3,7 +3,7 @@
 use milonga_client::Log;
 use milonga_host::Clock;
 use milonga_objects::directory::Folder;
-use milonga_objects::{Objects, OpenError, PlayError, View};
+use milonga_objects::{Object, Objects, OpenError, PlayError, View};
 use milonga_wire::Position;
 
 use crate::protocol::error::KafkaError;
@@ -133,8 +133,7 @@ impl Namespace {
     }
 }
 
-/// Opens a partition of the topic that was `created` at a position. It is a part of the topic's
-/// folder, and that of the catalogue, so one removal takes all that lies below.
+/// Opens a partition of the topic that was `created` at a position.
 pub(crate) async fn open_partition(
     catalog: &View<Catalog>,
     namespace: &str,
@@ -142,13 +141,23 @@ pub(crate) async fn open_partition(
     number: i32,
     created: Position,
 ) -> Result<View<Partition>, OpenError> {
+    let name = object_of(namespace, topic, number, created);
+    open_in_topic(catalog, namespace, (topic, created), &name).await
+}
+
+/// Opens an object as a part of a topic's folder. That is a part of the catalogue, so one removal
+/// takes all that lies below.
+pub(crate) async fn open_in_topic<O: Object>(
+    catalog: &View<Catalog>,
+    namespace: &str,
+    (topic, created): (&str, Position),
+    name: &str,
+) -> Result<View<O>, OpenError> {
     let objects = catalog.objects();
     let folder = folder_of(namespace, topic, created);
     let parent = objects
         .open_under::<Folder>(catalog.stream(), &folder)
         .await?
         .stream();
-    objects
-        .open_under(parent, &object_of(namespace, topic, number, created))
-        .await
+    objects.open_under(parent, name).await
 }

@@ -17,14 +17,16 @@ use crate::state::cache::SharedCache;
 use crate::state::catalog::{Catalog, CatalogUpdate, TopicEntry};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::settings;
+use crate::state::share::partition::SharePartition;
 use crate::state::transaction_table::TransactionTable;
 
-/// Makes the types of catalogues and transactions known to `objects`, for snapshots without a
-/// front end, and to decide a commit whose front end has died. Snapshots of partitions would
-/// release nothing.
+/// Makes the types of catalogues, transactions and share partitions known to `objects`, for
+/// snapshots without a front end, and to decide a commit whose front end has died. Snapshots of
+/// partitions would release nothing.
 pub fn register(objects: &Objects) {
     objects.register::<Catalog>();
     objects.register::<TransactionTable>();
+    objects.register::<SharePartition>();
 }
 
 /// The names of the objects with topics, partitions or transactions, each with its namespace.

@@ -6,12 +6,12 @@ use milonga_wire::Position;
 
 use crate::protocol::batch::{TopicRecord, of_records};
 use crate::service::namespace::open_partition;
+use crate::service::namespace_admin;
 use crate::state::catalog::Catalog;
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::partitioner::partition_of;
 use crate::state::producers::SendOrder;
 use crate::state::settings::CHANGES;
-use crate::state::transaction_table::TransactionTable;
 
 /// A topic that transactions write to. Consumers get its records from any front end.
 ///
@@ -63,7 +63,7 @@ impl Topic {
         topic: &str,
     ) -> Result<Option<Self>, OpenError> {
         // To decide a commit whose front end has died.
-        objects.register::<TransactionTable>();
+        namespace_admin::register(objects);
         let Some(catalog) = objects.find::<Catalog>(front_ends).await? else {
             return Ok(None);
         };

@@ -1,5 +1,7 @@
 //! A partition in use at a front end, its index, and the batches that wait to be written to it.
 
+pub(crate) mod search;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;

@@ -17,6 +17,9 @@ mod producers;
 mod records;
 mod security;
 mod settings;
+mod share_fetch;
+mod share_groups;
+mod share_offsets;
 mod shown_settings;
 pub(super) mod topic_keys;
 mod topics;
@@ -97,6 +100,16 @@ pub(crate) async fn answer(
         ApiKey::DeleteGroups => call.serve(groups::delete).await?,
         ApiKey::ConsumerGroupHeartbeat => Box::pin(call.serve(consumer_groups::heartbeat)).await?,
         ApiKey::ConsumerGroupDescribe => call.serve(consumer_groups::describe).await?,
+        ApiKey::ShareGroupHeartbeat => Box::pin(call.serve(share_groups::heartbeat)).await?,
+        ApiKey::ShareGroupDescribe => call.serve(share_groups::describe).await?,
+        ApiKey::ShareFetch => {
+            let fetch = call.serve(|context, it| share_fetch::fetch(context, it, &mut memory));
+            Box::pin(fetch).await?
+        }
+        ApiKey::ShareAcknowledge => Box::pin(call.serve(share_fetch::acknowledge)).await?,
+        ApiKey::DescribeShareGroupOffsets => Box::pin(call.serve(share_offsets::describe)).await?,
+        ApiKey::AlterShareGroupOffsets => Box::pin(call.serve(share_offsets::alter)).await?,
+        ApiKey::DeleteShareGroupOffsets => Box::pin(call.serve(share_offsets::delete)).await?,
         ApiKey::OffsetCommit => call.serve(offsets::commit).await?,
         ApiKey::TxnOffsetCommit => call.serve(transaction_offsets::commit).await?,
         ApiKey::OffsetFetch => call.serve(offset_fetch::fetch).await?,

@@ -19,6 +19,7 @@ use crate::service::namespace_admin;
 use crate::service::options::{ChargeClient, FrontendOptions};
 use crate::service::partitions::Partitions;
 use crate::service::response_budget::ResponseBudget;
+use crate::service::shares::Shares;
 use crate::service::snapshots::Snapshots;
 use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
@@ -42,6 +43,7 @@ pub(crate) struct Services {
     pub(crate) membership: Arc<Membership>,
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) groups: Arc<Groups>,
+    pub(crate) shares: Arc<Shares>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) feeds: Arc<Feeds>,
     pub(crate) topics: Topics,
@@ -86,6 +88,11 @@ impl Services {
             partitions.clone(),
             options.sources,
         ));
+        let shares = Arc::new(Shares::new(
+            namespace.clone(),
+            membership.clone(),
+            partitions.clone(),
+        ));
         let topics = Topics::new(namespace.clone(), feeds.clone(), options.partitions);
         let cleaner = Cleaner::new(
             namespace.clone(),
@@ -93,6 +100,7 @@ impl Services {
             partitions.clone(),
             transactions.clone(),
             feeds.clone(),
+            shares.clone(),
         );
         let services = Arc::new(Self {
             snapshots: Snapshots::new(namespace.clone(), partitions.clone()),
@@ -101,6 +109,7 @@ impl Services {
             membership,
             partitions,
             groups,
+            shares,
             transactions,
             feeds,
             topics,
@@ -129,6 +138,9 @@ impl Services {
         });
         self.repeat_while_used(SNAPSHOT_CHECK, QUIET_PAUSE, |services| async move {
             services.snapshots.write_due().await;
+        });
+        self.repeat_while_used(PAUSE, QUIET_PAUSE, |services| async move {
+            services.shares.maintain().await;
         });
         self.repeat(CLOSING, |services| async move {
             services.partitions.close_unused();

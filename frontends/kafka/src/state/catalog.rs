@@ -6,6 +6,7 @@ mod consumers;
 mod group_settings;
 mod groups;
 mod offsets;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -22,6 +23,8 @@ pub use self::brokers::BrokerAddress;
 pub(crate) use self::brokers::BrokerEntry;
 pub(crate) use self::groups::{PartitionName, SavedGeneration, SavedGroup, SavedMember};
 pub(crate) use self::offsets::{CommittedOffset, PendingOffset};
+use self::shares::ShareGroupTable;
+pub(crate) use self::shares::ShareName;
 pub(crate) use self::topics::{
     PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, TopicEntry, check_topic_name, folder_of,
     name_of, object_of, topic_id,
@@ -31,6 +34,7 @@ use crate::protocol::topic_id::TopicId;
 use crate::state::consumer_group::{ConsumerGroup, GroupChange};
 use crate::state::group_settings::GivenSettings;
 use crate::state::settings::is_retention;
+use crate::state::share::group::ShareGroupChange;
 use crate::state::time_marks::{TimeMark, TimeMarks};
 
 /// Update of the catalogue, as encoded in the log.
@@ -121,6 +125,24 @@ pub(crate) enum CatalogUpdate {
         group: String,
         settings: BTreeMap<String, Option<String>>,
     },
+    /// Changes a share group. A member or an offset creates it.
+    ChangeShareGroup {
+        group: String,
+        change: ShareGroupChange,
+    },
+}
+
+impl CatalogUpdate {
+    /// The classic or `consumer` group that this update may create (KAFKA-54).
+    fn saved_group(&self) -> Option<&str> {
+        match self {
+            Self::SaveGeneration { group, .. }
+            | Self::Commit { group, .. }
+            | Self::CommitTransaction { group, .. }
+            | Self::ChangeConsumers { group, .. } => Some(group),
+            _ => None,
+        }
+    }
 }
 
 /// Outcome of an update that was not refused.
@@ -145,14 +167,15 @@ struct OwningCluster {
 /// The first item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum CatalogSnapshot {
-    /// Followed by so many topics, refused topics and settings of groups, then by each group with
-    /// its offsets.
+    /// Followed by so many topics, refused topics, settings of groups and share groups, then by
+    /// each other group with its offsets.
     V1 {
         owner: Option<OwningCluster>,
         brokers: Vec<BrokerEntry>,
         topics: u64,
         refused: u64,
         configured_groups: u64,
+        share_groups: u64,
         times: TimeMarks,
     },
 }
@@ -169,6 +192,7 @@ pub(crate) struct Catalog {
     /// All front ends ever registered: an address keeps its broker id.
     brokers: Vec<BrokerEntry>,
     pub(crate) groups: BTreeMap<String, SavedGroup>,
+    pub(crate) shares: ShareGroupTable,
     /// The groups that were given settings.
     pub(crate) configured_groups: BTreeMap<String, GivenSettings>,
     pub(crate) times: TimeMarks,
@@ -187,6 +211,7 @@ impl Catalog {
             return;
         }
         self.owner = Some(OwningCluster { cluster, since: at });
+        self.shares.remove_members();
         for broker in &mut self.brokers {
             if broker.renewed.take().is_some() {
                 broker.ended = Some(at);
@@ -216,6 +241,9 @@ impl Object for Catalog {
     type Outcome = CatalogResult;
 
     fn apply(&mut self, at: Position, update: CatalogUpdate) -> CatalogResult {
+        if let Some(group) = update.saved_group() {
+            self.shares.check_absent(group)?;
+        }
         match update {
             CatalogUpdate::CreateTopic {
                 name,
@@ -232,6 +260,7 @@ impl Object for Catalog {
             CatalogUpdate::DeleteTopic { name, created } => {
                 let known = self.names_by_id.remove(&topic_id(&name, created));
                 self.topics.remove(&known.ok_or(KafkaError::UnknownTopic)?);
+                self.shares.remove_topic(&name);
                 for group in self.groups.values_mut() {
                     group.offsets.retain(|(topic, _), _| *topic != name);
                 }
@@ -295,6 +324,9 @@ impl Object for Catalog {
             CatalogUpdate::ConfigureGroup { group, settings } => {
                 self.configure_group(group, settings)?;
             }
+            CatalogUpdate::ChangeShareGroup { group, change } => {
+                self.change_share_group(at, &group, change)?;
+            }
             CatalogUpdate::DeleteOffsets { group, partitions } => {
                 self.delete_offsets(&group, &partitions)?;
             }
@@ -323,10 +355,12 @@ impl Object for Catalog {
             topics: self.topics.len() as u64,
             refused: self.refused.len() as u64,
             configured_groups: self.configured_groups.len() as u64,
+            share_groups: self.shares.all().len() as u64,
         });
         self.topics.iter().for_each(|topic| to.write(&topic));
         self.refused.iter().for_each(|topic| to.write(&topic));
         self.configured_groups.iter().for_each(|it| to.write(&it));
+        self.shares.all().iter().for_each(|it| to.write(&it));
         for (name, group) in &self.groups {
             to.write(&(
                 name,
@@ -347,6 +381,7 @@ impl Object for Catalog {
             topics,
             refused,
             configured_groups,
+            share_groups,
         } = from.read_required()?;
         let topics: BTreeMap<String, TopicEntry> = read_entries(from, topics)?;
         let ids = topics.iter().map(|(name, it)| (it.id(name), name.clone()));
@@ -359,7 +394,11 @@ impl Object for Catalog {
             refused: read_entries(from, refused)?,
             configured_groups: read_entries(from, configured_groups)?,
             groups: BTreeMap::new(),
+            shares: ShareGroupTable::default(),
         };
+        for (name, group) in read_entries(from, share_groups)? {
+            restored.shares.insert(name, group);
+        }
         while let Some((name, (changed, revision), generation, consumers, offsets)) =
             from.read::<(String, _, _, Option<ConsumerGroup>, u64)>()?
         {

@@ -109,11 +109,14 @@ impl Compaction {
         records.retain(|record| {
             record.key.is_none_or(|key| {
                 let is_newest = self.is_newest(offset, key);
-                is_newest && (record.has_value || offset >= self.tombstones_below)
+                is_newest && (record.value.is_some() || offset >= self.tombstones_below)
             })
         });
         records.reverse();
-        if records.iter().any(|it| it.key.is_some() && !it.has_value) {
+        if records
+            .iter()
+            .any(|it| it.key.is_some() && it.value.is_none())
+        {
             self.first_tombstone = Some(self.first_tombstone.unwrap_or(offset).min(offset));
         }
         if records.len() == count {

@@ -39,7 +39,7 @@ pub(super) const SETTINGS: [SettingRow; 37] = [
     ("compression.type", "producer", OneOf(CODECS), Harmless),
     ("compression.zstd.level", "3", Number(-131_072, 22), Harmless),
     ("delete.retention.ms", "86400000", Number(0, LONG), Works),
-    ("errors.deadletterqueue.group.enable", "false", Boolean, Harmless),
+    ("errors.deadletterqueue.group.enable", "false", Boolean, Works),
     ("file.delete.delay.ms", "60000", Number(0, LONG), Harmless),
     ("flush.messages", UNLIMITED, Number(1, LONG), Harmless),
     ("flush.ms", UNLIMITED, Number(0, LONG), Harmless),
@@ -164,6 +164,18 @@ pub(crate) fn batch_limits(settings: &TopicSettings) -> BatchLimits {
 /// The copies that a batch needs before it is acknowledged with `acks=all`.
 pub(crate) fn replicas_min(settings: &TopicSettings) -> u32 {
     number(settings, "min.insync.replicas")
+}
+
+/// Checks that share groups may write dead letters to a topic, and that it would keep them all.
+pub(crate) fn check_takes_dead_letters(settings: &TopicSettings) -> Result<(), &'static str> {
+    let enabled = settings.get("errors.deadletterqueue.group.enable");
+    if enabled.is_none_or(|it| it != "true") {
+        Err("needs errors.deadletterqueue.group.enable=true")
+    } else if has_policy(settings, "compact") || settings.contains_key(CHANGES) {
+        Err("is compacted or a change feed; name another")
+    } else {
+        Ok(())
+    }
 }
 
 fn has_policy(settings: &TopicSettings, policy: &str) -> bool {

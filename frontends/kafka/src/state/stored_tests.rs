@@ -18,6 +18,8 @@ use super::index::{LoadedPages, PageRef};
 use super::page::{BatchEntry, BatchSummary, IndexPage, UpdatePlace};
 use super::partition::{ChangeId, CompactionRules, Partition, PartitionUpdate};
 use super::producers::SendOrder;
+use super::share::group::{ShareGroupChange, ShareHeartbeat};
+use super::share::partition::{Delivery, DeliveryOutcome, SharePartition, ShareUpdate};
 use super::time_marks::TimeMark;
 use super::transaction_table::{ProducerName, TransactionTable, TransactionUpdate};
 use crate::protocol::batch::BatchHeader;
@@ -131,6 +133,55 @@ fn the_catalogue_keeps_its_bytes() {
     ];
 
     check_bytes::<Catalog>(updates, include_str!("stored/catalog.hex"));
+}
+
+#[test]
+fn a_share_group_keeps_its_bytes() {
+    let changes = [
+        ShareGroupChange::Reset {
+            offsets: vec![(("t".into(), 1), Some(7))],
+            newest_topic: FIRST,
+        },
+        ShareGroupChange::Forget(vec!["u".into()]),
+        ShareGroupChange::Heartbeat(ShareHeartbeat {
+            member: "m".into(),
+            epoch: 0,
+            rack: Some("r".into()),
+            client: "c".into(),
+            host: "h".into(),
+            topics: Some(["t".into()].into()),
+        }),
+        ShareGroupChange::Expire(vec!["n".into()]),
+    ];
+    let mut updates = vec![CatalogUpdate::CreateOnUse {
+        name: "t".into(),
+        partitions: 2,
+    }];
+    updates.extend(changes.map(|change| CatalogUpdate::ChangeShareGroup {
+        group: "s".into(),
+        change,
+    }));
+
+    check_bytes::<Catalog>(updates, include_str!("stored/share_group.hex"));
+}
+
+#[test]
+fn a_share_partition_keeps_its_bytes() {
+    use DeliveryOutcome::{Accepted, Exhausted, Rejected, Released};
+    let ended = [
+        (3..4, Accepted),
+        (4..6, Released),
+        (6..7, Rejected),
+        (8..9, Exhausted),
+    ]
+    .map(|(offsets, outcome)| (Delivery { offsets, count: 1 }, outcome));
+    let updates = vec![
+        ShareUpdate::Start(3),
+        ShareUpdate::End(ended.into()),
+        ShareUpdate::Skip(vec![10..12, 14..15]),
+    ];
+
+    check_bytes::<SharePartition>(updates, include_str!("stored/share_partition.hex"));
 }
 
 #[test]

@@ -38,7 +38,12 @@ pub(crate) mod namespace_admin {
     use super::{Objects, Outcome, unsupported};
 
     /// The kinds of the objects that hold a namespace.
-    const KINDS: [&str; 3] = ["kafka", "kafka-partition", "kafka-transactions"];
+    const KINDS: [&str; 4] = [
+        "kafka",
+        "kafka-partition",
+        "kafka-share",
+        "kafka-transactions",
+    ];
 
     pub(crate) fn register(_: &Objects) {}
 

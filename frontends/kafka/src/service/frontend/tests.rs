@@ -61,6 +61,7 @@ mod producers;
 mod records;
 mod resources;
 mod settings;
+mod share_groups;
 mod transaction_limits;
 mod transactions;
 mod wide;

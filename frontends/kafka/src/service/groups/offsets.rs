@@ -60,6 +60,8 @@ impl Groups {
         if all.any(|bytes| bytes > METADATA_BYTES_MAX) {
             return Err(KafkaError::MetadataTooLarge);
         }
+        self.namespace
+            .read_stale(|it| it.shares.check_absent(&name.group))?;
         if name.generation < 0 && name.member.is_empty() {
             return Ok(None);
         }

@@ -1,8 +1,11 @@
 //! Walks over the partitions of a request. Responses list them in the same order.
 
+use std::collections::BTreeMap;
+
 use futures_util::{StreamExt, stream};
 
 use crate::protocol::schema::{ByTopic, TopicPartitions};
+use crate::protocol::topic_id::TopicId;
 
 /// Answers that [`answer_together`] awaits at a time.
 const CONCURRENT_ANSWERS_MAX: usize = 16;
@@ -60,4 +63,15 @@ pub(super) async fn answer_together<P, F: Future>(
         answers.push(TopicPartitions { name, partitions });
     }
     answers
+}
+
+/// Collects the entries of each topic.
+pub(super) fn by_topic_id<P>(
+    entries: impl Iterator<Item = (TopicId, P)>,
+) -> BTreeMap<TopicId, Vec<P>> {
+    let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (topic, entry) in entries {
+        topics.entry(topic).or_default().push(entry);
+    }
+    topics
 }

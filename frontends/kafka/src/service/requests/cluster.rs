@@ -12,7 +12,7 @@ pub(super) async fn find_coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     let find = |key: String| {
-        // The other types are for share groups.
+        // The other types are for requests between Kafka's brokers.
         if !matches!(request.key_type, 0 | 1) {
             return FoundCoordinator {
                 key,

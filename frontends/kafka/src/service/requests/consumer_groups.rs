@@ -9,11 +9,12 @@ use crate::protocol::messages::consumer_groups::{
     DescribedConsumer, DescribedConsumerGroup, HeartbeatAssignment, PartitionsById,
 };
 use crate::protocol::topic_id::TopicId;
+use crate::service::requests::by_topic::by_topic_id;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::groups::group_operations;
 use crate::state::consumer_group::assignors::Assignor;
 use crate::state::consumer_group::heartbeat::Heartbeat;
-use crate::state::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING, PartitionId};
+use crate::state::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
 
 /// Bytes of the id of a group, a member, an instance or a rack: what a string in a response holds.
 const ID_BYTES_MAX: usize = 32_767;
@@ -41,7 +42,7 @@ pub(super) async fn heartbeat(
         Err(error) => return refuse(error, explain(error).map(str::to_owned)),
     };
     let assignment = answer.assignment.map(|assigned| {
-        let topics = by_topic(assigned.iter()).into_iter();
+        let topics = by_topic_id(assigned.iter().copied()).into_iter();
         let topics = topics.map(|(topic_id, partitions)| PartitionsById {
             topic_id,
             partitions,
@@ -91,7 +92,7 @@ fn parse_heartbeat(
         .into_iter()
         .chain(&request.instance_id)
         .chain(&request.rack_id)
-        .any(|id| !(1..=ID_BYTES_MAX).contains(&id.len()));
+        .any(|id| !is_valid_id(id));
     let subscribes =
         request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
     let owns_nothing = request.topic_partitions.as_ref().is_some_and(Vec::is_empty);
@@ -180,8 +181,8 @@ fn describe_group(group: &ConsumerGroup) -> DescribedConsumerGroup {
         client_host: format!("/{}", member.host),
         subscribed_topic_names: member.subscription.names.iter().cloned().collect(),
         subscribed_topic_regex: member.subscription.pattern.clone(),
-        assignment: name_topics(by_topic(member.assigned.keys())),
-        target_assignment: name_topics(by_topic(group.target_of(id).iter())),
+        assignment: name_topics(by_topic_id(member.assigned.keys().copied())),
+        target_assignment: name_topics(by_topic_id(group.target_of(id).iter().copied())),
         member_type: member.classic.is_none().into(),
     };
     DescribedConsumerGroup {
@@ -194,10 +195,6 @@ fn describe_group(group: &ConsumerGroup) -> DescribedConsumerGroup {
     }
 }
 
-fn by_topic<'a>(partitions: impl Iterator<Item = &'a PartitionId>) -> BTreeMap<TopicId, Vec<i32>> {
-    let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (topic, number) in partitions {
-        topics.entry(*topic).or_default().push(*number);
-    }
-    topics
+pub(super) fn is_valid_id(id: &str) -> bool {
+    (1..=ID_BYTES_MAX).contains(&id.len())
 }

@@ -12,6 +12,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) client_id: &'a str,
     /// The client's address.
     pub(crate) host: &'a str,
+    /// Tells the client's connection from all others.
+    pub(crate) connection: u64,
     /// True for clients built on librdkafka. They may wait forever for a group coordinator that is
     /// no longer listed.
     pub(crate) is_librdkafka: bool,

@@ -25,9 +25,9 @@ use crate::state::page::{BatchEntry, IndexPage};
 use crate::state::partition::Partition;
 
 /// Longest time that a fetch waits for records.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting fetch checks that its partitions are still served here.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Age of the catalogue above which a fetch syncs first: a topic may have been created again.
 const STALE_MAX: Duration = Duration::from_millis(10);
 

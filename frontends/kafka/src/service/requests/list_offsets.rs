@@ -1,10 +1,8 @@
 //! Requests that find offsets: the ends of a partition, and records by their time.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
-use crate::protocol::batch;
 use crate::protocol::error::KafkaError;
 use crate::protocol::leader_epoch::{LEADER_EPOCH, NO_LEADER_EPOCH, check_leader_epoch};
 use crate::protocol::messages::records::{
@@ -12,14 +10,11 @@ use crate::protocol::messages::records::{
     ListOffsetsRequest, ListOffsetsResponse, ListedOffset, OffsetQuery, READ_COMMITTED,
 };
 use crate::service::partition_handle::PartitionHandle;
+use crate::service::partition_handle::search::TimedOffset;
 use crate::service::requests::by_topic::{answer_each, entries_in};
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
 use crate::state::catalog::PartitionName;
-use crate::state::page::BatchEntry;
-
-/// The offset of a record, and its time.
-type TimedOffset = (u64, i64);
 
 pub(super) async fn list_offsets(
     context: RequestContext<'_>,
@@ -79,7 +74,7 @@ pub(super) async fn find_epoch_ends(
             let search = async {
                 synced?;
                 let partition = open(services, name, asked.current_leader_epoch).await?;
-                readable_offsets(&partition, false).await
+                partition.readable_offsets(false).await
             };
             let outcome = search.await;
             let error_code = KafkaError::code_of(&outcome);
@@ -114,83 +109,18 @@ async fn open(
     check_leader_epoch(leader_epoch).map(|()| partition)
 }
 
-async fn readable_offsets(
-    partition: &PartitionHandle,
-    read_committed: bool,
-) -> Result<Range<u64>, KafkaError> {
-    let (start, next, stable) = partition
-        .look_up(|it, _| {
-            let (start, next) = it.bounds();
-            Ok((start, next, it.last_stable_offset()))
-        })
-        .await?;
-    Ok(start..if read_committed { stable } else { next })
-}
-
 /// Answers a query from this front end's copy. The ends of a partition have the time -1.
 async fn find_offset(
     partition: &PartitionHandle,
     query: OffsetQuery,
     read_committed: bool,
 ) -> Result<Option<TimedOffset>, KafkaError> {
-    let readable = readable_offsets(partition, read_committed).await?;
+    let readable = partition.readable_offsets(read_committed).await?;
     match query {
         OffsetQuery::Start => Ok(Some((readable.start, -1))),
         OffsetQuery::End => Ok(Some((readable.end, -1))),
         OffsetQuery::Remote => Ok(None),
-        OffsetQuery::Since(time_ms) => first_since(partition, time_ms, readable).await,
-        OffsetQuery::Newest => newest(partition, readable).await,
+        OffsetQuery::Since(time_ms) => partition.first_since(time_ms, readable).await,
+        OffsetQuery::Newest => partition.newest(readable).await,
     }
-}
-
-/// The first record at or after a time.
-async fn first_since(
-    partition: &PartitionHandle,
-    time_ms: i64,
-    readable: Range<u64>,
-) -> Result<Option<TimedOffset>, KafkaError> {
-    let search = |batch: &[u8], from| batch::first_since(batch, time_ms, from);
-    let mut from = readable.start;
-    while let Some(entry) = partition
-        .look_up(|it, loaded| it.first_since(time_ms, from, loaded))
-        .await?
-    {
-        if let Some(found) = search_batch(partition, entry, from, search).await? {
-            return Ok(Some(found).filter(|(offset, _)| readable.contains(offset)));
-        }
-        from = entry.end();
-    }
-    Ok(None)
-}
-
-/// The first of the records with the greatest time.
-async fn newest(
-    partition: &PartitionHandle,
-    readable: Range<u64>,
-) -> Result<Option<TimedOffset>, KafkaError> {
-    let candidates = partition
-        .look_up(|it, loaded| it.index().newest_batches(readable.clone(), loaded))
-        .await?;
-    let mut newest: Option<TimedOffset> = None;
-    for entry in candidates {
-        let found = search_batch(partition, entry, readable.start, batch::newest).await?;
-        let known_ms = newest.map_or(-1, |(_, time_ms)| time_ms);
-        newest = found.filter(|(_, time_ms)| *time_ms > known_ms).or(newest);
-    }
-    Ok(newest)
-}
-
-/// Reads a batch, and searches its records from the offset `from` on.
-async fn search_batch(
-    partition: &PartitionHandle,
-    entry: BatchEntry,
-    from: u64,
-    search: impl Fn(&[u8], u32) -> Option<(u32, i64)>,
-) -> Result<Option<TimedOffset>, KafkaError> {
-    let (_, batch) = partition.stored_batches(vec![entry]).await?.remove(0);
-    // Decompression may take milliseconds, and a request may name many partitions.
-    tokio::task::yield_now().await;
-    let deleted = u32::try_from(from.saturating_sub(entry.offset)).unwrap_or(u32::MAX);
-    let found = search(&batch, deleted);
-    Ok(found.map(|(number, time_ms)| (entry.offset + u64::from(number), time_ms)))
 }

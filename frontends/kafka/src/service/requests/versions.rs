@@ -10,7 +10,11 @@ use crate::protocol::request::ApiKey;
 use crate::service::requests::context::RequestContext;
 
 /// Kafka's features that are offered, each with its only level.
-const FEATURES: &[(&str, i16)] = &[("group.version", 1), ("transaction.version", 2)];
+const FEATURES: &[(&str, i16)] = &[
+    ("group.version", 1),
+    ("share.version", 2),
+    ("transaction.version", 2),
+];
 /// Raise it with each release that changes [`FEATURES`]: clients keep those of the highest epoch.
 const FEATURES_EPOCH: i64 = 1;
 

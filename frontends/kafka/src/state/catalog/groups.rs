@@ -278,6 +278,10 @@ impl Catalog {
         group: &str,
         since: Option<Position>,
     ) -> Result<(), KafkaError> {
+        // Share groups do not expire.
+        if since.is_none() && self.shares.find(group).is_ok() {
+            return self.shares.delete(group);
+        }
         let saved = self.groups.get(group).ok_or(KafkaError::GroupNotFound)?;
         let is_changed = since.is_some_and(|since| saved.changed >= since);
         if is_changed || saved.has_members() {

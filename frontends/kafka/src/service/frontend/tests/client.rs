@@ -81,6 +81,7 @@ fn answer_frame(front: &Frontend, frame: Bytes) -> BoxFuture<'_, Bytes> {
             access: &front.access,
             client_id: &request.client_id,
             host: "h",
+            connection: 0,
             is_librdkafka: false,
         };
         let answer = requests::answer(context, &request).await;

@@ -1,0 +1,380 @@
+//! The requests of a share session, which acquire and acknowledge records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::protocol::batch;
+use crate::protocol::error::{AdminError, KafkaError};
+use crate::protocol::messages::share_groups::{
+    AcknowledgedTopic, AcknowledgementBatch, AcquiredRecords, PartitionReceipt, RECORD_LIMIT,
+    ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
+    ShareFetchedPartition, ShareFetchedTopic, TopicReceipts,
+};
+use crate::protocol::schema::ByteParts;
+use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
+use crate::service::requests::by_topic::by_topic_id;
+use crate::service::requests::consumer_groups::is_valid_id;
+use crate::service::requests::context::RequestContext;
+use crate::service::requests::fetch::{CHECK_INTERVAL, WAIT_MAX};
+use crate::service::services::Services;
+use crate::service::shares::handle::ShareHandle;
+use crate::state::consumer_group::PartitionId;
+use crate::state::share::acknowledgements::parse_acknowledgements;
+use crate::state::share::locks::{Acquisition, FetchRoom};
+use crate::state::share::sessions::{CLOSING, OPENING, SessionStep, ShareClient};
+
+/// The partitions that a request names, each with its acknowledgements.
+type NamedPartitions = BTreeMap<PartitionId, Vec<AcknowledgementBatch>>;
+/// The partitions in which a fetch has records or an error.
+type Acquisitions = BTreeMap<PartitionId, Result<Acquisition, KafkaError>>;
+
+/// Carries out acknowledgements, and then locks records, waiting for some if there are none. Puts
+/// the response's share of the budget into `memory`.
+pub(super) async fn fetch(
+    context: RequestContext<'_>,
+    mut request: ShareFetchRequest,
+    memory: &mut Option<OwnedSemaphorePermit>,
+) -> ShareFetchResponse {
+    let named = name_partitions(std::mem::take(&mut request.topics));
+    let begun = async {
+        check_fetch(&request, &named)?;
+        let forgotten = request.forgotten_topics.drain(..);
+        let step = SessionStep {
+            connection: context.connection,
+            epoch: request.share_session_epoch,
+            is_fetch: true,
+            added: named.keys().copied().collect(),
+            forgotten: forgotten
+                .flat_map(|it| std::iter::repeat(it.topic_id).zip(it.partitions))
+                .collect(),
+        };
+        SessionTurn::begin(
+            context.services,
+            request.group_id.take(),
+            request.member_id.take(),
+            step,
+        )
+        .await
+    };
+    let turn = match begun.await {
+        Ok(turn) => turn,
+        Err(refusal) => {
+            let (error_code, error_message) = AdminError::code_and_message(Err(refusal));
+            return ShareFetchResponse {
+                error_code,
+                error_message,
+                ..Default::default()
+            };
+        }
+    };
+    let mut receipts = turn.acknowledge(named, request.is_renew_ack).await;
+    let mut found = turn.acquire(&request).await;
+    let batches = found.values().flatten().flat_map(|it| &it.batches);
+    *memory = context
+        .services
+        .response_budget
+        .take(batches.map(|(_, it)| it.len()).sum());
+    for id in receipts.keys() {
+        found
+            .entry(*id)
+            .or_insert_with(|| Ok(Acquisition::default()));
+    }
+    let answers = found.into_iter().map(|(id, found)| {
+        (
+            id.0,
+            describe(id.1, found, receipts.remove(&id).unwrap_or(Ok(()))),
+        )
+    });
+    ShareFetchResponse {
+        acquisition_lock_timeout_ms: turn.lock_duration_ms(),
+        topics: by_topic_id(answers)
+            .into_iter()
+            .map(|(topic_id, partitions)| ShareFetchedTopic {
+                topic_id,
+                partitions,
+            })
+            .collect(),
+        ..Default::default()
+    }
+}
+
+pub(super) async fn acknowledge(
+    context: RequestContext<'_>,
+    request: ShareAcknowledgeRequest,
+) -> ShareAcknowledgeResponse {
+    let step = SessionStep {
+        connection: context.connection,
+        epoch: request.share_session_epoch,
+        ..SessionStep::default()
+    };
+    let turn = match SessionTurn::begin(context.services, request.group_id, request.member_id, step)
+        .await
+    {
+        Ok(turn) => turn,
+        Err(refusal) => {
+            let (error_code, error_message) = AdminError::code_and_message(Err(refusal));
+            return ShareAcknowledgeResponse {
+                error_code,
+                error_message,
+                ..Default::default()
+            };
+        }
+    };
+    let receipts = turn
+        .acknowledge(name_partitions(request.topics), request.is_renew_ack)
+        .await;
+    let answers = receipts.into_iter().map(|((topic, partition), receipt)| {
+        let (error_code, error_message) = AdminError::code_and_message(receipt);
+        (
+            topic,
+            PartitionReceipt {
+                partition,
+                error_code,
+                error_message,
+                ..Default::default()
+            },
+        )
+    });
+    ShareAcknowledgeResponse {
+        acquisition_lock_timeout_ms: turn.lock_duration_ms(),
+        topics: by_topic_id(answers)
+            .into_iter()
+            .map(|(topic_id, partitions)| TopicReceipts {
+                topic_id,
+                partitions,
+            })
+            .collect(),
+        ..Default::default()
+    }
+}
+
+/// A request that its session has admitted.
+struct SessionTurn<'a> {
+    services: &'a Services,
+    client: ShareClient,
+    /// The partitions of the session.
+    partitions: Vec<PartitionId>,
+    is_last: bool,
+    /// `Ok` if the copies have all that was acknowledged before the request (KAFKA-51).
+    synced: Result<(), KafkaError>,
+}
+
+impl<'a> SessionTurn<'a> {
+    async fn begin(
+        services: &'a Services,
+        group: Option<String>,
+        member: Option<String>,
+        step: SessionStep,
+    ) -> Result<Self, AdminError> {
+        let [Some(group), Some(member)] = [group, member].map(|id| id.filter(|it| is_valid_id(it)))
+        else {
+            let why = "the id of the group or the member is missing or too long";
+            return Err(KafkaError::InvalidRequest.because(why.to_owned()));
+        };
+        let client = ShareClient {
+            group,
+            member: member.into(),
+        };
+        let is_last = step.epoch == CLOSING;
+        let partitions = services.shares.sessions.lock().advance(&client, step)?;
+        let synced = services.namespace.read(|_| ()).await;
+        Ok(Self {
+            services,
+            client,
+            partitions,
+            is_last,
+            synced,
+        })
+    }
+
+    fn lock_duration_ms(&self) -> i32 {
+        let settings = self
+            .services
+            .namespace
+            .read_stale(|it| it.group_settings(&self.client.group));
+        i32::try_from(settings.share.lock_duration.as_millis()).unwrap_or(i32::MAX)
+    }
+
+    async fn open(&self, id: PartitionId) -> Result<Arc<ShareHandle>, KafkaError> {
+        self.synced?;
+        Box::pin(self.services.shares.open(&self.client.group, id)).await
+    }
+
+    /// Carries out acknowledgements. The last request of a session then releases the other records.
+    async fn acknowledge(
+        &self,
+        named: NamedPartitions,
+        has_renewals: bool,
+    ) -> BTreeMap<PartitionId, Result<(), AdminError>> {
+        let acknowledge = |(id, batches): (PartitionId, Vec<AcknowledgementBatch>)| async move {
+            let receipt = async {
+                let verdicts = parse_acknowledgements(&batches, has_renewals)?;
+                if verdicts.is_empty() {
+                    return Ok(());
+                }
+                self.open(id)
+                    .await?
+                    .acknowledge(&self.client.member, &verdicts)
+                    .await
+            };
+            (id, receipt.await)
+        };
+        let receipts = stream::iter(named)
+            .map(acknowledge)
+            .buffer_unordered(CONCURRENT_PARTITIONS_MAX)
+            .collect()
+            .await;
+        if self.is_last {
+            self.services.shares.release(&self.client).await;
+        }
+        receipts
+    }
+
+    async fn acquire(&self, request: &ShareFetchRequest) -> Acquisitions {
+        let services = self.services;
+        let mut room = FetchRoom {
+            records: u64::try_from(request.max_records).unwrap_or_default(),
+            bytes: usize::try_from(request.max_bytes).unwrap_or_default(),
+            is_exact: request.share_acquire_mode == RECORD_LIMIT,
+            is_unused: true,
+        };
+        if room.is_full() || self.partitions.is_empty() {
+            return Acquisitions::new();
+        }
+        let clock = services.namespace.clock();
+        let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
+        let until = clock.now().plus(wait.min(WAIT_MAX));
+        let _following = services.follower.follow_closely();
+        loop {
+            let (handles, mut found) = self.open_all().await;
+            let mut changes: FuturesUnordered<_> =
+                handles.iter().map(|(_, it)| it.next_change()).collect();
+            let left = until.since(clock.now());
+            room.bytes = room.bytes.min(services.response_budget.share());
+            if left.is_zero() || !found.is_empty() || have_bytes(&handles, request.min_bytes).await
+            {
+                for (id, handle) in &handles {
+                    match handle.acquire(&self.client.member, &mut room).await {
+                        Ok(taken) if taken.batches.is_empty() => {}
+                        taken => drop(found.insert(*id, taken)),
+                    }
+                    if room.is_full() {
+                        break;
+                    }
+                }
+            }
+            if left.is_zero() || !found.is_empty() {
+                return found;
+            }
+            let changed = services
+                .membership
+                .shutdown()
+                .run_until_cancelled(changes.next());
+            let _ = clock.within(left.min(CHECK_INTERVAL), changed).await;
+        }
+    }
+
+    /// The partitions of the session that are served here, and the errors of the others.
+    async fn open_all(&self) -> (Vec<(PartitionId, Arc<ShareHandle>)>, Acquisitions) {
+        let open = |id| async move {
+            let started = async {
+                let handle = self.open(id).await?;
+                Box::pin(handle.start()).await.map(|()| handle)
+            };
+            (id, started.await)
+        };
+        let mut opened = stream::iter(self.partitions.clone())
+            .map(open)
+            .buffered(CONCURRENT_PARTITIONS_MAX);
+        let mut handles = vec![];
+        let mut failed = Acquisitions::new();
+        while let Some((id, handle)) = opened.next().await {
+            match handle {
+                Ok(handle) => handles.push((id, handle)),
+                Err(error) => drop(failed.insert(id, Err(error))),
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        (handles, failed)
+    }
+}
+
+/// False if a fetch should wait for more records before it locks any.
+async fn have_bytes(handles: &[(PartitionId, Arc<ShareHandle>)], bytes_min: i32) -> bool {
+    let mut missing = u64::try_from(bytes_min).unwrap_or_default();
+    for (_, handle) in handles {
+        // Any batch has one byte.
+        if missing > 1 {
+            missing = missing.saturating_sub(handle.available_bytes().await.unwrap_or(u64::MAX));
+        }
+    }
+    missing <= 1
+}
+
+fn check_fetch(request: &ShareFetchRequest, named: &NamedPartitions) -> Result<(), AdminError> {
+    let limits = [
+        request.max_wait_ms,
+        request.min_bytes,
+        request.max_bytes,
+        request.max_records,
+    ];
+    let fault = if request.is_renew_ack && limits != [0; 4] {
+        "a request that renews locks fetches nothing, so its limits must be 0"
+    } else if request.share_session_epoch == OPENING && named.values().any(|it| !it.is_empty()) {
+        "the request that opens a session cannot acknowledge records"
+    } else {
+        return Ok(());
+    };
+    Err(KafkaError::InvalidRequest.because(fault.to_owned()))
+}
+
+fn name_partitions(topics: Vec<AcknowledgedTopic>) -> NamedPartitions {
+    let mut named = NamedPartitions::new();
+    for topic in topics {
+        for entry in topic.partitions {
+            named
+                .entry((topic.topic_id, entry.partition))
+                .or_default()
+                .extend(entry.batches);
+        }
+    }
+    named
+}
+
+fn describe(
+    partition: i32,
+    found: Result<Acquisition, KafkaError>,
+    receipt: Result<(), AdminError>,
+) -> ShareFetchedPartition {
+    let found = found.map_err(|error| match error {
+        KafkaError::UnknownTopic | KafkaError::UnknownTopicId => error,
+        // The client gets a code that makes it look for another front end.
+        _ => KafkaError::NotReadable,
+    });
+    let error_code = KafkaError::code_of(&found);
+    let (acknowledge_error_code, acknowledge_error_message) = AdminError::code_and_message(receipt);
+    let taken = found.unwrap_or_default();
+    let parts = taken
+        .batches
+        .iter()
+        .flat_map(|(offset, it)| batch::with_offset(it, *offset));
+    let acquired = taken.counts.iter().map(|(offsets, count)| AcquiredRecords {
+        first_offset: offsets.start.cast_signed(),
+        last_offset: (offsets.end - 1).cast_signed(),
+        delivery_count: *count,
+    });
+    ShareFetchedPartition {
+        partition,
+        error_code,
+        acknowledge_error_code,
+        acknowledge_error_message,
+        records: ByteParts(parts.collect()),
+        acquired_records: acquired.collect(),
+        ..Default::default()
+    }
+}

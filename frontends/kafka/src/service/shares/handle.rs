@@ -1,0 +1,94 @@
+//! A share partition at its leader. `acquisition.rs` begins its deliveries, `outcomes.rs` ends them.
+
+use std::sync::Arc;
+
+use milonga_host::sync::Mutex;
+use milonga_objects::View;
+
+use crate::protocol::error::{AdminError, KafkaError};
+use crate::service::namespace::Namespace;
+use crate::service::partition_handle::PartitionHandle;
+use crate::state::catalog::ShareName;
+use crate::state::group_settings::ShareSettings;
+use crate::state::partition::Partition;
+use crate::state::share::locks::{CurrentLocks, RecordLocks};
+use crate::state::share::partition::{SharePartition, ShareUpdate};
+
+pub(crate) struct ShareHandle {
+    pub(super) namespace: Arc<Namespace>,
+    pub(crate) name: ShareName,
+    /// The period between outages in which it was opened.
+    pub(super) period: u64,
+    pub(super) view: View<SharePartition>,
+    /// The partition with the records.
+    pub(super) source: Arc<PartitionHandle>,
+    locks: Mutex<RecordLocks>,
+    /// Held by the fetch that reads batches. Others would read the same ones in vain.
+    pub(super) reading: tokio::sync::Mutex<()>,
+    /// Shared by updates, and exclusive for a transaction, which they could abort again and again.
+    pub(super) writing: tokio::sync::RwLock<()>,
+    /// The last reason why dead letters were refused, so that it is logged once.
+    pub(super) obstacle: Mutex<Option<AdminError>>,
+}
+
+impl ShareHandle {
+    pub(super) fn new(
+        namespace: Arc<Namespace>,
+        name: ShareName,
+        period: u64,
+        view: View<SharePartition>,
+        source: Arc<PartitionHandle>,
+    ) -> Self {
+        Self {
+            namespace,
+            name,
+            period,
+            view,
+            source,
+            locks: Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
+            writing: tokio::sync::RwLock::default(),
+            obstacle: Mutex::default(),
+        }
+    }
+
+    /// The records that the group has not finished, according to this front end's copies.
+    pub(crate) fn lag(&self) -> u64 {
+        let (start, end) = self.source.view.read_stale(Partition::bounds);
+        self.view.read_stale(|it| it.lag(start..end))
+    }
+
+    pub(super) fn settings(&self) -> ShareSettings {
+        self.namespace
+            .read_stale(|it| it.group_settings(&self.name.group).share)
+    }
+
+    /// Makes a decision on the locks and on this front end's copy of the progress.
+    pub(super) fn decide<T>(
+        &self,
+        settings: &ShareSettings,
+        decide: impl FnOnce(&mut CurrentLocks<'_>) -> T,
+    ) -> Result<T, KafkaError> {
+        let now = self.namespace.clock().now();
+        let mut locks = self.locks.lock();
+        Ok(self
+            .view
+            .read_local(|progress| decide(&mut locks.on(progress, settings, now)))?)
+    }
+
+    pub(super) fn expire_locks(&self, member: &str) {
+        self.locks
+            .lock()
+            .expire(member, self.namespace.clock().now());
+    }
+
+    pub(super) fn has_expired_locks(&self) -> bool {
+        self.locks.lock().has_expired(self.namespace.clock().now())
+    }
+
+    /// Appends an update, and fails unless it takes place.
+    pub(super) async fn update(&self, update: &ShareUpdate) -> Result<(), KafkaError> {
+        let _writing = self.writing.read().await;
+        self.view.update(update).await?.1
+    }
+}

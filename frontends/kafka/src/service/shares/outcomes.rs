@@ -1,0 +1,141 @@
+//! Writes the outcomes of deliveries to the log, together with their dead letters (KAFKA-52).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use milonga_wire::StreamId;
+
+use super::handle::ShareHandle;
+use crate::protocol::batch::of_records;
+use crate::protocol::error::{AdminError, KafkaError};
+use crate::service::namespace::open_partition;
+use crate::state::group_settings::ShareSettings;
+use crate::state::partition::{Partition, PartitionUpdate};
+use crate::state::producers::SendOrder;
+use crate::state::share::acknowledgements::Acknowledgements;
+use crate::state::share::dead_letters::{DeadLetters, Letterhead};
+use crate::state::share::partition::{EndedDelivery, ShareUpdate};
+
+impl ShareHandle {
+    /// Carries out the verdicts of a member. After an error, some of them may have taken effect;
+    /// the other records stay locked.
+    pub(crate) async fn acknowledge(
+        &self,
+        member: &Arc<str>,
+        verdicts: &Acknowledgements,
+    ) -> Result<(), AdminError> {
+        let settings = self.settings();
+        let ended = self.decide(&settings, |it| it.acknowledge(member, verdicts))??;
+        self.end(&settings, ended).await
+    }
+
+    /// Ends the deliveries whose locks have expired. Their locks stay until that succeeds.
+    pub(super) async fn end_expired(&self) {
+        let end = async {
+            // Old settings may give a record up too early, or without its letter.
+            self.namespace.read(|_| ()).await?;
+            let settings = self.settings();
+            self.end(&settings, self.decide(&settings, |it| it.expired())?)
+                .await
+        };
+        if let Err(error) = end.await {
+            tracing::debug!(?error, name = ?self.name, "expired locks are released later");
+        }
+    }
+
+    async fn end(
+        &self,
+        settings: &ShareSettings,
+        ended: Vec<EndedDelivery>,
+    ) -> Result<(), AdminError> {
+        let topic = settings.dead_letter_topic.as_deref();
+        let (dead, plain): (Vec<_>, _) = ended
+            .into_iter()
+            .partition(|(_, outcome)| outcome.is_dead() && topic.is_some());
+        // These come first: a missing topic must not make accepted records come back.
+        if !plain.is_empty() {
+            self.update(&ShareUpdate::End(plain)).await?;
+        }
+        let mut dead = VecDeque::from(dead);
+        while let Some(topic) = topic.filter(|_| !dead.is_empty()) {
+            let letterbox = Box::pin(self.open_letterbox(topic)).await?;
+            let letters = Box::pin(self.write_letters(settings, &mut dead)).await?;
+            Box::pin(self.commit(letters, letterbox)).await?;
+        }
+        Ok(())
+    }
+
+    /// The stream of the partition that gets the letters.
+    async fn open_letterbox(&self, topic: &str) -> Result<StreamId, AdminError> {
+        let namespace = &self.namespace;
+        let found = namespace.read_stale(|it| it.find_letterbox(topic, &self.name));
+        let before = std::mem::replace(&mut *self.obstacle.lock(), found.clone().err());
+        if let Some(refusal) = found
+            .as_ref()
+            .err()
+            .filter(|it| before.as_ref() != Some(it))
+        {
+            let group = &*self.name.group;
+            tracing::warn!(
+                group,
+                why = refusal.message,
+                "records wait for their dead letters"
+            );
+        }
+        let (created, number) = found?;
+        let opened = open_partition(&namespace.catalog, &namespace.name, topic, number, created);
+        Ok(opened.await.map_err(|_| KafkaError::NotWritten)?.stream())
+    }
+
+    /// Takes as many of the `dead` records as one batch of letters holds.
+    async fn write_letters(
+        &self,
+        settings: &ShareSettings,
+        dead: &mut VecDeque<EndedDelivery>,
+    ) -> Result<DeadLetters, KafkaError> {
+        let head = Letterhead {
+            group: &self.name.group,
+            topic: &self.name.topic,
+            partition: self.name.number,
+            copies_records: settings.copies_dead_records,
+            time_ms: self.namespace.clock().wall_ms().cast_signed(),
+        };
+        let mut letters = DeadLetters::default();
+        while let Some((next, _)) = dead.front().filter(|_| !letters.is_full()) {
+            let offset = next.offsets.start;
+            let source = match self
+                .source
+                .look_up(|it, loaded| it.batch_at(offset, loaded))
+                .await?
+            {
+                Some(entry) => self.source.stored_batches(vec![entry]).await?.pop(),
+                None => None,
+            };
+            // Decompression may take milliseconds.
+            tokio::task::yield_now().await;
+            letters.take(&head, dead, source.as_ref());
+        }
+        Ok(letters)
+    }
+
+    /// Appends one record that ends the deliveries and has their letters, unless one has ended.
+    async fn commit(&self, dead: DeadLetters, letterbox: StreamId) -> Result<(), KafkaError> {
+        let end = ShareUpdate::End(dead.ended.clone());
+        if dead.letters.is_empty() {
+            return self.update(&end).await;
+        }
+        let append = PartitionUpdate::Append {
+            batch: of_records(&dead.letters),
+            order: SendOrder::Unknown,
+        };
+        let _writing = self.writing.write().await;
+        let committed = self.namespace.objects().transact(|transaction| {
+            transaction.read(&self.view, |it| it.check_open(&dead.ended))??;
+            transaction.update(&self.view, &end);
+            transaction.update_stream::<Partition>(letterbox, &append);
+            Ok::<_, KafkaError>(())
+        });
+        committed.await?;
+        Ok(())
+    }
+}
