@@ -1,4 +1,4 @@
-//! A share partition at its leader. `acquisition.rs` begins its deliveries, `outcomes.rs` ends them.
+//! A share partition at its leader. `acquisition.rs` begins deliveries, `outcomes.rs` ends them.
 
 use std::sync::Arc;
 

@@ -69,7 +69,7 @@ pub(crate) enum ShareGroupChange {
     Heartbeat(ShareHeartbeat),
     /// Removes members that have become silent.
     Expire(Vec<String>),
-    /// Begins partitions anew, except in topics that were created after `newest_topic`.
+    /// Begins partitions again, except in topics that were created after `newest_topic`.
     Reset {
         offsets: Vec<(PartitionName, Option<u64>)>,
         newest_topic: Position,
