@@ -228,6 +228,9 @@ impl Transactions {
                 let (began, ending) = write.read_part(transactions, part_of(id), check)??;
                 if ending.is_none() {
                     write.update(transactions, update);
+                    if let Some(announcement) = update.announcement() {
+                        write.update(&self.namespace.catalog, &announcement);
+                    }
                 }
                 Ok::<_, KafkaError>((began, ending))
             });
@@ -358,7 +361,7 @@ impl Transactions {
         };
         let mut pending = self.namespace.transactions.read(find).await?;
         let _ = self.namespace.catalog.read_local(|catalog| {
-            pending.retain(|((topic, _), it)| catalog.has_topic_as_of(topic, it.as_of));
+            pending.retain(|(name, offset)| catalog.is_pending(group, name, offset));
         });
         Ok(pending.into_iter().map(|(name, _)| name).collect())
     }

@@ -130,6 +130,11 @@ pub(crate) enum CatalogUpdate {
         group: String,
         change: ShareGroupChange,
     },
+    /// Notes that the same record adds offsets to a transaction, and creates their group.
+    AnnounceOffsets {
+        group: String,
+        partitions: Vec<PartitionName>,
+    },
 }
 
 impl CatalogUpdate {
@@ -138,7 +143,7 @@ impl CatalogUpdate {
         match self {
             Self::SaveGeneration { group, .. }
             | Self::Commit { group, .. }
-            | Self::CommitTransaction { group, .. }
+            | Self::AnnounceOffsets { group, .. }
             | Self::ChangeConsumers { group, .. } => Some(group),
             _ => None,
         }
@@ -263,6 +268,7 @@ impl Object for Catalog {
                 self.shares.remove_topic(&name);
                 for group in self.groups.values_mut() {
                     group.offsets.retain(|(topic, _), _| *topic != name);
+                    group.orders.retain(|(topic, _), _| *topic != name);
                 }
             }
             CatalogUpdate::AddPartitions { name, partitions } => {
@@ -331,7 +337,10 @@ impl Object for Catalog {
                 self.delete_offsets(&group, &partitions)?;
             }
             CatalogUpdate::CommitTransaction { group, offsets } => {
-                self.commit_transaction(at, group, offsets);
+                self.commit_transaction(at, &group, offsets);
+            }
+            CatalogUpdate::AnnounceOffsets { group, partitions } => {
+                self.announce_offsets(at, group, partitions);
             }
         }
         Ok(CatalogOutcome::Applied)
@@ -367,9 +376,10 @@ impl Object for Catalog {
                 (group.changed, group.revision),
                 &group.generation,
                 group.consumers.as_deref(),
-                group.offsets.len() as u64,
+                (group.offsets.len() as u64, group.orders.len() as u64),
             ));
             group.offsets.iter().for_each(|offset| to.write(&offset));
+            group.orders.iter().for_each(|order| to.write(&order));
         }
     }
 
@@ -399,8 +409,8 @@ impl Object for Catalog {
         for (name, group) in read_entries(from, share_groups)? {
             restored.shares.insert(name, group);
         }
-        while let Some((name, (changed, revision), generation, consumers, offsets)) =
-            from.read::<(String, _, _, Option<ConsumerGroup>, u64)>()?
+        while let Some((name, (changed, revision), generation, consumers, (offsets, orders))) =
+            from.read::<(String, _, _, Option<ConsumerGroup>, _)>()?
         {
             let group = SavedGroup {
                 changed,
@@ -409,6 +419,7 @@ impl Object for Catalog {
                 consumer_bytes: consumers.as_ref().map_or(0, ConsumerGroup::bytes),
                 consumers: consumers.map(Arc::new),
                 offsets: read_entries(from, offsets)?,
+                orders: read_entries(from, orders)?,
             };
             restored.groups.insert(name, group);
         }

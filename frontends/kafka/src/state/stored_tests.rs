@@ -126,6 +126,10 @@ fn the_catalogue_keeps_its_bytes() {
             partitions: vec![("t".into(), 2)],
         },
         first_consumer(),
+        CatalogUpdate::AnnounceOffsets {
+            group: "g".into(),
+            partitions: vec![("t".into(), 2)],
+        },
         CatalogUpdate::ConfigureGroup {
             group: "d".into(),
             settings: [("k".into(), None), ("l".into(), Some("w".into()))].into(),
@@ -333,7 +337,17 @@ fn offsets() -> Vec<(PartitionName, CommittedOffset)> {
 
 fn pending_offsets() -> Vec<(PartitionName, PendingOffset)> {
     let as_of = FIRST.plus(5);
-    let pending = |(name, offset)| (name, PendingOffset { as_of, offset });
+    let added = FIRST.plus(6);
+    let pending = |(name, offset)| {
+        (
+            name,
+            PendingOffset {
+                as_of,
+                added,
+                offset,
+            },
+        )
+    };
     offsets().into_iter().map(pending).collect()
 }
 

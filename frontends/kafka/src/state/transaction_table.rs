@@ -26,7 +26,7 @@ use milonga_wire::{Position, SpaceClass};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::error::KafkaError;
-use crate::state::catalog::{CommittedOffset, PartitionName, PendingOffset};
+use crate::state::catalog::{CatalogUpdate, CommittedOffset, PartitionName, PendingOffset};
 
 /// A producer, as the partitions know it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -241,6 +241,21 @@ pub(crate) enum TransactionUpdate {
 }
 
 impl TransactionUpdate {
+    /// The update of the catalogue that must be in the same record (KAFKA-70).
+    pub(crate) fn announcement(&self) -> Option<CatalogUpdate> {
+        let Self::Extend {
+            group: Some((group, offsets)),
+            ..
+        } = self
+        else {
+            return None;
+        };
+        (!offsets.is_empty()).then(|| CatalogUpdate::AnnounceOffsets {
+            group: group.clone(),
+            partitions: offsets.iter().map(|(name, _)| name.clone()).collect(),
+        })
+    }
+
     pub(crate) fn id(&self) -> &String {
         let (Self::Begin { id, .. }
         | Self::Extend { id, .. }
@@ -330,9 +345,16 @@ impl Object for TransactionTable {
                 extended.partitions.extend(partitions);
                 if let Some((group, offsets)) = group {
                     let as_of = newest_topic.unwrap_or(at);
-                    let pending = offsets
-                        .into_iter()
-                        .map(|(name, offset)| (name, PendingOffset { as_of, offset }));
+                    let pending = offsets.into_iter().map(|(name, offset)| {
+                        (
+                            name,
+                            PendingOffset {
+                                as_of,
+                                added: at,
+                                offset,
+                            },
+                        )
+                    });
                     extended.offsets.entry(group).or_default().extend(pending);
                 }
             }

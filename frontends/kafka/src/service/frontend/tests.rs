@@ -57,6 +57,7 @@ mod interrupted;
 mod metadata;
 mod migration;
 mod offsets;
+mod pending_offsets;
 mod producers;
 mod records;
 mod resources;

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, CommittedOffset, PendingOffset};
+use super::offsets::OffsetOrder;
+use super::{Catalog, CommittedOffset};
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::state::consumer_group::ConsumerGroup;
@@ -106,6 +107,8 @@ pub(crate) struct SavedGroup {
     /// [`ConsumerGroup::bytes`] of `consumers`. Not stored.
     pub(super) consumer_bytes: usize,
     pub(crate) offsets: BTreeMap<PartitionName, CommittedOffset>,
+    /// For the partitions whose offsets a transaction has named (KAFKA-70).
+    pub(super) orders: BTreeMap<PartitionName, OffsetOrder>,
 }
 
 impl SavedGroup {
@@ -235,23 +238,11 @@ impl Catalog {
             None if saved.has_members() => return Err(KafkaError::UnknownMember),
             Some(_) | None => {}
         }
-        saved.offsets.extend(offsets);
+        for (name, offset) in offsets {
+            saved.set_offset(at, name, offset);
+        }
         saved.changed = at;
         Ok(())
-    }
-
-    pub(super) fn commit_transaction(
-        &mut self,
-        at: Position,
-        group: String,
-        mut offsets: Vec<(PartitionName, PendingOffset)>,
-    ) {
-        offsets.retain(|((topic, _), it)| self.has_topic_as_of(topic, it.as_of));
-        let saved = self.groups.entry(group).or_default();
-        saved
-            .offsets
-            .extend(offsets.into_iter().map(|(name, it)| (name, it.offset)));
-        saved.changed = at;
     }
 
     pub(super) fn delete_offsets(
@@ -269,6 +260,7 @@ impl Catalog {
         }
         for name in names {
             saved.offsets.remove(name);
+            saved.orders.remove(name);
         }
         Ok(())
     }

@@ -1,10 +1,14 @@
-//! Keeps an offset from a later topic of the same name, whose first records its group would skip.
-//! Pure.
+//! The offsets of groups, and those that are pending in transactions. Pure.
+//!
+//! No offset reaches a later topic of the same name, whose first records its group would skip.
+//!
+//! - KAFKA-70 Requests change an offset in the order in which the log got them. The commit of a
+//!   transaction undoes no commit and no deletion that came after its offset was added.
 
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::Catalog;
+use super::{Catalog, PartitionName, SavedGroup};
 use crate::protocol::topic_id::TopicKey;
 
 /// An offset that a group has committed.
@@ -22,10 +26,82 @@ pub(crate) struct CommittedOffset {
 pub(crate) struct PendingOffset {
     /// Its topic was created at or before this position, and any later one of that name after it.
     pub(crate) as_of: Position,
+    /// Position at which it was added to its transaction.
+    pub(crate) added: Position,
     pub(crate) offset: CommittedOffset,
 }
 
+/// The history of an offset that a transaction has named. It is deleted with the offset.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub(super) struct OffsetOrder {
+    /// Pending offsets that were added below this position have been deleted.
+    announced: Position,
+    /// Those added below this one have been deleted or replaced.
+    replaced: Position,
+}
+
+impl SavedGroup {
+    /// Sets an offset that the log got at a position, unless a later request has set it.
+    pub(super) fn set_offset(
+        &mut self,
+        at: Position,
+        name: PartitionName,
+        offset: CommittedOffset,
+    ) {
+        match self.orders.get_mut(&name) {
+            Some(order) if at < order.replaced => return,
+            Some(order) => order.replaced = at,
+            None => {}
+        }
+        self.offsets.insert(name, offset);
+    }
+}
+
 impl Catalog {
+    /// False if the offset, its group or its topic was deleted after it was added.
+    pub(crate) fn is_pending(
+        &self,
+        group: &str,
+        name: &PartitionName,
+        offset: &PendingOffset,
+    ) -> bool {
+        let order = self.groups.get(group).and_then(|it| it.orders.get(name));
+        order.is_some_and(|it| it.announced <= offset.added)
+            && self.has_topic_as_of(&name.0, offset.as_of)
+    }
+
+    pub(super) fn announce_offsets(
+        &mut self,
+        at: Position,
+        group: String,
+        mut partitions: Vec<PartitionName>,
+    ) {
+        partitions.retain(|(topic, _)| self.topics.contains_key(topic));
+        let saved = self.groups.entry(group).or_default();
+        for name in partitions {
+            saved.orders.entry(name).or_insert(OffsetOrder {
+                announced: at,
+                replaced: at,
+            });
+        }
+        saved.changed = at;
+    }
+
+    pub(super) fn commit_transaction(
+        &mut self,
+        at: Position,
+        group: &str,
+        mut offsets: Vec<(PartitionName, PendingOffset)>,
+    ) {
+        offsets.retain(|(name, offset)| self.is_pending(group, name, offset));
+        if let Some(saved) = self.groups.get_mut(group) {
+            for (name, pending) in offsets {
+                saved.set_offset(pending.added, name, pending.offset);
+            }
+            saved.changed = at;
+        }
+    }
+
     /// The position at which the newest of the topics was created that `keys` name by id. A topic
     /// that replaces any of them is newer.
     pub(crate) fn newest_topic<'a>(
