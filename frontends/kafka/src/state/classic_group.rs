@@ -211,7 +211,10 @@ impl ClassicGroup {
         });
         let is_first = self.members.is_empty() && before.is_none();
         self.protocol_type = protocol_type;
-        joins.rebalance_ms = joins.rebalance_ms.max(joins.session_ms);
+        // The oldest version of the request has no such timeout.
+        if joins.rebalance_ms == 0 {
+            joins.rebalance_ms = joins.session_ms;
+        }
         joins.assignment = before.map(|before| before.assignment).unwrap_or_default();
         let member = Member {
             saved: joins,
@@ -316,8 +319,19 @@ impl ClassicGroup {
         let is_over = now >= until;
         let is_complete = self.members.values().all(|member| member.is_waiting);
         if is_over || (is_complete && !is_first) {
-            self.members.retain(|_, member| member.is_waiting);
+            self.end_join_phase(now);
+        }
+    }
+
+    /// Removes the members that have not joined. Static ones stay until their sessions end.
+    fn end_join_phase(&mut self, now: Moment) {
+        self.members
+            .retain(|_, member| member.is_waiting || member.saved.instance.is_some());
+        if self.members.is_empty() || self.members.values().any(|member| member.is_waiting) {
             self.complete_join(now);
+        } else {
+            // No member could lead.
+            self.begin_rebalance(now, None, false);
         }
     }
 
@@ -334,8 +348,9 @@ impl ClassicGroup {
     fn complete_join(&mut self, now: Moment) {
         self.generation += 1;
         self.protocol = self.elect_protocol();
-        if !self.members.keys().any(|id| self.is_leader(id)) {
-            self.leader = self.members.keys().next().cloned();
+        let mut joined = self.members.iter().filter(|(_, member)| member.is_waiting);
+        if !joined.clone().any(|(id, _)| self.is_leader(id)) {
+            self.leader = joined.next().map(|(id, _)| id.clone());
         }
         self.is_unsaved = self.members.is_empty();
         self.phase = if self.is_unsaved {
@@ -345,7 +360,7 @@ impl ClassicGroup {
                 until: now.plus(self.rebalance_timeout()),
             }
         };
-        for member in self.members.values_mut() {
+        for member in self.members.values_mut().filter(|it| it.is_waiting) {
             (member.is_waiting, member.heartbeat_at) = (false, now);
         }
     }
@@ -416,11 +431,17 @@ impl ClassicGroup {
     /// Activates the assignments of a saved generation, if it is still the newest.
     pub(crate) fn stabilize(&mut self, now: Moment, saved: SavedGeneration) {
         if self.generation == saved.number && matches!(self.phase, Phase::Completing { .. }) {
-            let pending = std::mem::take(&mut self.pending);
-            *self = Self {
-                pending,
-                ..Self::restored(saved, now)
-            };
+            let before = std::mem::replace(self, Self::restored(saved, now));
+            self.pending = before.pending;
+            // Rebalances must not keep an absent static member alive.
+            for (id, member) in &mut self.members {
+                if let Some(old) = before.members.get(id)
+                    && !old.is_waiting
+                    && before.leader.as_ref() != Some(id)
+                {
+                    member.heartbeat_at = old.heartbeat_at;
+                }
+            }
         }
     }
 

@@ -290,3 +290,29 @@ fn a_leader_that_sends_no_assignments_is_removed_at_the_rebalance_timeout() {
     assert_eq!(rig.group.assignment("b", 1), rejoin);
     assert!(rig.group.members.keys().eq(["b"]));
 }
+
+/// As in Kafka 4.4.0. Regression: the rebalance waited for the longer session timeout.
+#[test]
+fn a_rebalance_ends_at_its_timeout_and_keeps_absent_static_members() {
+    let mut rig = Rig::new();
+    let join = |rig: &mut Rig, id: &str, instance| {
+        let mut request = Rig::request("", instance, &["range"]);
+        request.0.rebalance_ms = 2_000;
+        rig.group
+            .join(rig.now, request, id.to_owned(), false)
+            .unwrap();
+    };
+    join(&mut rig, "a", Some("n"));
+    join(&mut rig, "b", None);
+    rig.pass(INITIAL_DELAY);
+    rig.assign(1);
+
+    join(&mut rig, "c", None);
+    rig.pass(SECOND * 2);
+
+    assert_eq!(rig.group.generation_of("c").unwrap().unwrap().leader, "c");
+    assert!(rig.group.members.keys().eq(["a", "c"]));
+    rig.assign(2);
+    rig.pass(SECOND * 8);
+    assert!(rig.group.members.keys().eq(["c"]));
+}
