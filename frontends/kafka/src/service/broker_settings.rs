@@ -9,10 +9,10 @@ use crate::protocol::messages::settings::{
     SOURCE_STATIC_BROKER, TYPE_BOOLEAN, TYPE_INT, TYPE_LONG, TYPE_SHORT,
 };
 use crate::service::cleaner::UNUSED_MS;
-use crate::service::groups::METADATA_BYTES_MAX;
 use crate::service::options::IDLE_TIMEOUT;
 use crate::service::services::Services;
 use crate::service::transactions::TIMEOUT_MS_MAX;
+use crate::state::catalog::METADATA_BYTES_MAX;
 use crate::state::classic_group::{INITIAL_DELAY, SESSION_TIMEOUTS};
 use crate::state::shown_settings::{ShownSetting, show_defaults};
 

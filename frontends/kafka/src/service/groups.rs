@@ -28,8 +28,6 @@ use crate::state::group_state::GroupState;
 
 /// Longest polling interval for a group that clients wait for.
 const POLL: Duration = Duration::from_secs(10);
-/// Size limit of an offset's metadata, as in Kafka.
-pub(crate) const METADATA_BYTES_MAX: usize = 4_096;
 
 /// A member and its generation, as requests name it.
 #[derive(Clone, Debug)]
@@ -250,8 +248,27 @@ impl Groups {
     }
 
     fn has_classic_members(&self, name: &str) -> bool {
+        self.classic_state(name).is_some()
+    }
+
+    /// The state of a classic group that has members here. They may not be saved yet.
+    fn classic_state(&self, name: &str) -> Option<GroupState> {
+        let handle = self.handles.lock().get(name).cloned()?;
+        Some(handle.change(|group, _| group.state())).filter(|it| *it != GroupState::Empty)
+    }
+
+    /// The members of such a group.
+    fn present_members(&self, name: &str) -> Option<SavedGeneration> {
+        let handle = self.handles.lock().get(name).cloned()?;
+        Some(handle.change(|group, _| group.describe())).filter(|it| !it.members.is_empty())
+    }
+
+    /// Saves that the last classic member of a group has timed out, and forgets an idle group.
+    async fn flush(&self, name: &str) {
         let handle = self.handles.lock().get(name).cloned();
-        handle.is_some_and(|it| it.change(|group, _| group.state() != GroupState::Empty))
+        if let Some(handle) = handle.filter(|_| self.coordinates(name)) {
+            self.maintain_group(name, &handle).await;
+        }
     }
 
     /// True if the group has the `consumer` protocol, and is not about to become classic. The copy
@@ -296,6 +313,7 @@ impl Groups {
         if self.is_consumer_group(name) {
             return Ok((SavedGeneration::default(), GroupState::Dead));
         }
+        self.flush(name).await;
         let is_here = self.handles.lock().contains_key(name);
         if !is_here {
             match self.saved_generation(name).await? {
@@ -308,7 +326,7 @@ impl Groups {
         Ok(group.change(|group, _| (group.describe(), group.state())))
     }
 
-    /// The saved groups that fall to this front end.
+    /// The groups that fall to this front end.
     pub(crate) async fn list(&self) -> Result<Vec<GroupSummary>, KafkaError> {
         let summarize = |(name, group): (&String, &SavedGroup)| GroupSummary {
             name: name.clone(),
@@ -339,24 +357,41 @@ impl Groups {
         };
         let mut groups: Vec<_> = self.namespace.read(list).await?;
         groups.retain(|it| self.coordinator(&it.name).0 == self.membership.broker_id());
+        let mut groups: BTreeMap<_, _> =
+            groups.into_iter().map(|it| (it.name.clone(), it)).collect();
         let handles = self.handles.lock().clone();
-        for summary in &mut groups {
-            // Rebalances are not saved.
-            if let Some(handle) = handles.get(&summary.name)
-                && summary.kind != "share"
-                && !self.is_consumer_group(&summary.name)
+        // Rebalances are not saved, nor is a group during its first one.
+        for (name, handle) in handles {
+            let in_use =
+                handle.change(|it, _| (!it.is_idle()).then(|| (it.protocol().0, it.state())));
+            if let Some((protocol_type, state)) = in_use
+                && self.coordinates(&name)
+                && groups.get(&name).is_none_or(|it| it.kind != "share")
+                && !self.is_consumer_group(&name)
             {
-                summary.kind = "classic";
-                summary.state = handle.change(|group, _| group.state());
+                let kind = "classic";
+                groups.insert(
+                    name.clone(),
+                    GroupSummary {
+                        name,
+                        kind,
+                        protocol_type,
+                        state,
+                    },
+                );
             }
         }
-        Ok(groups)
+        Ok(groups.into_values().collect())
     }
 
     /// Deletes a group without members, and its offsets.
     pub(crate) async fn delete(&self, access: &Access, name: &str) -> Result<(), KafkaError> {
         if !access.may_manage() {
             return Err(KafkaError::GroupForbidden);
+        }
+        self.flush(name).await;
+        if self.has_classic_members(name) {
+            return Err(KafkaError::NonEmptyGroup);
         }
         let delete = CatalogUpdate::DeleteGroup {
             group: name.to_owned(),

@@ -22,7 +22,7 @@ use crate::service::log_follower::LogFollower;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::partitions::Partitions;
-use crate::state::catalog::{CatalogUpdate, CommittedOffset, PartitionName};
+use crate::state::catalog::{CatalogUpdate, CommittedOffset, PartitionName, check_metadata};
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::transaction_table::{
     PendingMarkers, ProducerName, ProducerTransaction, TransactionTable, TransactionUpdate, part_of,
@@ -291,10 +291,11 @@ impl Transactions {
         id: &str,
         producer: ProducerName,
         name: MemberName,
-        offsets: Vec<(PartitionName, CommittedOffset)>,
+        mut offsets: Vec<(PartitionName, CommittedOffset)>,
         newest_topic: Option<Position>,
     ) -> Result<(), KafkaError> {
         let checked = self.groups.check_offsets(&name, &offsets).await?;
+        offsets.retain(|(_, it)| check_metadata(&it.metadata).is_ok());
         let partitions: Vec<_> = offsets.iter().map(|(it, _)| it.clone()).collect();
         self.add_offsets(
             arrival,

@@ -22,7 +22,9 @@ use serde::{Deserialize, Serialize};
 pub use self::brokers::BrokerAddress;
 pub(crate) use self::brokers::BrokerEntry;
 pub(crate) use self::groups::{PartitionName, SavedGeneration, SavedGroup, SavedMember};
-pub(crate) use self::offsets::{CommittedOffset, PendingOffset};
+pub(crate) use self::offsets::{
+    CommittedOffset, METADATA_BYTES_MAX, PendingOffset, check_metadata,
+};
 use self::shares::ShareGroupTable;
 pub(crate) use self::shares::ShareName;
 pub(crate) use self::topics::{

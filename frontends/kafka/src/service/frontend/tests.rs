@@ -49,6 +49,7 @@ use crate::state::producers::SendOrder;
 mod admin;
 mod client;
 mod consumer_groups;
+mod differences;
 mod group_requests;
 mod group_settings;
 mod histories;

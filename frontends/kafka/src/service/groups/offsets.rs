@@ -7,11 +7,10 @@ use milonga_wire::Position;
 use super::{Groups, MemberName};
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
-use crate::state::catalog::{Catalog, CatalogUpdate, CommittedOffset, PartitionName};
+use crate::state::catalog::{
+    Catalog, CatalogUpdate, CommittedOffset, PartitionName, check_metadata,
+};
 use crate::state::group_state::GroupState;
-
-/// Size limit of an offset's metadata, as in Kafka.
-const METADATA_BYTES_MAX: usize = 4_096;
 
 impl Groups {
     /// Deletes offsets of a group. Returns the topics whose offsets stay, since members subscribe
@@ -25,13 +24,17 @@ impl Groups {
         if !access.may_manage() {
             return Err(KafkaError::GroupForbidden);
         }
-        let find = |catalog: &Catalog| {
-            let group = catalog.groups.get(name).ok_or(KafkaError::GroupNotFound)?;
-            group.subscribed_among(partitions.iter().map(|it| it.0.clone()).collect())
+        let topics: BTreeSet<_> = partitions.iter().map(|it| it.0.clone()).collect();
+        let find =
+            |catalog: &Catalog| Some(catalog.groups.get(name)?.subscribed_among(topics.clone()));
+        let saved = self.namespace.read(find).await?.transpose()?;
+        let is_saved = saved.is_some();
+        let subscribed = match self.present_members(name) {
+            Some(present) => &present.subscribed_among(topics)? | &saved.unwrap_or_default(),
+            None => saved.ok_or(KafkaError::GroupNotFound)?,
         };
-        let subscribed = self.namespace.read(find).await??;
         partitions.retain(|(topic, _)| !subscribed.contains(topic));
-        if !partitions.is_empty() {
+        if is_saved && !partitions.is_empty() {
             let group = name.to_owned();
             let delete = CatalogUpdate::DeleteOffsets { group, partitions };
             self.namespace.change(&delete).await?;
@@ -49,17 +52,13 @@ impl Groups {
         Ok(self.namespace.read(find).await?.unwrap_or_default())
     }
 
-    /// Checks that a client may commit offsets. Without a member, the group must have none. For
-    /// a member, returns its epoch, or the saved generation whose assignment it has.
+    /// Checks that a client may commit offsets. For a member, returns its epoch, or the saved
+    /// generation whose assignment it has.
     pub(crate) async fn check_offsets(
         &self,
         name: &MemberName,
         offsets: &[(PartitionName, CommittedOffset)],
     ) -> Result<Option<i32>, KafkaError> {
-        let mut all = offsets.iter().map(|(_, offset)| offset.metadata.len());
-        if all.any(|bytes| bytes > METADATA_BYTES_MAX) {
-            return Err(KafkaError::MetadataTooLarge);
-        }
         self.namespace
             .read_stale(|it| it.shares.check_absent(&name.group))?;
         if name.generation < 0 && name.member.is_empty() {
@@ -86,11 +85,7 @@ impl Groups {
             name.check(group)?;
             // Counts as a heartbeat, but only real heartbeats report a rebalance.
             let _ = group.heartbeat(now, (&name.member, name.generation));
-            // The new generation is not saved yet.
-            let is_forming = group.state() == GroupState::CompletingRebalance;
-            (!is_forming)
-                .then_some(())
-                .ok_or(KafkaError::RebalanceInProgress)
+            Ok::<_, KafkaError>(())
         })?;
         // A generation is not saved if the next rebalance begins before its assignments arrive.
         Ok(Some(name.generation.min(saved().unwrap_or_default())))
@@ -123,11 +118,20 @@ impl Groups {
     pub(crate) async fn commit_offsets(
         &self,
         name: MemberName,
-        offsets: Vec<(PartitionName, CommittedOffset)>,
+        mut offsets: Vec<(PartitionName, CommittedOffset)>,
         newest_topic: Option<Position>,
     ) -> Result<(), KafkaError> {
         let received = self.namespace.catalog.played();
         let generation = self.check_offsets(&name, &offsets).await?;
+        // Neither applies to transactions, whose producers would take the second error as fatal.
+        match (generation, self.classic_state(&name.group)) {
+            (None, Some(_)) => return Err(KafkaError::UnknownMember),
+            (Some(_), Some(GroupState::CompletingRebalance)) => {
+                return Err(KafkaError::RebalanceInProgress);
+            }
+            (None | Some(_), _) => {}
+        }
+        offsets.retain(|(_, it)| check_metadata(&it.metadata).is_ok());
         let commit = CatalogUpdate::Commit {
             broker: self.membership.broker_id(),
             received,

@@ -8,10 +8,11 @@ use crate::protocol::messages::consumer_groups::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribedAssignment,
     DescribedConsumer, DescribedConsumerGroup, HeartbeatAssignment, PartitionsById,
 };
-use crate::protocol::topic_id::TopicId;
+use crate::protocol::topic_id::{TopicId, TopicKey};
 use crate::service::requests::by_topic::by_topic_id;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::groups::group_operations;
+use crate::state::catalog::Catalog;
 use crate::state::consumer_group::assignors::Assignor;
 use crate::state::consumer_group::heartbeat::Heartbeat;
 use crate::state::consumer_group::{AWAY, ConsumerGroup, ConsumerMember, JOINING};
@@ -139,9 +140,11 @@ pub(super) async fn describe(
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let mut response = ConsumerGroupDescribeResponse::default();
+    let namespace = &context.services.namespace;
+    let describe = |group: &ConsumerGroup| namespace.read_stale(|it| describe_group(group, it));
     for group_id in BTreeSet::from_iter(request.group_ids) {
         let found = context.services.groups.consumers.describe(&group_id).await;
-        let mut described = found.as_deref().map(describe_group).unwrap_or_default();
+        let mut described = found.as_deref().map(describe).unwrap_or_default();
         described.error_code = KafkaError::group_code_of(&found);
         if matches!(found, Err(KafkaError::GroupNotFound)) {
             // Tools then ask for a classic group.
@@ -156,15 +159,17 @@ pub(super) async fn describe(
     response
 }
 
-fn describe_group(group: &ConsumerGroup) -> DescribedConsumerGroup {
-    let topics = group.topics.by_name.iter();
-    let names: BTreeMap<_, _> = topics.map(|(name, (id, _))| (*id, name)).collect();
+fn describe_group(group: &ConsumerGroup, catalog: &Catalog) -> DescribedConsumerGroup {
     // A topic that was deleted has no name, and is left out.
     let name_topics = |topics: BTreeMap<TopicId, Vec<i32>>| {
         let named = topics.into_iter().filter_map(|(topic_id, partitions)| {
             Some(AssignedTopic {
                 topic_id,
-                topic_name: (*names.get(&topic_id)?).clone(),
+                topic_name: catalog
+                    .find_topic(&TopicKey::Id(topic_id))
+                    .ok()?
+                    .0
+                    .to_owned(),
                 partitions,
             })
         });
@@ -180,8 +185,14 @@ fn describe_group(group: &ConsumerGroup) -> DescribedConsumerGroup {
         client_id: member.client.clone(),
         client_host: format!("/{}", member.host),
         subscribed_topic_names: member.subscription.names.iter().cloned().collect(),
-        subscribed_topic_regex: member.subscription.pattern.clone(),
-        assignment: name_topics(by_topic_id(member.assigned.keys().copied())),
+        subscribed_topic_regex: Some(member.subscription.pattern.clone().unwrap_or_default()),
+        assignment: name_topics(by_topic_id(
+            member
+                .assigned
+                .keys()
+                .chain(member.revoking.keys())
+                .copied(),
+        )),
         target_assignment: name_topics(by_topic_id(group.target_of(id).iter().copied())),
         member_type: member.classic.is_none().into(),
     };

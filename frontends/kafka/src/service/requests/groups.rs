@@ -193,8 +193,7 @@ pub(super) async fn describe(
             .then(|| format!("there is no classic group {group_id}"));
         let (mut group, state) = found.unwrap_or((SavedGeneration::default(), GroupState::Dead));
         if state != GroupState::Stable {
-            // The protocol and the assignments are about to change.
-            group = group.abridged();
+            // The protocol is about to change, and with it the metadata of the members.
             group.protocol.clear();
         }
         let members = group.members.into_iter().map(|member| DescribedMember {

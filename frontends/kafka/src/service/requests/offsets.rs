@@ -12,7 +12,7 @@ use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
 use crate::service::groups::MemberName;
 use crate::service::requests::by_topic::{entries_in, map_each};
 use crate::service::requests::context::RequestContext;
-use crate::state::catalog::{Catalog, CommittedOffset, PartitionName};
+use crate::state::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
 
 pub(super) async fn commit(
     context: RequestContext<'_>,
@@ -122,13 +122,17 @@ async fn commit_known<F: Future<Output = Result<(), KafkaError>>>(
     let names = offsets.iter().map(|(name, _)| name.clone()).collect();
     let unknown = context.services.topics.find_unknown(names).await;
     offsets.retain(|(name, _)| !unknown.contains(name));
-    let committed = commit(offsets).await;
-    map_each(topics, |topic, (partition, _)| PartitionResult {
+    let committed = if offsets.is_empty() {
+        Ok(())
+    } else {
+        commit(offsets).await
+    };
+    map_each(topics, |topic, (partition, offset)| PartitionResult {
         partition,
         error_code: if unknown.contains(&(topic.to_owned(), partition)) {
             KafkaError::UnknownTopic.code()
         } else {
-            KafkaError::group_code_of(&committed)
+            KafkaError::group_code_of(&committed.and(check_metadata(&offset.metadata)))
         },
     })
 }

@@ -10,7 +10,7 @@ use crate::service::groups::MemberName;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::transactions::check_writer;
 use crate::service::transactions::RequestArrival;
-use crate::state::catalog::{Catalog, CommittedOffset, PartitionName};
+use crate::state::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
 use crate::state::transaction_table::ProducerName;
 
 type FoundPartitions = Vec<Vec<Result<PartitionName, KafkaError>>>;
@@ -46,9 +46,13 @@ pub(super) async fn commit(
     let added: Result<_, KafkaError> = added.await;
     let topics = request.topics.into_iter().zip(found).map(|(asked, found)| {
         let partitions = asked.partitions.iter().zip(found);
-        let results = partitions.map(|(asked, found)| PartitionResult {
-            partition: asked.partition,
-            error_code: KafkaError::group_code_of(&added.and_then(|added| found.and(added))),
+        let results = partitions.map(|(asked, found)| {
+            let fits = check_metadata(asked.metadata.as_deref().unwrap_or_default());
+            let outcome = added.and_then(|added| found.and(added).and(fits));
+            PartitionResult {
+                partition: asked.partition,
+                error_code: KafkaError::group_code_of(&outcome),
+            }
         });
         KeyedPartitions {
             partitions: results.collect(),
@@ -105,7 +109,10 @@ async fn add(
         };
         Some((name.clone().ok()?, offset))
     });
-    let offsets = offsets.collect();
+    let offsets: Vec<_> = offsets.collect();
+    if offsets.is_empty() {
+        return Ok(());
+    }
     let id = &request.transactional_id;
     let transactions = &context.services.transactions;
     let added = async {

@@ -79,6 +79,30 @@ pub(crate) struct SavedGeneration {
 }
 
 impl SavedGeneration {
+    /// Like [`SavedGroup::subscribed_among`], for these members.
+    pub(crate) fn subscribed_among(
+        &self,
+        mut asked: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, KafkaError> {
+        if !self.members.is_empty() && self.protocol_type != "consumer" {
+            return Err(KafkaError::NonEmptyGroup);
+        }
+        let mut subscribed = BTreeSet::new();
+        for member in &self.members {
+            // A member that has just joined may not know the protocol of the last generation.
+            let first = member
+                .protocols
+                .first()
+                .map(|(_, metadata)| metadata.clone());
+            match ConsumerSubscription::parse(first.unwrap_or_default()) {
+                Ok(subscription) => subscribed.extend(subscription.topics),
+                Err(_) => return Ok(asked),
+            }
+        }
+        asked.retain(|topic| subscribed.contains(topic));
+        Ok(asked)
+    }
+
     /// This generation without subscriptions and assignments, for a group too large for one record.
     pub(crate) fn abridged(mut self) -> Self {
         self.is_abridged = true;
@@ -129,21 +153,10 @@ impl SavedGroup {
         &self,
         mut asked: BTreeSet<String>,
     ) -> Result<BTreeSet<String>, KafkaError> {
-        let generation = &self.generation;
-        if !generation.members.is_empty() && generation.protocol_type != "consumer" {
-            return Err(KafkaError::NonEmptyGroup);
-        }
-        let mut subscribed = BTreeSet::new();
-        if let Some(consumers) = &self.consumers {
-            subscribed.extend(consumers.topics.by_name.keys().cloned());
-        }
-        for member in &generation.members {
-            match ConsumerSubscription::parse(member.metadata(&generation.protocol)) {
-                Ok(subscription) => subscribed.extend(subscription.topics),
-                Err(_) => return Ok(asked),
-            }
-        }
-        asked.retain(|topic| subscribed.contains(topic));
+        let Some(consumers) = &self.consumers else {
+            return self.generation.subscribed_among(asked);
+        };
+        asked.retain(|topic| consumers.topics.by_name.contains_key(topic));
         Ok(asked)
     }
 }

@@ -9,7 +9,11 @@ use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, PartitionName, SavedGroup};
+use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicKey;
+
+/// Size limit of an offset's metadata, as in Kafka.
+pub(crate) const METADATA_BYTES_MAX: usize = 4_096;
 
 /// An offset that a group has committed.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -19,6 +23,13 @@ pub(crate) struct CommittedOffset {
     /// The leader epoch of the last record that was consumed, or -1, as the client has sent it.
     pub(crate) leader_epoch: i32,
     pub(crate) metadata: String,
+}
+
+/// Checks the metadata of one offset. A refusal does not concern the others of its request.
+pub(crate) fn check_metadata(metadata: &str) -> Result<(), KafkaError> {
+    (metadata.len() <= METADATA_BYTES_MAX)
+        .then_some(())
+        .ok_or(KafkaError::MetadataTooLarge)
 }
 
 /// An offset that counts once its transaction commits.
