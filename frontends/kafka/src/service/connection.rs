@@ -9,7 +9,7 @@ use milonga_frontend_server::roles::{RefusedClient, check_caller};
 use milonga_host::clock::DeadlineElapsed;
 use milonga_wire::Role;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tokio_util::codec::{Decoder, FramedRead};
 
 use crate::protocol::codec::Malformed;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
@@ -29,6 +29,8 @@ const WRITE_BYTES_MAX: usize = 100 << 20;
 /// Requests of one connection, and their bytes, that are written at the same time.
 const WRITES_MAX: usize = 64;
 const WRITING_BYTES_MAX: usize = 32 << 20;
+/// Room that is reserved for the rest of a request, for each byte of it that has arrived.
+const BUFFER_GROWTH: usize = 16;
 /// Timeout for a client to read a response.
 const SEND_MAX: Duration = Duration::from_secs(60);
 
@@ -76,10 +78,7 @@ pub(super) async fn serve_requests(
     } else {
         REQUEST_BYTES_MAX
     };
-    let codec = LengthDelimitedCodec::builder()
-        .max_frame_length(bytes_max)
-        .new_codec();
-    let mut frames = FramedRead::new(reader, codec);
+    let mut frames = FramedRead::new(reader, FrameDecoder { bytes_max });
     let clock = services.namespace.clock();
     let mut is_librdkafka = false;
     let period = services.follower.online_period();
@@ -166,6 +165,40 @@ pub(super) async fn serve_requests(
         clock
             .within(SEND_MAX, send(&mut writer, Ok(Some(answer.response))))
             .await??;
+    }
+}
+
+/// Splits off requests behind their lengths. Tokio's own decoder would reserve all that a length
+/// announces (KAFKA-1).
+struct FrameDecoder {
+    bytes_max: usize,
+}
+
+impl Decoder for FrameDecoder {
+    type Item = BytesMut;
+    type Error = std::io::Error;
+
+    fn decode(&mut self, received: &mut BytesMut) -> std::io::Result<Option<BytesMut>> {
+        let Some((length, rest)) = received.split_first_chunk() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(*length) as usize;
+        if length > self.bytes_max {
+            let why = format!(
+                "a request has {length} bytes; the limit is {}",
+                self.bytes_max
+            );
+            return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, why));
+        }
+        let missing = length.saturating_sub(rest.len());
+        if missing == 0 {
+            received.advance(size_of::<u32>());
+            return Ok(Some(received.split_to(length)));
+        }
+        if received.len() == received.capacity() {
+            received.reserve(missing.min(BUFFER_GROWTH * received.len()));
+        }
+        Ok(None)
     }
 }
 
