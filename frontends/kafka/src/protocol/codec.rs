@@ -12,6 +12,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 const ELEMENTS_MAX: usize = 1 << 16;
 /// Elements of all arrays of a request: enough for all partitions, and an array of their topics.
 const TOTAL_ELEMENTS_MAX: usize = (1 << 18) + ELEMENTS_MAX;
+/// Bytes of a string, as in Kafka. A longer name could be stored, but not listed.
+const STRING_BYTES_MAX: usize = i16::MAX as usize;
 /// Smallest part of a response that is not copied. Smaller ones would make each write short.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
@@ -95,6 +97,9 @@ impl Reader {
         let Some(length) = self.length(true)? else {
             return Ok(None);
         };
+        if length > STRING_BYTES_MAX {
+            return Err(Malformed("a string has more than 32767 bytes"));
+        }
         let text = String::from_utf8(self.take(length)?.to_vec());
         text.map(Some).map_err(|_| Malformed("invalid UTF-8"))
     }
@@ -221,7 +226,7 @@ impl Writer {
 
     /// A string of at most 32,767 bytes. Names are shorter, and other strings are truncated.
     pub(crate) fn string(&mut self, text: &str) {
-        let mut end = text.len().min(i16::MAX as usize);
+        let mut end = text.len().min(STRING_BYTES_MAX);
         while !text.is_char_boundary(end) {
             end -= 1;
         }
@@ -386,6 +391,19 @@ mod tests {
         assert!(reader.bytes().is_err());
         let mut reader = Reader::new(Bytes::from_static(&[127, 255, b'a']));
         assert!(reader.string().is_err());
+    }
+
+    /// Regression: the name of a group or a transaction could have megabytes.
+    #[test]
+    fn strings_have_the_same_limit_in_the_flexible_encoding() {
+        for (length, is_read) in [(STRING_BYTES_MAX, true), (STRING_BYTES_MAX + 1, false)] {
+            let mut writer = Writer::new(true);
+            writer.bytes(&vec![b'x'; length]);
+            let mut reader = Reader::new(writer.finish());
+            reader.set_flexible(true);
+
+            assert_eq!(reader.string().is_ok(), is_read);
+        }
     }
 
     /// A decoded element is many times as large as its encoding.
