@@ -21,4 +21,6 @@ pub(crate) mod leader_epoch;
 pub(crate) mod messages;
 pub(crate) mod request;
 pub(crate) mod schema;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod topic_id;

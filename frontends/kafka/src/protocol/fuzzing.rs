@@ -127,7 +127,7 @@ fn read_compressed(input: &[u8]) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use milonga_host::Random;
 
     use super::*;
@@ -136,7 +136,7 @@ mod tests {
     use crate::protocol::request::tests::exchanges;
 
     /// Changes, inserts or removes a few bytes.
-    fn mutate(input: &mut Vec<u8>, random: &Random) {
+    pub(crate) fn mutate(input: &mut Vec<u8>, random: &Random) {
         let below = |limit: usize| random.below(limit as u64) as usize;
         // Early places are likelier, since most lengths are there.
         let start = below(below(input.len() + 1) + 1);

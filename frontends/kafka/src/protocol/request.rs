@@ -50,6 +50,24 @@ macro_rules! served {
             pub(crate) fn transcoders(self) -> [Transcoder; 2] {
                 match self { $(Self::$api => [transcode::<$request>, transcode::<$response>]),* }
             }
+
+            #[cfg(test)]
+            pub(crate) fn request_shape(self, version: i16) -> super::testing::Shape {
+                use super::testing::HasShape;
+                match self { $(Self::$api => <$request>::shape(version)),* }
+            }
+
+            /// Decodes a response, and returns all its fields as a text.
+            #[cfg(test)]
+            pub(crate) fn show_response(
+                self,
+                from: &mut Reader,
+                version: i16,
+            ) -> Result<String, Malformed> {
+                Ok(match self {
+                    $(Self::$api => format!("{:?}", <$response>::read(from, version)?)),*
+                })
+            }
         }
 
         $(impl Request for $request {

@@ -87,6 +87,22 @@ macro_rules! messages {
                 to.tagged_fields(&tagged);
             }
         }
+
+        // `for` defers the bounds, so that only the fields of requests need a shape.
+        #[cfg(test)]
+        #[allow(unused_mut, unused_variables, reason = "not all have fields")]
+        impl $crate::protocol::testing::HasShape for $name
+        where
+            $(for<'a> $type: $crate::protocol::testing::HasShape,)*
+        {
+            fn shape(version: i16) -> $crate::protocol::testing::Shape {
+                let mut fields = Vec::new();
+                $(if messages!(@is_inline version $(, $versions $(, $tag)?)?) {
+                    fields.push((stringify!($field), <$type>::shape(version)));
+                })*
+                $crate::protocol::testing::Shape::Struct(fields)
+            }
+        }
     )*};
     (@default $type:ty) => { <$type>::default() };
     (@default $type:ty, $default:expr) => { $default };

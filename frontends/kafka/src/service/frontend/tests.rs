@@ -55,6 +55,7 @@ mod group_settings;
 mod histories;
 mod inspection;
 mod interrupted;
+mod malformed;
 mod metadata;
 mod migration;
 mod offsets;
@@ -124,6 +125,12 @@ impl Reader {
             from.end().map(|()| topic)
         })
     }
+}
+
+/// A runtime with virtual time, for tests that need several or measure their memory.
+fn paused_runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).build().unwrap()
 }
 
 fn connect(cluster: &Cluster) -> Log {

@@ -1,8 +1,10 @@
 //! The client's side of the protocol, for all tests of requests.
 
 use super::*;
+use crate::protocol::messages::records::{ProducePartition, ProduceRequest};
 use crate::protocol::request::Request;
 use crate::protocol::schema::Field;
+use crate::protocol::topic_id::KeyedPartitions;
 
 /// Sends a request in a version, and decodes its response.
 pub(super) async fn exchange<R: Request>(
@@ -20,6 +22,16 @@ pub(super) async fn ask<R: Request>(front: &Frontend, request: R) -> R::Response
     exchange(front, *R::API.versions().end(), request).await
 }
 
+/// Like [`exchange`], over a connection, which the front end may close.
+pub(super) async fn exchange_over<R: Request>(
+    client: &mut DuplexStream,
+    version: i16,
+    request: &R,
+) -> std::io::Result<R::Response> {
+    let answer = send_frame(client, &encode(version, request)).await?;
+    Ok(decode::<R>(version, answer))
+}
+
 /// Sends a body that was written field by field. Returns the response behind its throttle time.
 pub(super) async fn call(front: &Frontend, api: ApiKey, version: i16, mut body: Writer) -> Reader {
     body.end();
@@ -27,6 +39,30 @@ pub(super) async fn call(front: &Frontend, api: ApiKey, version: i16, mut body: 
     let mut response = response_body(api, version, answer);
     response.i32().unwrap();
     response
+}
+
+/// The entries of a request that concerns one partition.
+pub(super) fn only<P, const N: i16>(topic: &str, entry: P) -> Vec<KeyedPartitions<P, N>> {
+    vec![KeyedPartitions {
+        topic: topic.to_owned().into(),
+        partitions: vec![entry],
+    }]
+}
+
+/// Writes a batch, perhaps with a transactional id.
+pub(super) fn write_request(
+    id: Option<&str>,
+    topic: &str,
+    partition: i32,
+    records: Bytes,
+) -> ProduceRequest {
+    ProduceRequest {
+        transactional_id: id.map(str::to_owned),
+        acks: -1,
+        timeout_ms: 30_000,
+        topics: only(topic, ProducePartition { partition, records }),
+        ..Default::default()
+    }
 }
 
 /// The frame of a request, without its length.
@@ -60,7 +96,7 @@ pub(super) async fn send_frame(client: &mut DuplexStream, frame: &[u8]) -> std::
     Ok(Bytes::from(answer(client).await?).slice(4..))
 }
 
-fn response_body(api: ApiKey, version: i16, answer: Bytes) -> Reader {
+pub(super) fn response_body(api: ApiKey, version: i16, answer: Bytes) -> Reader {
     let mut response = Reader::new(answer);
     response.set_flexible(api.is_flexible(version));
     if api != ApiKey::ApiVersions {
