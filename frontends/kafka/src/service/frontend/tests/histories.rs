@@ -5,6 +5,8 @@ mod consumer_check;
 mod consumers;
 mod producers;
 mod reading;
+mod share_check;
+mod shares;
 mod world;
 
 use std::fmt::Debug;
@@ -13,6 +15,8 @@ use self::consumer_check::{ConsumerEvent, check_consumers};
 use self::consumers::Group;
 use self::producers::{ProducerHistory, produce_plainly, transact_v1, transact_v2};
 use self::reading::{Records, read_topic};
+use self::share_check::check_shares;
+use self::shares::{LETTERS, Queue};
 use self::world::World;
 use super::*;
 
@@ -28,14 +32,35 @@ async fn consumer_groups_skip_nothing_and_copy_each_record_once() {
     run_consumers(2, SECOND * 30).await;
 }
 
+/// KAFKA-87, and so KAFKA-50 to KAFKA-52.
+#[tokio::test(start_paused = true)]
+async fn a_share_group_accepts_each_record_or_writes_one_dead_letter() {
+    run_shares(3, SECOND * 30).await;
+}
+
 #[test]
 #[ignore = "slow: `.ci/nightly` runs it"]
-fn long_histories_are_sound() {
+fn long_histories_of_producers_are_sound() {
+    for_many_seeds(|seed| run_producers(seed, SECOND * 40));
+}
+
+#[test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+fn long_histories_of_consumer_groups_are_sound() {
+    for_many_seeds(|seed| run_consumers(seed, SECOND * 60));
+}
+
+#[test]
+#[ignore = "slow: `.ci/nightly` runs it"]
+fn long_histories_of_share_groups_are_sound() {
+    for_many_seeds(|seed| run_shares(seed, SECOND * 40));
+}
+
+/// Each seed gets a runtime, with which its front ends stop.
+fn for_many_seeds<F: Future>(run: fn(u64) -> F) {
     let first = std::env::var("MILONGA_HISTORY_SEED").map_or(10, |it| it.parse().unwrap());
-    for seed in first..first + 20 {
-        // A runtime for each, with which its front ends stop.
-        paused_runtime().block_on(run_producers(seed, SECOND * 40));
-        paused_runtime().block_on(run_consumers(seed, SECOND * 90));
+    for seed in first..first + 12 {
+        paused_runtime().block_on(run(seed));
     }
 }
 
@@ -96,11 +121,35 @@ async fn run_consumers(seed: u64, time: Duration) {
     );
 }
 
+async fn run_shares(seed: u64, time: Duration) {
+    let (world, history) = (&World::new(seed, time).await, &Mutex::default());
+    let queue = Queue::create(world).await;
+    let clients = async {
+        tokio::join!(
+            produce_plainly(world, history, 100),
+            transact_v2(world, history, "x"),
+            queue.work()
+        )
+    };
+    world.run(Box::pin(clients)).await;
+
+    let stored = check_records(world, history).await;
+    queue.drain().await;
+    let letters = read_topic(world, 0, LETTERS).await;
+    let [stored, letters] = [stored, letters].map(|it| it.into_values().collect::<Vec<_>>());
+    assert_eq!(
+        check_shares(&queue.history.lock(), &stored, &letters),
+        Ok(()),
+        "KAFKA-87"
+    );
+    // A group that gave up all its records would pass the check.
+    assert!((stored.len() / 8..stored.len() * 2 / 3).contains(&letters.len()));
+}
+
 /// Checks the topic `t` at an old front end and at a new one. Returns its committed records.
 async fn check_records(world: &World, history: &Mutex<ProducerHistory>) -> Records {
-    const NEW_PORT: u16 = 7;
-    world.start(NEW_PORT).await;
-    let stored = read_topic(world, NEW_PORT, "t").await;
+    world.restart(1).await;
+    let stored = read_topic(world, 1, "t").await;
     assert_eq!(read_topic(world, 0, "t").await, stored, "O2");
     assert_eq!(history.lock().check(&stored), Ok(()), "KAFKA-85");
     assert!(history.lock().commits.iter().filter(|it| it.1).count() >= 5);

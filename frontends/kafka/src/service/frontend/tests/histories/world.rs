@@ -113,15 +113,25 @@ impl World {
             Route::Coordinator(group) => self.find_coordinator(group).await?,
             Route::Port(port) => port,
         };
-        let mut client = self.connect(port)?;
-        let answer = exchange_over(&mut client, version, request);
-        let response = self
-            .clock
-            .within(REQUEST_TIMEOUT, answer)
+        self.send_over(&mut self.connect(port)?, version, request)
             .await
-            .ok()?
-            .ok()?;
-        (self.is_over() || !self.one_in(UNANSWERED_ONE_IN)).then_some(response)
+    }
+
+    /// Like [`World::send`], over a connection. That is closed if there is no response.
+    pub(super) async fn send_over<R: Request>(
+        &self,
+        client: &mut DuplexStream,
+        version: i16,
+        request: &R,
+    ) -> Option<R::Response> {
+        let answer = exchange_over(client, version, request);
+        if let Ok(Ok(response)) = self.clock.within(REQUEST_TIMEOUT, answer).await
+            && (self.is_over() || !self.one_in(UNANSWERED_ONE_IN))
+        {
+            return Some(response);
+        }
+        client.shutdown().await.unwrap();
+        None
     }
 
     /// Repeats a request after the errors on which clients do so.
@@ -158,8 +168,19 @@ impl World {
         Some(self.front_ends.lock().get(&port)?.0.clone())
     }
 
-    /// Starts a front end. Clients choose only among the first ports.
-    pub(super) async fn start(&self, port: u16) {
+    /// Replaces a front end with one that has to read all from the log.
+    pub(super) async fn restart(&self, port: u16) {
+        self.kill(port);
+        self.start(port).await;
+    }
+
+    fn kill(&self, port: u16) {
+        let (front, network) = self.front_ends.lock().remove(&port).unwrap();
+        network.is_running.send_replace(false);
+        front.log().host().tasks.abort_all();
+    }
+
+    async fn start(&self, port: u16) {
         loop {
             let (mut host, caller) = self.cluster.connect(Role::Writer);
             let network = Arc::new(PausableNetwork {
@@ -180,12 +201,12 @@ impl World {
         }
     }
 
-    fn any_port(&self) -> u16 {
+    pub(super) fn any_port(&self) -> u16 {
         self.random.below(FRONT_ENDS.into()) as u16
     }
 
     /// A connection that dies with its front end.
-    fn connect(&self, port: u16) -> Option<DuplexStream> {
+    pub(super) fn connect(&self, port: u16) -> Option<DuplexStream> {
         let front = self.front_end(port)?;
         let (client, server) = duplex(1 << 20);
         let tasks = front.log().host().tasks.clone();
@@ -207,15 +228,14 @@ impl World {
         while !self.is_over() {
             self.idle(2_000).await;
             let port = self.any_port();
-            let (front, network) = self.front_ends.lock()[&port].clone();
             let absence_ms = if self.one_in(3) { 14_000 } else { 2_000 };
-            network.is_running.send_replace(false);
             if self.one_in(2) {
-                self.front_ends.lock().remove(&port);
-                front.log().host().tasks.abort_all();
+                self.kill(port);
                 self.idle(absence_ms).await;
                 self.start(port).await;
             } else {
+                let network = self.front_ends.lock()[&port].1.clone();
+                network.is_running.send_replace(false);
                 self.idle(absence_ms).await;
                 network.is_running.send_replace(true);
             }
