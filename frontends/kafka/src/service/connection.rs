@@ -1,5 +1,6 @@
 //! Connections: frames in, answers out, in the order of the requests.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -78,7 +79,7 @@ pub(super) async fn serve_requests(
     } else {
         REQUEST_BYTES_MAX
     };
-    let mut frames = FramedRead::new(reader, FrameDecoder { bytes_max });
+    let mut frames = FramedRead::new(reader, FrameDecoder { bytes_max }).peekable();
     let clock = services.namespace.clock();
     let mut is_librdkafka = false;
     let period = services.follower.online_period();
@@ -155,7 +156,13 @@ pub(super) async fn serve_requests(
             writing_bytes -= bytes;
             clock.within(SEND_MAX, send(&mut writer, answer)).await??;
         }
-        let answer = requests::answer(context, &request).await?;
+        let answer = tokio::select! {
+            biased;
+            answer = requests::answer(context, &request) => answer?,
+            // It would lock records for a client that has left, and so use up a delivery.
+            None | Some(Err(_)) = Pin::new(&mut frames).peek(),
+                if header.api == ApiKey::ShareFetch => return Ok(()),
+        };
         // Some requests fall back on this front end's copy if the log cannot be read.
         services
             .namespace

@@ -272,6 +272,27 @@ async fn the_end_of_a_connection_or_a_session_releases_its_records() {
     assert_eq!(Worker::at(&front, "stays").fetch(2).await, [(1, 1, 3)]);
 }
 
+/// Regression: the fetches of five dead consumers used up all deliveries of the next record.
+#[tokio::test(start_paused = true)]
+async fn a_waiting_fetch_ends_with_its_connection() {
+    let front = queue(&Cluster::new(1, 2, 8, 1), 1, &[]).await;
+    let mut request = Worker::join(&front, "dies").await.next_request(1);
+    request.max_wait_ms = 50_000;
+    let waiting = async { send_frame(&mut connection_to(&front), &encode(2, &request)).await };
+    front
+        .namespace()
+        .clock()
+        .within(SECOND, waiting)
+        .await
+        .unwrap_err();
+    pass(&front, 1).await;
+
+    produce(&front, &["new"]).await;
+    pass(&front, 4).await;
+
+    assert_eq!(Worker::at(&front, "w").fetch(1).await, [(1, 1, 1)]);
+}
+
 /// The sizes are those of Kafka 4.4.0.
 #[tokio::test(start_paused = true)]
 async fn records_that_keep_failing_come_in_smaller_parts_and_end_as_letters() {
