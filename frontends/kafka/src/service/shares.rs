@@ -22,7 +22,7 @@ use crate::state::catalog::{ShareName, name_of, topic_id};
 use crate::state::consumer_group::PartitionId;
 use crate::state::partition::Partition;
 use crate::state::share::partition::SharePartition;
-use crate::state::share::sessions::{ShareClient, ShareSessions};
+use crate::state::share::sessions::{OPENING, SessionStep, ShareClient, ShareSessions};
 
 /// The lowest offset that a group has not finished, and the number of such offsets.
 pub(crate) type ShareProgress = (u64, u64);
@@ -31,7 +31,7 @@ pub(crate) struct Shares {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
     partitions: Arc<Partitions>,
-    pub(crate) sessions: Mutex<ShareSessions>,
+    sessions: Mutex<ShareSessions>,
     /// By group and partition.
     handles: Mutex<BTreeMap<(Arc<str>, PartitionId), Arc<ShareHandle>>>,
 }
@@ -119,6 +119,21 @@ impl Shares {
             && self.namespace.read_stale(|it| it.has_share(&handle.name))
             && !handle.view.is_removed()
             && !handle.source.view.is_removed()
+    }
+
+    /// Like [`ShareSessions::advance`]. A member that begins again at another connection has given
+    /// up the old one, whose end may be noticed much later.
+    pub(crate) fn advance_session(
+        &self,
+        client: &ShareClient,
+        step: SessionStep,
+    ) -> Result<Vec<PartitionId>, KafkaError> {
+        let mut sessions = self.sessions.lock();
+        if step.epoch == OPENING && step.is_fetch && sessions.is_elsewhere(client, step.connection)
+        {
+            self.expire_locks(client);
+        }
+        sessions.advance(client, step)
     }
 
     /// Releases the records of a member whose session has ended.

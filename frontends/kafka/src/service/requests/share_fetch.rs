@@ -181,7 +181,7 @@ impl<'a> SessionTurn<'a> {
             member: member.into(),
         };
         let is_last = step.epoch == CLOSING;
-        let partitions = services.shares.sessions.lock().advance(&client, step)?;
+        let partitions = services.shares.advance_session(&client, step)?;
         let synced = services.namespace.read(|_| ()).await;
         Ok(Self {
             services,

@@ -13,6 +13,8 @@ use crate::state::share::group::{ShareGroup, ShareGroupChange, ShareOrigin};
 
 /// Limit of [`ShareGroup::bytes`] for all groups together, with their names.
 const ALL_GROUPS_BYTES_MAX: usize = 128 << 20;
+/// The part of it that no new group gets, so that forgotten groups stop no running one.
+const GROWTH_BYTES: usize = 32 << 20;
 
 /// A partition as one share group reads it, from one origin on.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -190,10 +192,36 @@ impl Catalog {
         let next = self
             .share_group_or_new(name)?
             .changed(at, change, &self.topics)?;
-        if self.shares.bytes_without(name) + name.len() + next.bytes() > ALL_GROUPS_BYTES_MAX {
+        let kept_free = self.shares.find(name).map_or(GROWTH_BYTES, |_| 0);
+        if self.shares.bytes_without(name) + name.len() + next.bytes() + kept_free
+            > ALL_GROUPS_BYTES_MAX
+        {
             return Err(KafkaError::GroupTooLarge);
         }
         self.shares.insert(name.into(), next);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::share::group::ShareHeartbeat;
+
+    #[test]
+    fn a_group_takes_members_after_new_groups_are_refused() {
+        let join = |catalog: &mut Catalog, group, member: &str| {
+            let beat = ShareHeartbeat {
+                member: member.to_owned(),
+                ..ShareHeartbeat::default()
+            };
+            catalog.change_share_group(Position(1), group, ShareGroupChange::Heartbeat(beat))
+        };
+        let catalog = &mut Catalog::default();
+        join(catalog, "old", "a").unwrap();
+        catalog.shares.bytes += ALL_GROUPS_BYTES_MAX - GROWTH_BYTES;
+
+        assert_eq!(join(catalog, "new", "a"), Err(KafkaError::GroupTooLarge));
+        assert_eq!(join(catalog, "old", "b"), Ok(()));
     }
 }

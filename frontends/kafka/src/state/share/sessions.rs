@@ -12,6 +12,8 @@ pub(crate) const CLOSING: i32 = -1;
 /// Sessions of a front end, as in Kafka, and the partitions in all of them.
 pub(super) const SESSIONS_MAX: usize = 2_000;
 const PARTITIONS_MAX: usize = 1_000_000;
+/// One connection gets this fraction of both.
+const CONNECTION_DIVISOR: usize = 16;
 
 /// A member of a share group.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -43,7 +45,6 @@ struct ShareSession {
 #[derive(Debug, Default)]
 pub(crate) struct ShareSessions {
     all: BTreeMap<ShareClient, ShareSession>,
-    partitions: usize,
 }
 
 impl ShareSessions {
@@ -54,39 +55,33 @@ impl ShareSessions {
         client: &ShareClient,
         step: SessionStep,
     ) -> Result<Vec<PartitionId>, KafkaError> {
-        if step.epoch == OPENING {
-            if !step.is_fetch {
-                return Err(KafkaError::InvalidShareSessionEpoch);
+        let known = self.all.get(client).filter(|_| step.epoch != OPENING);
+        match known {
+            None if step.epoch != OPENING => return Err(KafkaError::UnknownShareSession),
+            None if step.is_fetch => {}
+            Some(_) if step.epoch == CLOSING => {
+                self.all.remove(client);
+                return Ok(vec![]);
             }
-            self.remove(client);
-        } else {
-            let known = self
-                .all
-                .get(client)
-                .ok_or(KafkaError::UnknownShareSession)?;
-            if step.epoch != CLOSING && step.epoch != known.next_epoch {
-                return Err(KafkaError::InvalidShareSessionEpoch);
-            }
+            Some(known) if step.epoch == known.next_epoch => {}
+            None | Some(_) => return Err(KafkaError::InvalidShareSessionEpoch),
         }
-        let mut session = self.remove(client).unwrap_or_default();
-        if step.epoch == CLOSING {
-            return Ok(vec![]);
+        let mut partitions = step.added;
+        partitions.extend(known.iter().flat_map(|it| &it.partitions));
+        for partition in &step.forgotten {
+            partitions.remove(partition);
         }
+        let count = partitions.len();
+        if known.is_none_or(|it| it.connection != step.connection || it.partitions.len() < count) {
+            self.check_room(client, step.connection, count)?;
+        }
+        let session = self.all.entry(client.clone()).or_default();
         session.connection = step.connection;
         session.next_epoch = step.epoch.checked_add(1).unwrap_or(1);
-        session.partitions.extend(step.added);
-        for partition in &step.forgotten {
-            session.partitions.remove(partition);
-        }
-        let count = session.partitions.len();
-        if self.all.len() >= SESSIONS_MAX || self.partitions + count > PARTITIONS_MAX {
-            return Err(KafkaError::TooManyShareSessions);
-        }
+        session.partitions = partitions;
         let mut fetched: Vec<_> = session.partitions.iter().copied().collect();
         fetched.rotate_left(session.fetches % count.max(1));
         session.fetches += usize::from(step.is_fetch);
-        self.partitions += count;
-        self.all.insert(client.clone(), session);
         Ok(fetched)
     }
 
@@ -98,14 +93,37 @@ impl ShareSessions {
             .filter(|(_, it)| it.connection == connection);
         let clients: Vec<_> = ended.map(|(client, _)| client.clone()).collect();
         for client in &clients {
-            self.remove(client);
+            self.all.remove(client);
         }
         clients
     }
 
-    fn remove(&mut self, client: &ShareClient) -> Option<ShareSession> {
+    /// True if a member has a session at another connection.
+    pub(crate) fn is_elsewhere(&self, client: &ShareClient, connection: u64) -> bool {
         self.all
-            .remove(client)
-            .inspect(|it| self.partitions -= it.partitions.len())
+            .get(client)
+            .is_some_and(|it| it.connection != connection)
+    }
+
+    fn check_room(
+        &self,
+        client: &ShareClient,
+        connection: u64,
+        partitions: usize,
+    ) -> Result<(), KafkaError> {
+        let others = self
+            .all
+            .iter()
+            .filter(|(it, _)| *it != client)
+            .map(|(_, it)| it);
+        let own = others.clone().filter(|it| it.connection == connection);
+        let fits = |sessions: Vec<&ShareSession>, divisor| {
+            let taken: usize = sessions.iter().map(|it| it.partitions.len()).sum();
+            sessions.len() < SESSIONS_MAX / divisor
+                && taken + partitions <= PARTITIONS_MAX / divisor
+        };
+        (fits(own.collect(), CONNECTION_DIVISOR) && fits(others.collect(), 1))
+            .then_some(())
+            .ok_or(KafkaError::TooManyShareSessions)
     }
 }

@@ -123,6 +123,7 @@ fn sessions_count_their_requests_and_are_limited() {
         let step = SessionStep {
             epoch,
             is_fetch: true,
+            connection: (member % 10_000) as u64,
             ..SessionStep::default()
         };
         KafkaError::code_of(&sessions.advance(&client, step))
@@ -132,6 +133,12 @@ fn sessions_count_their_requests_and_are_limited() {
         [122, 0, 0, 123, 0, 0, 122]
     );
 
+    let greedy: Vec<_> = (0..200)
+        .map(|it| it * 10_000)
+        .filter(|it| send(*it, OPENING) == 0)
+        .collect();
+    assert_eq!(greedy.len(), 125);
+    assert!(greedy.into_iter().all(|member| send(member, CLOSING) == 0));
     assert!((0..SESSIONS_MAX).all(|member| send(member, OPENING) == 0));
     assert_eq!(
         [send(SESSIONS_MAX, OPENING), send(0, 1), send(0, OPENING)],
