@@ -258,6 +258,7 @@ impl<'a> SessionTurn<'a> {
             room.bytes = room.bytes.min(services.response_budget.share());
             if left.is_zero() || !found.is_empty() || have_bytes(&handles, request.min_bytes).await
             {
+                let _reading = services.response_budget.take(room.bytes);
                 for (id, handle) in &handles {
                     match handle.acquire(&self.client.member, &mut room).await {
                         Ok(taken) if taken.batches.is_empty() => {}

@@ -130,20 +130,18 @@ impl ShareHandle {
         room: &FetchRoom,
     ) -> Result<Option<OfferedBatches>, KafkaError> {
         let end = offsets.end;
-        let (available, spare) = self.decide(settings, |it| (it.available(offsets), it.spare()))?;
-        let Some(first) = available.first().filter(|_| spare > 0 && !room.is_full()) else {
+        let Some(wanted) = self.decide(settings, |it| it.next_wanted(offsets, room))? else {
             return Ok(None);
         };
-        let from = first.offsets.start;
+        let from = wanted.start;
         let page = self.source.look_up(|it, loaded| {
             it.attach_cache(&self.source.cache);
             it.batches_from(from, end, room.bytes, loaded)
         });
         // Retention may have deleted them meanwhile.
         let mut page = page.await?.unwrap_or_default();
-        let wanted_end = from + room.records.min(spare);
-        let wanted = page.batches.partition_point(|it| it.offset < wanted_end);
-        page.batches.truncate(wanted.max(1));
+        let count = page.batches.partition_point(|it| it.offset < wanted.end);
+        page.batches.truncate(count.max(1));
         if page.batches.is_empty() {
             return Ok(None);
         }

@@ -113,7 +113,7 @@ pub(crate) struct CurrentLocks<'a> {
 
 impl CurrentLocks<'_> {
     /// The number of records that may still be locked.
-    pub(crate) fn spare(&self) -> u64 {
+    fn spare(&self) -> u64 {
         let held = self.locks.iter().map(|(offsets, _)| length(offsets)).sum();
         (self.settings.locks_max as u64).saturating_sub(held)
     }
@@ -129,6 +129,16 @@ impl CurrentLocks<'_> {
             );
         }
         all
+    }
+
+    /// The first of the `offsets` whose batches are worth reading for a fetch.
+    pub(crate) fn next_wanted(&self, offsets: Range<u64>, room: &FetchRoom) -> Option<Range<u64>> {
+        let Delivery { offsets, count } = self.available(offsets).into_iter().next()?;
+        let mut records = length(&offsets).min(room.records).min(self.spare());
+        if self.suspects_max(count, 1).is_some() {
+            records = records.min(room.is_unused.into());
+        }
+        (records > 0 && !room.is_full()).then_some(offsets.start..offsets.start + records)
     }
 
     /// Locks available records of the batches, and adds them to `taken`. Returns the offset behind
@@ -179,11 +189,15 @@ impl CurrentLocks<'_> {
         if wanted == 0 || !fits || suspects_max.is_some() && !room.is_unused {
             return None;
         }
-        let limits = [suspects_max, room.is_exact.then_some(wanted)];
-        let records = limits
-            .into_iter()
-            .flatten()
-            .fold(length(&offsets), u64::min);
+        // The rest of a batch may be a million records, each with a verdict of its own.
+        let taken_max = if room.is_exact {
+            wanted
+        } else {
+            self.settings.locks_max as u64
+        };
+        let records = length(&offsets)
+            .min(taken_max)
+            .min(suspects_max.unwrap_or(u64::MAX));
         let locked = offsets.start..offsets.start + records;
         self.hold(member, locked.clone(), count);
         taken.counts.insert(locked, count);

@@ -341,7 +341,16 @@ async fn a_record_is_not_given_up_while_its_letter_cannot_be_written() {
 
 #[tokio::test(start_paused = true)]
 async fn many_letters_are_written_in_batches_that_consumers_can_fetch() {
-    let front = queue(&Cluster::new(1, 2, 8, 1), 6_000, &LETTERS).await;
+    let front = queue(
+        &Cluster::new(1, 2, 8, 1),
+        6_000,
+        &[
+            &LETTERS[..],
+            &[("share.partition.max.record.locks", "4000")],
+        ]
+        .concat(),
+    )
+    .await;
     create_letterbox(&front).await;
     let mut worker = Worker::join(&front, "w").await;
     ask(
@@ -353,20 +362,21 @@ async fn many_letters_are_written_in_batches_that_consumers_can_fetch() {
     )
     .await;
 
-    assert_eq!(worker.acknowledge(&[(0, 5_999, REJECT)]).await, 0);
+    assert_eq!(worker.acknowledge(&[(0, 4_000, REJECT)]).await, 121);
+    assert_eq!(worker.acknowledge(&[(0, 3_999, REJECT)]).await, 0);
 
     assert!(
         letters(&front)
             .await
             .into_iter()
-            .eq((0..6_000).map(|it| it.to_string()))
+            .eq((0..4_000).map(|it| it.to_string()))
     );
     assert!(
         read_all(&front, "dlq.t", 0)
             .await
             .0
             .iter()
-            .all(|(_, it)| it.len() < 1 << 20)
+            .all(|(_, it)| it.len() < 600 << 10)
     );
 }
 
