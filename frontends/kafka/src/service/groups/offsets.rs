@@ -100,6 +100,9 @@ impl Groups {
         checked: Option<i32>,
         partitions: &[PartitionName],
     ) -> Result<(), KafkaError> {
+        // A share group may have taken the name just before the offsets were added (KAFKA-54).
+        self.namespace
+            .read_stale(|it| it.shares.check_absent(&name.group))?;
         if checked.is_none() {
             return Ok(());
         }
