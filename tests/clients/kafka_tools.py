@@ -134,6 +134,8 @@ with Cluster(sys.argv[1], replicas=3) as cluster:
     # There is no spare, so the chain stays too short.
     cluster.kill([max(cluster.servers("logunit"))])
     wait_until(lambda: tools.alerts() == ["under-replicated", "at-min-isr"], 120, "the alerts")
+    for partition in kafka.admin.list_topics("orders", timeout=60).topics["orders"].partitions.values():
+        assert (len(partition.replicas), len(partition.isrs)) == (3, 2) and {*partition.isrs} < {*partition.replicas}
     tools.run(TOPICS, "--delete --topic orders")
     assert tools.run(TOPICS, "--list") == ""
     tools.java.stdin.close()

@@ -3,6 +3,10 @@
 //! - KAFKA-45 A partition lists a replica for each copy that the log should make of a new record,
 //!   and an in-sync replica for each copy that it makes. Tools and alerts compare these numbers
 //!   with each other, and with `min.insync.replicas`.
+//! - KAFKA-80 With two front ends or more, a missing copy leaves an id among the replicas that is
+//!   not among those in sync. Some tools compare the lists as sets.
+
+use std::iter;
 
 use milonga_wire::Layout;
 
@@ -34,12 +38,15 @@ impl ReplicaCounts {
     }
 
     /// The replicas of a partition, and those in sync. Clients accept only ids of brokers there, so
-    /// the live front ends stand for the copies: in turn, beginning with the leader.
+    /// the live front ends stand for the copies. If they are too few, the leader stands for
+    /// several. It comes first, so that the last id never repeats an earlier one (KAFKA-80).
     pub(crate) fn list(self, leader: i32, brokers: &[i32]) -> (Vec<i32>, Vec<i32>) {
         let higher = brokers.iter().filter(|id| **id > leader);
         let lower = brokers.iter().filter(|id| **id < leader);
-        let turns = [&leader].into_iter().chain(higher).chain(lower).cycle();
-        let first = |count| turns.clone().take(count).copied().collect();
+        let others = higher.chain(lower);
+        let leader_copies = self.wanted.saturating_sub(others.clone().count()).max(1);
+        let ids = iter::repeat_n(&leader, leader_copies).chain(others);
+        let first = |count| ids.clone().take(count).copied().collect();
         (first(self.wanted), first(self.in_sync))
     }
 }
@@ -57,5 +64,20 @@ mod tests {
         };
         assert_eq!(counts.list(4, &[0, 1, 4, 5]), (vec![4, 5, 0], vec![4, 5]));
         assert_eq!(counts.list(1, &[1]), (vec![1, 1, 1], vec![1, 1]));
+    }
+
+    /// KAFKA-80. Regression: the replicas 1, 0, 1 with 1, 0 in sync are healthy as sets.
+    #[test]
+    fn a_missing_copy_shows_as_an_id_that_is_not_in_sync() {
+        for wanted in 2..6 {
+            for brokers in [&[0, 1][..], &[0, 1, 2]] {
+                let in_sync = wanted - 1;
+                let (replicas, synced) = ReplicaCounts { wanted, in_sync }.list(1, brokers);
+
+                assert_eq!((replicas.len(), synced.len()), (wanted, in_sync));
+                assert_eq!(replicas[0], 1);
+                assert!(replicas.iter().any(|id| !synced.contains(id)));
+            }
+        }
     }
 }
