@@ -33,6 +33,11 @@ def is_open(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def free_port():
+    """Returns a port below those of `milonga dev` and of outgoing connections, which could take it during a restart."""
+    return next(port for port in random.sample(range(11000, 17000), 100) if not is_open(port))
+
+
 def memory_bytes(pid, field="VmRSS"):
     """Returns the resident memory of a process, with `VmHWM` its peak, with `RssAnon` without mapped files."""
     found = re.search(rf"{field}:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text())
@@ -44,8 +49,7 @@ def memory_bytes(pid, field="VmRSS"):
 class FrontEnd:
     def __init__(self, cluster, protocol, name):
         self.cluster, self.protocol, self.name = cluster, protocol, name
-        # Below the ports of `milonga dev` and of outgoing connections, which could take it during a restart.
-        self.port = next(port for port in random.sample(range(11000, 17000), 100) if not is_open(port))
+        self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
         self.start()
 
