@@ -1,5 +1,5 @@
 // Sarama, a client for Go: writes with each codec, and reads with two members of a group, while one
-// front end after the other is killed and started again.
+// front end after the other is killed and started again. The argument is its `Config.Version`.
 package main
 
 import (
@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/Shopify/sarama"
+	"github.com/IBM/sarama"
 )
 
 const perCodec = 50
@@ -47,9 +47,11 @@ func write(servers []string, config *sarama.Config, topic string, codec sarama.C
 }
 
 func main() {
-	servers, topic := []string{os.Getenv("KAFKA_1"), os.Getenv("KAFKA_2")}, "sarama"
+	servers, topic := []string{os.Getenv("KAFKA_1"), os.Getenv("KAFKA_2")}, "sarama-"+os.Args[1]
+	version, err := sarama.ParseKafkaVersion(os.Args[1])
+	check(err)
 	config := sarama.NewConfig()
-	config.Version = sarama.V2_1_0_0
+	config.Version = version
 	config.Net.MaxOpenRequests = 1
 	config.Producer.Idempotent = true
 	config.Producer.RequiredAcks = sarama.WaitForAll
@@ -60,6 +62,12 @@ func main() {
 	admin, err := sarama.NewClusterAdmin(servers, config)
 	check(err)
 	check(admin.CreateTopic(topic, &sarama.TopicDetail{NumPartitions: 4, ReplicationFactor: 1}, false))
+	// Two front ends stand for three copies, so an id repeats among the replicas.
+	topics, err := admin.ListTopics()
+	check(err)
+	if topics[topic].ReplicationFactor != 3 {
+		panic(fmt.Sprint("the replicas are ", topics[topic].ReplicaAssignment))
+	}
 	seen := make(chan string, 1000)
 	for count := 0; count < 2; count++ {
 		group, err := sarama.NewConsumerGroup(servers, topic, config)
@@ -77,7 +85,8 @@ func main() {
 	losses := exec.Command("kafka_losses.sh")
 	check(losses.Start())
 	codecs := []sarama.CompressionCodec{
-		sarama.CompressionNone, sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4}
+		sarama.CompressionNone, sarama.CompressionGZIP, sarama.CompressionSnappy, sarama.CompressionLZ4,
+		sarama.CompressionZSTD}
 	for _, codec := range codecs {
 		write(servers, config, topic, codec)
 	}
@@ -99,7 +108,6 @@ func main() {
 		end, err := client.GetOffset(topic, partition, sarama.OffsetNewest)
 		check(err)
 		ends += end
-		// Sarama leaves out the latest time of a batch, which retention and this search need.
 		first, err := client.GetOffset(topic, partition, 1)
 		check(err)
 		if first != 0 {
