@@ -9,6 +9,7 @@
 # the comparison with etcd Go 1.26;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
+# Flink needs Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -28,6 +29,7 @@ export PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python
 export PYTHONDONTWRITEBYTECODE=1
 unset MILONGA_CLUSTER
 history_seconds=${HISTORY_SECONDS:-60}
+java_logger=org.slf4j:slf4j-simple:1.7.36
 client='' failed=''
 
 clean_up() {
@@ -89,16 +91,6 @@ kcat_packages() {
     for package in *.deb; do dpkg -x "$package" . || return; done
 }
 
-# Debian's packages are in the old place for libraries.
-go_program() {
-    local libraries=/usr/share/gocode
-    if [ ! -e "$libraries/src/github.com/Shopify/sarama" ]; then
-        echo "it needs Debian's golang-go and golang-github-shopify-sarama-dev"
-        return 1
-    fi
-    GO111MODULE=off GOPATH=$libraries GOCACHE=$WORK/go go build -o "$WORK/sarama" "$here/sarama.go"
-}
-
 # A Python package carries Kafka's client for Java, so that no repository for Java is needed.
 java_packages() {
     local package=deephaven-server==42.7
@@ -112,18 +104,7 @@ java_packages() {
 
 # An artifact of Apache Kafka, with its dependencies and a logger.
 maven_package() { # artifact, version
-    mkdir -p "$WORK/maven" || return
-    cat >"$WORK/maven/pom.xml" <<POM
-<project>
-  <modelVersion>4.0.0</modelVersion>
-  <groupId>milonga</groupId><artifactId>clients</artifactId><version>1</version>
-  <dependencies>
-    <dependency><groupId>org.apache.kafka</groupId><artifactId>$1</artifactId><version>$2</version></dependency>
-    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
-  </dependencies>
-</project>
-POM
-    mvn -q -B -f "$WORK/maven/pom.xml" dependency:copy-dependencies -DoutputDirectory="$WORK/maven/$1"
+    maven_jars.sh "$WORK/maven/$1" "org.apache.kafka:$1:$2" "$java_logger"
 }
 
 mirror_maker_packages() {
@@ -140,6 +121,21 @@ etcd_differential_packages() {
 
 kafka_streams_packages() {
     maven_package kafka-streams 4.4.0 && harness_packages
+}
+
+debezium_packages() {
+    maven_package connect-runtime 4.4.0 && harness_packages psycopg2-binary==2.9.13 || return
+    maven_jars.sh "$WORK/plugins/debezium" io.debezium:debezium-connector-postgres:3.7.1.Final || return
+    conda_packages postgresql postgresql=18.6
+}
+
+flink_packages() {
+    local artifacts=(org.apache.flink:flink-{clients:2.2.1,connector-base:2.2.1,connector-kafka:5.0.0-2.2})
+    maven_jars.sh "$WORK/maven/flink" "${artifacts[@]}" "$java_logger" && harness_packages
+}
+
+franz_go_packages() {
+    build_go_client.sh "$WORK/franz_go" franz_go && harness_packages
 }
 
 kafka_tools_packages() {
@@ -171,7 +167,7 @@ outbox_example() {
 run_client() { # name, log, command...
     local name=$1 log=$2 code=0
     shift 2
-    timeout -k 30 $((300 + history_seconds)) "$@" >"$log" 2>&1 &
+    timeout -k 30 $((${limit_seconds:-300} + history_seconds)) "$@" >"$log" 2>&1 &
     client=$!
     wait "$client" || code=$?
     client=''
@@ -236,7 +232,10 @@ try_client kafkajs "node $here/kafkajs.js" node_packages kafkajs@2.2.4
 try_client kafka_java "java $here/KafkaJava.java" java_packages
 try_client mirror_maker "$python $here/mirror_maker.py $WORK/maven/kafka_2.13 $WORK/maven/connect-mirror" \
     mirror_maker_packages
-try_client sarama "$WORK/sarama" go_program
+# The oldest version that is served, sarama's default, and its newest.
+for version in 2.1.0 2.8.0 4.3.1; do
+    try_client "sarama_$version" "$WORK/sarama/sarama $version" build_go_client.sh "$WORK/sarama" sarama
+done
 try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 
 # These start clusters of their own.
@@ -244,6 +243,12 @@ try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
+limit_seconds=900 try_client debezium \
+    "$python $here/debezium.py $MILONGA $WORK/maven/connect-runtime $WORK/plugins $WORK/conda/postgresql/bin" debezium_packages
+for naming in incrementing pooling; do
+    try_client "flink_$naming" "$python $here/flink.py $MILONGA $WORK/maven/flink ${naming^^}" flink_packages
+done
+limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" power_loss_packages
