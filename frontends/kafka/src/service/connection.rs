@@ -1,6 +1,5 @@
 //! Connections: frames in, answers out, in the order of the requests.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -160,7 +159,7 @@ pub(super) async fn serve_requests(
             biased;
             answer = requests::answer(context, &request) => answer?,
             // It would lock records for a client that has left, and so use up a delivery.
-            None | Some(Err(_)) = Pin::new(&mut frames).peek(),
+            None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
                 if header.api == ApiKey::ShareFetch => return Ok(()),
         };
         // Some requests fall back on this front end's copy if the log cannot be read.
