@@ -175,6 +175,7 @@ impl ClassicGroup {
         let mut replaced = None;
         match (joins.id.is_empty(), named) {
             (true, None) if requires_id && joins.instance.is_none() => {
+                self.check_protocols(&joins, &protocol_type, &id)?;
                 self.pending.insert(id.clone(), now.plus(joins.session()));
                 return Ok(Admission::Pending(id));
             }

@@ -28,13 +28,15 @@ pub(super) async fn commit(
     let keys: Vec<_> = request.topics.iter().map(|it| it.topic.clone()).collect();
     let (names, newest_topic) = find_names(context, &keys).await;
     let commit = |offsets| async move {
+        let namespace = &context.services.namespace;
+        namespace.read_stale(|it| it.shares.check_absent(&member.group))?;
         let has_epoch = |catalog: &Catalog| {
             let found = catalog
                 .consumer_group(&member.group)
                 .and_then(|it| it.members.get(&member.member));
             found.is_some_and(|it| it.classic.is_none())
         };
-        if !knows_member_epochs && context.services.namespace.read_stale(has_epoch) {
+        if !knows_member_epochs && namespace.read_stale(has_epoch) {
             return Err(KafkaError::UnsupportedVersion);
         }
         match context

@@ -187,7 +187,11 @@ async fn check_new_replicas(
     let services = context.services;
     let topic = services.namespace.current_topic(&asked.name).await?;
     let added = usize::try_from(asked.count.saturating_sub(topic.partitions)).unwrap_or(0);
-    if added > 0 && added != assignments.len() {
+    if added == 0 {
+        // The number of partitions is refused.
+        return Ok(());
+    }
+    if added != assignments.len() {
         let why = format!("each of the {added} new partitions needs one assignment");
         return Err(KafkaError::InvalidReplicaAssignment.because(why));
     }

@@ -248,6 +248,8 @@ async fn clients_get_an_id_first_and_need_a_common_protocol() {
         let request = Rig::request(member, None, protocols);
         rig.group.join(rig.now, request, "c".to_owned(), true)
     };
+    // As in Kafka 4.4.0, such a client gets no id.
+    assert_eq!(join("", &["other"]), Err(KafkaError::InconsistentProtocol));
     assert_eq!(join("c", &["range"]), Err(KafkaError::UnknownMember));
     assert_eq!(join("", &["range"]), Ok(Admission::Pending("c".to_owned())));
     assert_eq!(join("c", &["other"]), Err(KafkaError::InconsistentProtocol));

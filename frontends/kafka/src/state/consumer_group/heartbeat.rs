@@ -276,6 +276,16 @@ impl ConsumerGroup {
             member.revoking.keys().any(may_own)
         };
         if may_own_revoked(&member) {
+            // Topics that it has dropped meanwhile need not wait for a second round.
+            let names = self.topics.names_in(&member.subscription);
+            let wanted: BTreeSet<_> = names
+                .filter_map(|it| Some(self.topics.by_name.get(it)?.0))
+                .collect();
+            let (kept, mut dropped) = std::mem::take(&mut member.assigned)
+                .into_iter()
+                .partition(|((topic, _), _)| wanted.contains(topic));
+            member.assigned = kept;
+            member.revoking.append(&mut dropped);
             return member;
         }
         let target = self.target_of(&beat.member);

@@ -9,6 +9,10 @@ use crate::protocol::messages::consumer_groups::{
 };
 use crate::protocol::messages::groups::DescribeGroupsRequest;
 use crate::protocol::messages::offsets::{OffsetCommitPartition, OffsetCommitRequest};
+use crate::protocol::messages::share_groups::ShareGroupHeartbeatRequest;
+use crate::protocol::messages::topics::{
+    CreatePartitionsRequest, NewPartitionReplicas, NewPartitions,
+};
 use crate::protocol::topic_id::KeyedPartitions;
 
 /// Regression: all partitions of the request were refused.
@@ -150,4 +154,58 @@ async fn tools_see_a_partition_at_its_consumer_until_that_has_given_it_up() {
     assert_eq!(member.assignment.topic_partitions[0].topic_name, "t");
     assert!(member.target_assignment.topic_partitions.is_empty());
     assert_eq!(member.subscribed_topic_regex.as_deref(), Some(""));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_loses_a_topic_that_it_drops_while_it_gives_up_another() {
+    let front = &with_topic().await;
+    create(front, "u").await;
+    for (member_epoch, topics) in [(0, &["t", "u"][..]), (2, &["t"]), (2, &[])] {
+        let beat = ConsumerGroupHeartbeatRequest {
+            group_id: "g".into(),
+            member_id: "m".into(),
+            member_epoch,
+            rebalance_timeout_ms: 60_000,
+            subscribed_topic_names: Some(topics.iter().map(|it| (*it).to_owned()).collect()),
+            topic_partitions: (member_epoch == 0).then(Vec::new),
+            ..Default::default()
+        };
+        let assigned = ask(front, beat).await.assignment;
+        assert_eq!(
+            assigned.map(|it| it.topic_partitions.len()),
+            Some(topics.len())
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn too_few_partitions_are_refused_before_their_assignments() {
+    let front = &with_topic().await;
+    let topics = vec![NewPartitions {
+        name: "t".into(),
+        count: 1,
+        assignments: Some(vec![NewPartitionReplicas {
+            broker_ids: vec![7],
+        }]),
+    }];
+    let request = CreatePartitionsRequest {
+        topics,
+        ..Default::default()
+    };
+
+    assert_eq!(ask(front, request).await.topics[0].error_code, 37);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_for_a_share_group_finds_no_group_in_any_version() {
+    let front = &with_topic().await;
+    let beat = ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "m".into(),
+        subscribed_topic_names: Some(vec!["t".into()]),
+        ..Default::default()
+    };
+    assert_eq!(ask(front, beat).await.error_code, 0);
+
+    assert_eq!(commit_as(front, 8, ("", -1), named("t")).await, 69);
 }
