@@ -20,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 use tower::ServiceExt;
 
 /// A method for each type of request: its path for JSON, and its name in gRPC.
-pub(crate) const METHODS: [(&str, &str); 20] = [
+pub(crate) const METHODS: [(&str, &str); 21] = [
     ("kv/range", "etcdserverpb.KV/Range"),
     ("kv/put", "etcdserverpb.KV/Put"),
     ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
@@ -41,6 +41,8 @@ pub(crate) const METHODS: [(&str, &str); 20] = [
     ("election/proclaim", "v3electionpb.Election/Proclaim"),
     ("election/resign", "v3electionpb.Election/Resign"),
     ("election/observe", "v3electionpb.Election/Observe"),
+    // It has no path for JSON, so this one only names it.
+    ("kv/rangestream", "etcdserverpb.KV/RangeStream"),
 ];
 
 /// Virtual time after which a stream counts as quiet.

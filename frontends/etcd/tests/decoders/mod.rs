@@ -105,6 +105,25 @@ fn undamaged_messages_and_files_are_accepted() {
     }
 }
 
+/// Damage seldom gives a number of ten bytes.
+#[test]
+fn extreme_numbers_in_any_field_do_not_stop_the_keyspace() {
+    record_panics();
+    for (path, message) in messages() {
+        let (harness, method) = (Harness::new(), method(path).unwrap());
+        for tag in 1..=13 {
+            for number in [i64::MIN, -1, i64::MAX] {
+                // The last value of a field counts.
+                let mut input = message.clone();
+                prost::encoding::int64::encode(tag, &number, &mut input);
+                harness.feed(Decoder::Protobuf, method, &input);
+                harness.feed_as_writer(Decoder::Protobuf, method, &input);
+                assert!(!HAS_PANICKED.get(), "{number} in field {tag} of {path}");
+            }
+        }
+    }
+}
+
 /// Each handler must pass its caller's rights on.
 #[test]
 fn a_reader_changes_nothing_with_any_method() {
@@ -208,6 +227,10 @@ fn messages() -> [(&'static str, Vec<u8>); METHODS.len()] {
     let lock = [key.clone(), number(2, 11)].concat();
     [
         ("kv/range", range),
+        (
+            "kv/rangestream",
+            [keys.clone(), number(3, 1), number(4, 3)].concat(),
+        ),
         ("kv/put", [keys.clone(), number(3, 11)].concat()),
         ("kv/deleterange", keys),
         ("kv/txn", txn),
