@@ -8,6 +8,8 @@ record is read again:
 - offsets are dense, but for the marks at the ends of transactions;
 - a committed transaction is there as a whole, and nothing of an aborted one;
 - a group never goes back behind an offset that it has committed.
+
+kafka_java_history.py has transactions v2, and the newer kinds of group.
 """
 
 import collections

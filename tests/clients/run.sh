@@ -9,7 +9,7 @@
 # the comparison with etcd Go 1.26;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
-# Flink needs Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
+# Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -138,6 +138,10 @@ franz_go_packages() {
     build_go_client.sh "$WORK/franz_go" franz_go && harness_packages
 }
 
+kafka_java_history_packages() {
+    maven_package kafka-clients 4.4.0 && harness_packages
+}
+
 kafka_tools_packages() {
     maven_package kafka-tools 4.4.0 && harness_packages
 }
@@ -240,6 +244,9 @@ try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 
 # These start clusters of their own.
 try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/etcd/etcd" etcd_differential_packages
+try_client kafka_java_checks "python3 $here/kafka_java_checks.py" true
+limit_seconds=600 try_client kafka_java_history \
+    "$python $here/kafka_java_history.py $MILONGA $WORK/maven/kafka-clients $history_seconds" kafka_java_history_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
