@@ -587,6 +587,13 @@ async fn a_name_is_that_of_a_share_group_or_of_another() {
     Worker::join(&front, "w").await;
 
     assert_eq!(commit().await, Err(KafkaError::GroupNotFound));
+    // The front end of this update has not seen the share group yet.
+    let late = CatalogUpdate::AnnounceOffsets {
+        group: "g".to_owned(),
+        partitions: vec![("t".to_owned(), 0)],
+    };
+    let refused = front.namespace().change(&late).await;
+    assert_eq!(refused, Err(KafkaError::GroupNotFound));
     let classic = front
         .groups()
         .join("g", joining(""), "consumer".to_owned(), false)
