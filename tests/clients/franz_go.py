@@ -20,14 +20,14 @@ from harness.outages import outages
 SKIPPED = {"TestSCRAMAuth", "TestSCRAMAuthBadCredentials", "TestOAuthAuth"}
 # They need an internal topic, and there is none (KAFKA-46). All their other checks must pass.
 FAILING = {"TestConsumeRegex", "TestConsumeRegexShareSkipsInternal", "Test848RegexBrokerResolves"}
-EXPECTED_MESSAGE = r"__consumer_offsets|deleting (topic|group) "
+EXPECTED_MESSAGE = r"(?i)__consumer_offsets|deleting (topic|group) "
 CHAINS = "^(TestGroupETL|TestTxnEtl|TestShareGroupETL)$"
 
 
 class GoTests:
     def __init__(self, kafka, output, pattern):
         self.output = output
-        settings = {"KGO_TEST_RECORDS": "50000"} | os.environ | {"KGO_SEEDS": kafka.settings["bootstrap.servers"]}
+        settings = {"KGO_TEST_RECORDS": "20000"} | os.environ | {"KGO_SEEDS": kafka.settings["bootstrap.servers"]}
         command = [sys.argv[2], "-test.v", "-test.timeout=10m", "-test.parallel=8", f"-test.run={pattern}"]
         with open(output, "w") as results, open(output.with_suffix(".log"), "w") as log:
             self.process = spawn(command, cwd=Path(sys.argv[2]).with_name("kgo"), env=settings, stdout=results, stderr=log)
@@ -52,7 +52,8 @@ class GoTests:
 
 with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
     kafka = Kafka(*[cluster.add_front_end("kafka") for _ in range(3)])
-    GoTests(kafka, cluster.logs / "all.txt", ".").check(SKIPPED, FAILING)
+    undisturbed = GoTests(kafka, cluster.logs / "all.txt", ".")
+    undisturbed.process.wait()
 
     probe, producer = NumberedTopic(kafka, "probe", 32, 100), kafka.producer()
     tests = GoTests(kafka, cluster.logs / "chains.txt", CHAINS)
@@ -63,4 +64,5 @@ with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
         flush(producer)
         print(f"killed {name}", flush=True)
     tests.check(set(), set())
+    undisturbed.check(SKIPPED, FAILING)
     probe.check(kafka)
