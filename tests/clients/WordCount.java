@@ -1,5 +1,5 @@
-// The application of kafka_streams.py: WordCount.java SERVERS STATE_FOLDER. Counts the values of the
-// topic `words` exactly once, and writes every new count to `counts`.
+// The application of kafka_streams.py: WordCount.java SERVERS STATE_FOLDER GROUP_PROTOCOL. Counts
+// the values of the topic `words` exactly once, and writes every new count to `counts`.
 
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -13,6 +13,7 @@ public class WordCount {
         var settings = new Properties();
         settings.put("bootstrap.servers", arguments[0]);
         settings.put("state.dir", arguments[1]);
+        settings.put("group.protocol", arguments[2]);
         settings.put("application.id", "word-count");
         settings.put("processing.guarantee", "exactly_once_v2");
         settings.put("default.key.serde", Serdes.StringSerde.class);
@@ -22,7 +23,7 @@ public class WordCount {
         // Long enough that a transaction spans most partitions, and that a kill finds one open.
         settings.put("commit.interval.ms", 1000);
         // The group waits this long for a killed member.
-        settings.put("session.timeout.ms", 10_000);
+        if (arguments[2].equals("classic")) settings.put("session.timeout.ms", 10_000);
 
         var builder = new StreamsBuilder();
         builder.<String, String>stream("words")

@@ -1,5 +1,6 @@
 """Kafka Streams counts words in 64 partitions with `exactly_once_v2`, while each front end and the application are
-killed. A reader of committed records must see the counts 1, 2, 3, … of each word, each once.
+killed. A reader of committed records must see the counts 1, 2, 3, … of each word, each once. Before that, the
+application must fail with `group.protocol=streams`, and say why.
 
 kafka_streams.py MILONGA JAR_FOLDER
 """
@@ -33,11 +34,18 @@ class WordCount:
         self.sent, self.counted = collections.Counter(), collections.Counter()
         self.producer, self.consumer = kafka.producer(), kafka.consumer()
         self.consumer.assign([TopicPartition("counts", partition, 0) for partition in range(PARTITIONS)])
+        self.check_refusal()
         self.start()
 
-    def start(self):
+    def check_refusal(self):
+        self.start("streams")
+        assert self.application.wait(120) == 1
+        log = (self.cluster.logs / "application.log").read_text()
+        assert "The cluster does not support the STREAMS group protocol" in log, log[-3000:]
+
+    def start(self, protocol="classic"):
         java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{sys.argv[2]}/*", Path(__file__).parent / "WordCount.java"]
-        arguments = [self.kafka.settings["bootstrap.servers"], self.cluster.dir / "application"]
+        arguments = [self.kafka.settings["bootstrap.servers"], self.cluster.dir / "application", protocol]
         with open(self.cluster.logs / "application.log", "a") as log:
             self.application = spawn(java + arguments, stdout=log, stderr=log)
 
