@@ -257,6 +257,7 @@ for naming in incrementing pooling; do
 done
 limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
+try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" power_loss_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
