@@ -30,25 +30,7 @@ const FIRST: Position = Position(100);
 
 #[test]
 fn the_catalogue_keeps_its_bytes() {
-    let member = SavedMember {
-        id: "m".into(),
-        instance: Some("i".into()),
-        client: "c".into(),
-        host: "h".into(),
-        session_ms: 6,
-        rebalance_ms: 7,
-        protocols: vec![("range".into(), "s".into())],
-        assignment: "a".into(),
-    };
-    let generation = SavedGeneration {
-        number: 3,
-        protocol_type: "consumer".into(),
-        protocol: "range".into(),
-        leader: Some("m".into()),
-        members: vec![member],
-        is_abridged: false,
-        origin: None,
-    };
+    let generation = first_generation();
     let join = |port| CatalogUpdate::Join {
         address: BrokerAddress {
             host: "b".into(),
@@ -323,6 +305,28 @@ fn first_consumer() -> CatalogUpdate {
         group: "e".into(),
         brokers: vec![1],
         change: change.unwrap(),
+    }
+}
+
+fn first_generation() -> SavedGeneration {
+    let member = SavedMember {
+        id: "m".into(),
+        instance: Some("i".into()),
+        client: "c".into(),
+        host: "h".into(),
+        session_ms: 6,
+        rebalance_ms: 7,
+        protocols: vec![("range".into(), "s".into())],
+        assignment: "a".into(),
+    };
+    SavedGeneration {
+        number: 3,
+        protocol_type: "consumer".into(),
+        protocol: "range".into(),
+        leader: Some("m".into()),
+        members: vec![member],
+        is_abridged: false,
+        origin: None,
     }
 }
 
