@@ -1,5 +1,6 @@
 //! Histories of clients while front ends and servers are killed and paused, and messages are lost.
-//! They run in virtual time, and a seed repeats its history.
+//! They run in virtual time, from a seed. A failure may need several runs of its seed, since
+//! tokio's `watch` wakes tasks in a random order.
 
 mod consumer_check;
 mod consumers;

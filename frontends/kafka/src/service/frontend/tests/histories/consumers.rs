@@ -27,7 +27,7 @@ impl Group<'_> {
     /// Runs three consumers until the faults end. The first stops in the middle of its work, and
     /// goes on when another has its partition.
     pub(super) async fn consume(&self) {
-        let run = async |number| {
+        let run = |number| async move {
             let id = format!("{}-{number}", self.name);
             let mut consumer = Consumer::new(self, number, &id).await;
             while !self.world.is_over() || (number > 0 && self.waits_for_stalled()) {
@@ -38,7 +38,7 @@ impl Group<'_> {
             }
             consumer.leave().await;
         };
-        futures_util::future::join_all((0..3).map(|it| run(it))).await;
+        futures_util::future::join_all((0..3).map(run)).await;
     }
 
     /// Reads the rest with one consumer, once the producers have ended.

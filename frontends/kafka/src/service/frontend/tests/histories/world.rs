@@ -1,5 +1,7 @@
 //! Front ends and servers that are killed and paused, and the way of a client's requests to them.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use milonga_client::control::{self, LayoutEdit};
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Clock, Moment, Network, Peer, Random, Tasks};
@@ -40,6 +42,7 @@ pub(super) struct World {
     /// The front ends that are alive, by port.
     front_ends: Mutex<BTreeMap<u16, (Frontend, Arc<PausableNetwork>)>>,
     late_requests: Tasks,
+    late_retries: AtomicU32,
 }
 
 impl World {
@@ -54,6 +57,7 @@ impl World {
             cluster,
             front_ends: Mutex::default(),
             late_requests: Tasks::new(),
+            late_retries: AtomicU32::new(0),
         };
         for port in 0..FRONT_ENDS {
             world.start(port).await;
@@ -146,7 +150,10 @@ impl World {
             let response = self.send(route, version, request).await;
             match response.map(|it| (code_of(&it), it)) {
                 Some((0, response)) => return Ok(response),
-                None | Some((6 | 7 | 14..=16, _)) => self.idle(100).await,
+                failed @ (None | Some((6 | 7 | 14..=16, _))) => {
+                    self.back_off(format!("{:?}: {:?}", R::API, failed.map(|it| it.0)))
+                        .await;
+                }
                 Some((code, _)) => return Err(code),
             }
         }
@@ -172,6 +179,16 @@ impl World {
     pub(super) async fn restart(&self, port: u16) {
         self.kill(port);
         self.start(port).await;
+    }
+
+    /// Waits before a retry. Names the failure if it still occurs long after the faults.
+    async fn back_off(&self, failure: String) {
+        let is_stuck = self.clock.now() >= self.until.plus(FINISH_MAX / 2);
+        assert!(
+            !is_stuck || self.late_retries.fetch_add(1, Ordering::Relaxed) < 50,
+            "{failure}"
+        );
+        self.idle(100).await;
     }
 
     fn kill(&self, port: u16) {
@@ -263,11 +280,10 @@ impl World {
                 "q-0" => self.cluster.restart_sequencer(name),
                 _ => self.cluster.restart_unit(name),
             }
-            while control::change(&control, &LayoutEdit::default(), "a restart")
-                .await
-                .is_err()
-            {
-                self.idle(100).await;
+            let edit = LayoutEdit::default();
+            while let Err(error) = control::change(&control, &edit, "a restart").await {
+                self.back_off(format!("the term after a restart of {name}: {error}"))
+                    .await;
             }
         }
         self.cluster.heal();
