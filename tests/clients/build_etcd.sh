@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Builds etcd's server from its Go module, as FOLDER/etcd: build_etcd.sh FOLDER
+# Builds etcd's server from its Go module, as FOLDER/etcd, and the named tools beside it:
+#
+#   build_etcd.sh FOLDER [etcdctl] [etcdutl]
 set -euo pipefail
 
+version=v3.7.4
 mkdir -p "$1"
 cd "$1"
-cat >main.go <<'SOURCE'
-package main
-import ("os"; "go.etcd.io/etcd/server/v3/etcdmain")
-func main() { etcdmain.Main(os.Args) }
-SOURCE
 printf 'module etcd\ngo 1.26\n' >go.mod
-go get go.etcd.io/etcd/server/v3@v3.7.4
-go build -mod=mod -o etcd .
+for program in server "${@:2}"; do go get "go.etcd.io/etcd/$program/v3@$version"; done
+for program in server "${@:2}"; do
+    go build -mod=mod -o "${program/server/etcd}" "go.etcd.io/etcd/$program/v3"
+done

@@ -10,6 +10,7 @@
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
+# The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -69,8 +70,17 @@ conda_packages() { # folder, packages...
     micromamba create --quiet --yes --prefix "$WORK/conda/$1" --channel conda-forge "${@:2}"
 }
 
+etcd_move_packages() {
+    openssl version && jq --version && build_etcd.sh "$WORK/etcd" etcdctl etcdutl
+}
+
 kubernetes_packages() {
-    openssl version && conda_packages kubernetes "$@"
+    etcd_move_packages && conda_packages kubernetes "$@"
+}
+
+kubernetes_storage_packages() {
+    cp -r "$here/kubernetes_storage" "$WORK" && harness_packages || return
+    nice go -C "$WORK/kubernetes_storage" test -mod=mod -vet=off -c k8s.io/apiserver/pkg/storage/etcd3
 }
 
 coredns_packages() {
@@ -108,7 +118,7 @@ maven_package() { # artifact, version
 }
 
 mirror_maker_packages() {
-    maven_package kafka_2.13 4.4.0 && maven_package connect-mirror 4.3.2 && python_packages confluent-kafka==2.16.2
+    maven_package kafka_2.13 4.4.0 && maven_package connect-mirror 4.3.2 && kafka_tools_packages
 }
 
 harness_packages() { # further packages...
@@ -216,8 +226,6 @@ try_client python_etcd3gw "$python $here/python_etcd3gw.py" python_packages etcd
 try_client node_etcd3 "node $here/node_etcd3.js" node_packages etcd3@1.1.2
 try_client patroni "$here/patroni.sh" \
     python_packages 'patroni[etcd3]==4.1.5' psycopg2-binary==2.9.13
-try_client kubernetes "$here/kubernetes.sh $WORK/conda/kubernetes/bin" \
-    kubernetes_packages kubernetes-server=1.34.3 kubernetes-client=1.34.3
 try_client vault "$here/vault.sh $WORK/conda/vault/bin" conda_packages vault vault=2.0.1
 try_client coredns "$python $here/coredns.py $WORK/conda/coredns/bin/coredns" coredns_packages
 
@@ -234,8 +242,6 @@ try_client kafka_history "$python $here/kafka_history.py $history_seconds" \
 try_client kafka_changes "$python $here/kafka_changes.py" outbox_example
 try_client kafkajs "node $here/kafkajs.js" node_packages kafkajs@2.2.4
 try_client kafka_java "java $here/KafkaJava.java" java_packages
-try_client mirror_maker "$python $here/mirror_maker.py $WORK/maven/kafka_2.13 $WORK/maven/connect-mirror" \
-    mirror_maker_packages
 # The oldest version that is served, sarama's default, and its newest.
 for version in 2.1.0 2.8.0 4.3.1; do
     try_client "sarama_$version" "$WORK/sarama/sarama $version" build_go_client.sh "$WORK/sarama" sarama
@@ -247,6 +253,14 @@ try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/
 try_client kafka_java_checks "python3 $here/kafka_java_checks.py" true
 limit_seconds=600 try_client kafka_java_history \
     "$python $here/kafka_java_history.py $MILONGA $WORK/maven/kafka-clients $history_seconds" kafka_java_history_packages
+try_client etcd_move "machines.sh run etcd_move.sh $WORK/etcd" etcd_move_packages
+limit_seconds=600 try_client kubernetes "machines.sh run kubernetes.sh $WORK/conda/kubernetes/bin $WORK/etcd" \
+    kubernetes_packages kubernetes-server=1.34.3 kubernetes-client=1.34.3
+storage_tests="$python $here/kubernetes_storage.py $MILONGA $WORK/kubernetes_storage/etcd3.test"
+limit_seconds=600 try_client kubernetes_storage "$storage_tests" kubernetes_storage_packages
+limit_seconds=600 try_client kubernetes_storage_kills "$storage_tests --kills" kubernetes_storage_packages
+mirror_jars="$WORK/maven/kafka_2.13 $WORK/maven/connect-mirror $WORK/maven/kafka-tools"
+limit_seconds=600 try_client mirror_maker "machines.sh run $python $here/mirror_maker.py $mirror_jars" mirror_maker_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
