@@ -6,7 +6,7 @@
 #
 # Needs python3 with venv, node with npm, and cargo; Patroni also needs PostgreSQL; Kubernetes, Vault and
 # CoreDNS micromamba, the first also openssl; kcat Debian; Sarama Go; Kafka's own client Java 17 and unzip;
-# the comparison with etcd Go 1.26;
+# the comparison with etcd Go 1.26, that with Kafka Java 17 and Maven;
 # MirrorMaker, Kafka Streams and Kafka's tools Java 17 and Maven; the full disk root and e2fsprogs; the power loss
 # root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
@@ -156,7 +156,7 @@ kafka_tools_packages() {
     maven_package kafka-tools 4.4.0 && harness_packages
 }
 
-power_loss_packages() {
+apache_kafka_packages() {
     maven_package kafka_2.13 4.4.0 && harness_packages
 }
 
@@ -261,6 +261,8 @@ limit_seconds=600 try_client kubernetes_storage "$storage_tests" kubernetes_stor
 limit_seconds=600 try_client kubernetes_storage_kills "$storage_tests --kills" kubernetes_storage_packages
 mirror_jars="$WORK/maven/kafka_2.13 $WORK/maven/connect-mirror $WORK/maven/kafka-tools"
 limit_seconds=600 try_client mirror_maker "machines.sh run $python $here/mirror_maker.py $mirror_jars" mirror_maker_packages
+try_client kafka_differential "$python $here/kafka_differential.py $MILONGA $WORK/maven/kafka_2.13 --seed 3045275147" \
+    apache_kafka_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
@@ -273,7 +275,7 @@ limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
-try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" power_loss_packages
+try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
 try_client helm_chart "$python $here/helm_chart.py $MILONGA $WORK/conda/helm/bin" helm_chart_packages
 for writes in parallel chain; do
     try_client "scaling_$writes" "$python $here/scaling.py $MILONGA --writes $writes" harness_packages
