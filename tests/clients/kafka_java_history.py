@@ -46,7 +46,7 @@ class Clients:
 
     def signal(self, slot, number):
         name, process = self.processes[slot]
-        assert process.poll() is None, f"{name} has failed"
+        assert process.poll() is None, f"{name} ended with {process.returncode}"
         with open(self.folder / "history", "a") as history:
             history.write(f"{name} stopped\n")
         process.send_signal(number)
@@ -58,7 +58,7 @@ class Clients:
 
     def history(self):
         for name, process in self.processes.values():
-            assert process.poll() is None, f"{name} has failed"
+            assert process.poll() is None, f"{name} ended with {process.returncode}"
         return (self.folder / "history").read_text().split("\n")[:-1]
 
     def wait_for(self, start):
