@@ -12,11 +12,12 @@ import re
 import sys
 from pathlib import Path
 
+from harness import wait_until
 from harness.cluster import Cluster, spawn
 from harness.kafka import Kafka, NumberedTopic, flush
-from harness.outages import outages
+from harness.outages import server_outages
 
-# They need a listener with SASL, which is not offered.
+# They need a listener with SASL, which this cluster lacks.
 SKIPPED = {"TestSCRAMAuth", "TestSCRAMAuthBadCredentials", "TestOAuthAuth"}
 # They need an internal topic, and there is none (KAFKA-46). All their other checks must pass.
 FAILING = {"TestConsumeRegex", "TestConsumeRegexShareSkipsInternal", "Test848RegexBrokerResolves"}
@@ -57,9 +58,15 @@ with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
 
     probe, producer = NumberedTopic(kafka, "probe", 32, 100), kafka.producer()
     tests = GoTests(kafka, cluster.logs / "chains.txt", CHAINS)
-    for name in outages(cluster):
+    wait_until(lambda: "phase 1a done" in tests.output.read_text(), 120, "running consumers")
+    # The tests take a broker that stays down for some seconds as a failure, so front ends return at once.
+    for front_end in cluster.front_ends:
+        front_end.restart()
+        probe.produce(producer, probe.partitions)
+        flush(producer)
+    for name in server_outages(cluster):
         assert tests.process.poll() is None, f"the tests ended before the kill of {name}"
-        # The process stays down until others have taken over its work.
+        # The server stays down until others have taken over its work.
         probe.produce(producer, probe.partitions)
         flush(producer)
         print(f"killed {name}", flush=True)

@@ -10,6 +10,11 @@ def outages(cluster):
         front_end.kill()
         yield front_end.name
         front_end.start()
+    yield from server_outages(cluster)
+
+
+def server_outages(cluster):
+    """Like `outages`, but spares the front ends."""
     for name in cluster.status()["sequencer"]["name"], min(cluster.servers("logunit")):
         cluster.kill([name])
         yield name
