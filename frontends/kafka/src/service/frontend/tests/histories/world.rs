@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use milonga_client::control::{self, LayoutEdit};
+use milonga_client::control::{self, CheckOutcome, ClusterWatchdog, LayoutEdit};
 use milonga_host::net::{NetworkRequest, NetworkResponse};
 use milonga_host::{CallError, Clock, Moment, Network, Peer, Random, Tasks};
 use miniature::Gate;
@@ -287,6 +287,12 @@ impl World {
             }
         }
         self.cluster.heal();
+        // A lost message may have left the last term unfinished, which is a caretaker's work.
+        let mut watchdog = ClusterWatchdog::new(&control);
+        while !matches!(watchdog.check().await, CheckOutcome::Serving) {
+            self.back_off("the last term is not served".to_owned())
+                .await;
+        }
     }
 }
 
