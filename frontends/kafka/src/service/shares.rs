@@ -26,14 +26,15 @@ use crate::state::share::sessions::{OPENING, SessionStep, ShareClient, ShareSess
 
 /// The lowest offset that a group has not finished, and the number of such offsets.
 pub(crate) type ShareProgress = (u64, u64);
+/// The name of a group, and a partition that it reads.
+type GroupPartition = (Arc<str>, PartitionId);
 
 pub(crate) struct Shares {
     namespace: Arc<Namespace>,
     membership: Arc<Membership>,
     partitions: Arc<Partitions>,
     sessions: Mutex<ShareSessions>,
-    /// By group and partition.
-    handles: Mutex<BTreeMap<(Arc<str>, PartitionId), Arc<ShareHandle>>>,
+    handles: Mutex<BTreeMap<GroupPartition, Arc<ShareHandle>>>,
 }
 
 /// Ends the sessions of a connection when it is dropped.

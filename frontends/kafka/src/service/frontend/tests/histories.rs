@@ -116,8 +116,8 @@ async fn run_consumers(seed: u64, time: Duration) {
     }
     let copies = read_topic(world, 0, "copies").await;
     assert_eq!(
-        Vec::from_iter(copies.values()),
-        Vec::from_iter(stored.values()),
+        copies.values().collect::<Vec<_>>(),
+        stored.values().collect::<Vec<_>>(),
         "KAFKA-86"
     );
 }

@@ -214,7 +214,7 @@ impl<'a> Consumer<'a> {
         match committed {
             Ok(()) => self.note(ConsumerEvent::Committed(place)),
             Err(22 | 25 | 47 | 90 | 113) => {
-                self.producer = Producer::start(self.world, self.producer.id).await
+                self.producer = Producer::start(self.world, self.producer.id).await;
             }
             Err(code) => panic!("a commit failed with {code}"),
         }
