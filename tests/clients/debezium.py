@@ -50,7 +50,7 @@ SINK = {"connector.class": "FileSink", "topics": ",".join(TOPICS[:2])}
 def postgresql(logs, port):
     """Yields a cursor of a new server. Each of its calls is one transaction."""
     # PostgreSQL does not run as root.
-    user = {"user": "nobody"} if os.geteuid() == 0 else {}
+    user = {"user": 65534} if os.geteuid() == 0 else {}
     with tempfile.TemporaryDirectory() as folder, open(logs / "postgresql.log", "w") as log:
         os.chmod(folder, 0o777)
         options = {"cwd": folder, "stdout": log, "stderr": log} | user

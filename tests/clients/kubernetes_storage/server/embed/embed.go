@@ -61,31 +61,31 @@ func (f *FrontEnds) ClientURLs() []string       { return f.urls }
 func (*FrontEnds) ReadyNotify() <-chan struct{} { return closed[struct{}]() }
 
 func (f *FrontEnds) Stop() {
-	for _, process := range f.processes {
-		process.Process.Kill()
-		process.Wait()
-		if process.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
-			panic(fmt.Sprint("a front end ended by itself: ", process.ProcessState))
+	for _, child := range f.processes {
+		child.Process.Kill()
+		child.Wait()
+		if child.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
+			panic(fmt.Sprint("a front end ended by itself: ", child.ProcessState))
 		}
 	}
 }
 
 func (f *FrontEnds) add(keyspace string) error {
-	process := exec.Command(os.Getenv("MILONGA"), "etcd", "--keyspace", keyspace, "--listen", "127.0.0.1:0", "-o", "json")
-	process.Stderr = os.Stderr
-	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	output, err := process.StdoutPipe()
+	child := exec.Command(os.Getenv("MILONGA"), "etcd", "--keyspace", keyspace, "--listen", "127.0.0.1:0", "-o", "json")
+	child.Stderr = os.Stderr
+	child.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	output, err := child.StdoutPipe()
 	if err != nil {
 		return err
 	}
-	if err := process.Start(); err != nil {
+	if err := child.Start(); err != nil {
 		return err
 	}
 	var printed struct{ URL string }
 	if err := json.NewDecoder(output).Decode(&printed); err != nil {
 		return fmt.Errorf("a front end did not start: %w", err)
 	}
-	f.processes, f.urls = append(f.processes, process), append(f.urls, printed.URL)
+	f.processes, f.urls = append(f.processes, child), append(f.urls, printed.URL)
 	return checkVersion(printed.URL)
 }
 
