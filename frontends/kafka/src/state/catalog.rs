@@ -9,6 +9,7 @@ mod offsets;
 mod shares;
 #[cfg(test)]
 mod tests;
+mod topic_entry;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -21,15 +22,16 @@ use serde::{Deserialize, Serialize};
 
 pub use self::brokers::BrokerAddress;
 pub(crate) use self::brokers::BrokerEntry;
-pub(crate) use self::groups::{PartitionName, SavedGeneration, SavedGroup, SavedMember};
+pub(crate) use self::groups::{SavedGeneration, SavedGroup, SavedMember};
 pub(crate) use self::offsets::{
     CommittedOffset, METADATA_BYTES_MAX, PendingOffset, check_metadata,
 };
 use self::shares::ShareGroupTable;
 pub(crate) use self::shares::ShareName;
+pub(crate) use self::topic_entry::{PartitionName, TopicEntry, topic_id};
 pub(crate) use self::topics::{
-    PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, TopicEntry, check_topic_name, folder_of,
-    name_of, object_of, topic_id,
+    PARTITIONS_MAX, TOPIC_BYTES_MAX, TOTAL_PARTITIONS_MAX, check_topic_name, folder_of, name_of,
+    object_of,
 };
 use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicId;

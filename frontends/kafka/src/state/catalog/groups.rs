@@ -13,7 +13,7 @@ use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
 use super::offsets::OffsetOrder;
-use super::{Catalog, CommittedOffset};
+use super::{Catalog, CommittedOffset, PartitionName};
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::groups::ConsumerSubscription;
 use crate::state::consumer_group::ConsumerGroup;
@@ -115,9 +115,6 @@ impl SavedGeneration {
         self
     }
 }
-
-/// Topic and number of a partition.
-pub(crate) type PartitionName = (String, i32);
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct SavedGroup {

@@ -7,13 +7,10 @@
 use std::collections::BTreeMap;
 
 use milonga_wire::Position;
-use serde::{Deserialize, Serialize};
 
-use super::Catalog;
+use super::{Catalog, TopicEntry};
 use crate::protocol::error::KafkaError;
-use crate::protocol::topic_id::{TopicId, TopicKey};
-use crate::state::partitioner::murmur2;
-use crate::state::settings::CHANGES;
+use crate::protocol::topic_id::TopicKey;
 
 /// Partitions of one topic.
 pub(crate) const PARTITIONS_MAX: i32 = 10_000;
@@ -24,31 +21,6 @@ pub(crate) const TOPIC_BYTES_MAX: usize = 200;
 
 /// Refused topics that are remembered.
 const REFUSED_MAX: usize = 100_000;
-
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct TopicEntry {
-    /// Position at which it was created: another topic of that name has another one.
-    pub(crate) created: Position,
-    pub(crate) partitions: i32,
-    /// Settings that differ from the defaults.
-    pub(crate) settings: BTreeMap<String, String>,
-}
-
-impl TopicEntry {
-    /// The id of this topic, whose name is `name`.
-    pub(crate) fn id(&self, name: &str) -> TopicId {
-        topic_id(name, self.created)
-    }
-
-    /// Checks that it may be given more partitions, so many in all.
-    pub(crate) fn check_growth(&self, partitions: i32) -> Result<(), KafkaError> {
-        // A new partition of a change feed would not know the last change fed.
-        if partitions <= self.partitions || self.settings.contains_key(CHANGES) {
-            return Err(KafkaError::InvalidPartitions);
-        }
-        Ok(())
-    }
-}
 
 impl Catalog {
     /// The name and the entry of the topic that a client has named.
@@ -104,16 +76,6 @@ impl Catalog {
     pub(super) fn topic(&mut self, name: &str) -> Result<&mut TopicEntry, KafkaError> {
         self.topics.get_mut(name).ok_or(KafkaError::UnknownTopic)
     }
-}
-
-/// The id of the topic `name` that was `created` at a position.
-///
-/// The name is part of it, since a restored log issues positions again. The first bits are fixed:
-/// Kafka reserves small ids, and its tools take one whose text begins with `-` for a flag.
-pub(crate) fn topic_id(name: &str, created: Position) -> TopicId {
-    const PREFIX: i64 = 0x3228_0000 << 32;
-    let hash = i64::from(murmur2(name.as_bytes())) & 0xffff_ffff;
-    TopicId(PREFIX | hash, created.0.cast_signed())
 }
 
 /// Name of a partition, unique among all topics.
