@@ -9,7 +9,7 @@ import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.state.Stores;
 
 public class WordCount {
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws InterruptedException {
         var settings = new Properties();
         settings.put("bootstrap.servers", arguments[0]);
         settings.put("state.dir", arguments[1]);
@@ -38,5 +38,7 @@ public class WordCount {
             if (state == KafkaStreams.State.ERROR) Runtime.getRuntime().halt(1);
         });
         streams.start();
+        // A daemon thread calls the listener, so the JVM could otherwise end before it, with 0.
+        Thread.currentThread().join();
     }
 }

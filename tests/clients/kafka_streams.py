@@ -1,6 +1,6 @@
-"""Kafka Streams counts words in 64 partitions with `exactly_once_v2`, while each front end and the application are
-killed. A reader of committed records must see the counts 1, 2, 3, … of each word, each once. Before that, the
-application must fail with `group.protocol=streams`, and say why.
+"""Kafka Streams counts words in 64 partitions with `exactly_once_v2`, while each front end, the sequencer, a log unit
+and the application are killed. A reader of committed records must see the counts 1, 2, 3, … of each word, each once.
+Before that, the application must fail with `group.protocol=streams`, and say why.
 
 kafka_streams.py MILONGA JAR_FOLDER
 """
@@ -16,6 +16,7 @@ from confluent_kafka import TopicPartition
 from harness import wait_until
 from harness.cluster import Cluster, spawn
 from harness.kafka import Kafka, check_delivery, flush
+from harness.outages import outages
 
 PARTITIONS = 64
 WORDS = [b"word-%d" % number for number in range(500)]
@@ -73,17 +74,15 @@ class WordCount:
         time.sleep(random.random())
 
 
-with Cluster(sys.argv[1], replicas=3) as cluster:
+with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
     front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
     kafka = Kafka(*front_ends)
     for topic in "words", "counts":
         kafka.create(topic, PARTITIONS)
     job = WordCount(cluster, kafka)
     job.catch_up("the start")
-    for front_end in front_ends:
-        front_end.kill()
-        job.catch_up(f"the kill of {front_end.name}")
-        front_end.start()
+    for victim in outages(cluster):
+        job.catch_up(f"the kill of {victim}")
         job.kill()
         job.start()
         job.catch_up("a kill of the application")

@@ -1,4 +1,5 @@
 """Kafka's command-line tools work with two front ends on a chain of three units, or say why they cannot.
+Their changes last, and their output stays true, while each front end, the sequencer and a log unit are killed.
 
 kafka_tools.py MILONGA JAR_FOLDER
 """
@@ -14,9 +15,12 @@ from confluent_kafka import TopicPartition
 from harness import wait_until
 from harness.cluster import Cluster
 from harness.kafka import Kafka, check_delivery, flush
+from harness.outages import outages
 
 TOPICS, CONFIGS, GROUPS = "TopicCommand", "ConfigCommand", "consumer.group.ConsumerGroupCommand"
 REASSIGN = "reassign.ReassignPartitionsCommand"
+SHARE_GROUPS, SHARE_CONSUMER = "consumer.group.ShareGroupCommand", "consumer.ConsoleShareConsumer"
+SHARE_GUIDE = Path(__file__).parents[2] / "docs/share-groups.md"
 ALERTS = ["under-replicated", "under-min-isr", "at-min-isr", "unavailable"]
 
 
@@ -121,9 +125,99 @@ def transactions(tools, kafka):
     producer.commit_transaction()
 
 
-with Cluster(sys.argv[1], replicas=3) as cluster:
+def share_guide():
+    """Returns the arguments of the first commands in the guide."""
+    commands = SHARE_GUIDE.read_text().split("```")[1].replace("\\\n", "")
+    return re.findall(r"(?m)^kafka-\S+ --bootstrap-server \S+ (.*)", commands)
+
+
+class Queue:
+    """The share group of the guide. Each job names its offset."""
+
+    def __init__(self, tools, kafka):
+        self.tools, self.kafka, self.end, self.rejected = tools, kafka, 0, []
+        create_jobs, create_letters, configure, self.consume, self.describe = share_guide()
+        tools.run(TOPICS, create_jobs, "Created topic jobs")
+        tools.run(TOPICS, create_letters, "Created topic dlq.jobs")
+        tools.run(CONFIGS, configure, "Completed")
+        self.work(self.add_jobs())
+
+    def add_jobs(self):
+        producer, offsets = self.kafka.producer(), range(self.end, self.end + 3)
+        for offset in offsets:
+            producer.produce("jobs", f"job-{offset}", partition=0, on_delivery=check_delivery)
+        flush(producer)
+        self.end = offsets.stop
+        return offsets
+
+    def check_start(self, offset):
+        self.tools.run(SHARE_GROUPS, self.describe, rf"workers\s+jobs\s+0\s+{offset}\s+{self.end - offset}\b")
+
+    def work(self, offsets, flag=""):
+        output = self.tools.run(SHARE_CONSUMER, f"{self.consume} --max-messages {len(offsets)} --timeout-ms 120000 {flag}")
+        assert re.findall(r"job-\d+", output) == [f"job-{offset}" for offset in offsets]
+        self.check_start(offsets.stop)
+
+    def reject_new_jobs(self):
+        offsets = self.add_jobs()
+        self.check_start(offsets.start)
+        self.work(offsets, "--reject")
+        self.rejected += [b"job-%d" % offset for offset in offsets]
+        assert [letter.value() for letter in self.kafka.read("dlq.jobs", 1)] == self.rejected
+
+    def repeat_all_jobs(self):
+        reset = "--reset-offsets --group workers --topic jobs --to-earliest"
+        for flag, start in ("--dry-run", self.end), ("--execute", 0):
+            self.tools.run(SHARE_GROUPS, f"{reset} {flag}", r"workers\s+jobs\s+0\s+0")
+            self.check_start(start)
+        self.work(range(self.end))
+
+    def delete(self):
+        """After each deletion the group begins with the oldest job again."""
+        self.tools.run(SHARE_GROUPS, "--delete-offsets --group workers --topic jobs", "Successful")
+        self.work(range(self.end))
+        self.tools.run(SHARE_GROUPS, "--list --state", r"workers\s+Empty")
+        self.tools.run(SHARE_GROUPS, "--delete --group workers", "was successful")
+        assert self.tools.run(SHARE_GROUPS, "--list") == ""
+        self.work(range(self.end))
+
+
+def change_ledger(tools, kafka, number):
+    """Gives a topic one more partition and record, and changes a setting and an offset."""
+    tools.run(TOPICS, f"--{'alter' if number > 1 else 'create'} --topic ledger --partitions {number}")
+    tools.run(CONFIGS, f"--alter --topic ledger --add-config retention.bytes={number}000000", "Completed")
+    producer = kafka.producer()
+    producer.produce("ledger", b"entry", partition=0, on_delivery=check_delivery)
+    flush(producer)
+    tools.run(GROUPS, "--reset-offsets --group clerk --topic ledger:0 --to-latest --execute", rf"ledger\s+0\s+{number}")
+
+
+def check_ledger(tools, number):
+    tools.run(TOPICS, "--describe --topic ledger", rf"PartitionCount: {number}\s", f"retention.bytes={number}000000")
+    tools.run("GetOffsetShell", "--topic ledger", f"ledger:0:{number}")
+    tools.run(GROUPS, "--describe --group clerk", rf"clerk\s+ledger\s+0\s+{number}\s+{number}\s+0")
+
+
+def with_kills(tools, kafka, cluster):
+    queue, number = Queue(tools, kafka), 1
+    change_ledger(tools, kafka, number)
+    for victim in outages(cluster):
+        print(f"killed {victim}", flush=True)
+        check_ledger(tools, number)
+        number += 1
+        change_ledger(tools, kafka, number)
+        queue.reject_new_jobs()
+        queue.repeat_all_jobs()
+    check_ledger(tools, number)
+    queue.delete()
+    cluster.wait_until_healthy()
+    wait_until(lambda: tools.alerts() == [], 120, "the end of the alerts")
+
+
+with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
     front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
-    kafka, tools = Kafka(*front_ends), Tools(front_ends[0].address)
+    kafka = Kafka(*front_ends)
+    tools = Tools(kafka.settings["bootstrap.servers"])
     topics(tools)
     settings(tools)
     tools.run(CONFIGS, "--alter --topic orders --add-config retention.ms=-1")
@@ -131,11 +225,12 @@ with Cluster(sys.argv[1], replicas=3) as cluster:
     placement(tools, cluster.dir)
     groups(tools, kafka)
     transactions(tools, kafka)
+    with_kills(tools, kafka, cluster)
     # There is no spare, so the chain stays too short.
     cluster.kill([max(cluster.servers("logunit"))])
     wait_until(lambda: tools.alerts() == ["under-replicated", "at-min-isr"], 120, "the alerts")
     for partition in kafka.admin.list_topics("orders", timeout=60).topics["orders"].partitions.values():
         assert (len(partition.replicas), len(partition.isrs)) == (3, 2) and {*partition.isrs} < {*partition.replicas}
     tools.run(TOPICS, "--delete --topic orders")
-    assert tools.run(TOPICS, "--list") == ""
+    assert tools.run(TOPICS, "--list").split() == ["dlq.jobs", "jobs", "ledger"]
     tools.java.stdin.close()
