@@ -25,6 +25,7 @@ from kafka_rounds.known import KAFKA_SETTINGS, KNOWN
 from kafka_rounds.mixed import MixedRound
 from kafka_rounds.records import IdempotenceRound, RecordRound
 from kafka_rounds.share import DeadLetterRound, ShareRound
+from kafka_rounds.timeouts import ConsumerTimeoutRound, ShareTimeoutRound
 from kafka_rounds.topics import GroupSettingsRound, TopicRound
 from kafka_rounds.transactions import EpochTransactionRound, TransactionRound
 
@@ -37,9 +38,11 @@ KINDS = {
     "classic": ClassicRound,
     "classic-timeouts": ClassicTimeoutRound,
     "consumer": ConsumerRound,
+    "consumer-timeouts": ConsumerTimeoutRound,
     "mixed": MixedRound,
     "group-settings": GroupSettingsRound,
     "share": ShareRound,
+    "share-timeouts": ShareTimeoutRound,
     "dead-letters": DeadLetterRound,
 }
 # Rounds mostly wait: for timeouts, and for Kafka's work in the background.

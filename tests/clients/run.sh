@@ -261,8 +261,8 @@ limit_seconds=600 try_client kubernetes_storage "$storage_tests" kubernetes_stor
 limit_seconds=600 try_client kubernetes_storage_kills "$storage_tests --kills" kubernetes_storage_packages
 mirror_jars="$WORK/maven/kafka_2.13 $WORK/maven/connect-mirror $WORK/maven/kafka-tools"
 limit_seconds=600 try_client mirror_maker "machines.sh run $python $here/mirror_maker.py $mirror_jars" mirror_maker_packages
-try_client kafka_differential "$python $here/kafka_differential.py $MILONGA $WORK/maven/kafka_2.13 --seed 3045275147" \
-    apache_kafka_packages
+limit_seconds=600 try_client kafka_differential \
+    "$python $here/kafka_differential.py $MILONGA $WORK/maven/kafka_2.13 --seed 3045275147" apache_kafka_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages

@@ -76,7 +76,9 @@ class ShareRound(Round):
             server.aliases.ids[f"epoch of {worker.id}"] = response["MemberEpoch"]
 
     def beat(self):
-        worker = self.pick(self.workers)
+        self.beat_as(self.pick(self.workers))
+
+    def beat_as(self, worker):
         self.send_beat(worker, MemberEpoch=Alias(f"epoch of {worker.id}"))
 
     def beat_in_vain(self):
@@ -186,8 +188,11 @@ class DeadLetterRound(ShareRound):
         return {self.produce: 5, self.acquire: 10, self.acknowledge: 10, self.close: 1}
 
     def run(self):
-        """Kafka writes its letters later, in other batches and in any order."""
         super().run()
+        self.compare_letters()
+
+    def compare_letters(self):
+        """Kafka writes its letters later, in other batches and in any order."""
         ours = self.read_letters(self.comparison.milonga)
         poll(lambda: len(self.read_letters(self.comparison.kafka)) >= len(ours), "Kafka's dead letters")
         sent = SimpleNamespace(api="Fetch", version=12, request={"Topic": self.letters})
