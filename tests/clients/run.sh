@@ -265,7 +265,8 @@ limit_seconds=600 try_client kafka_differential \
     "$python $here/kafka_differential.py $MILONGA $WORK/maven/kafka_2.13 --seed 3045275147" apache_kafka_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
-try_client kafka_streams "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
+limit_seconds=600 try_client kafka_streams \
+    "$python $here/kafka_streams.py $MILONGA $WORK/maven/kafka-streams" kafka_streams_packages
 limit_seconds=900 try_client debezium \
     "$python $here/debezium.py $MILONGA $WORK/maven/connect-runtime $WORK/plugins $WORK/conda/postgresql/bin" debezium_packages
 for naming in incrementing pooling; do
