@@ -57,6 +57,12 @@ def is_surplus_batch(it):
     return it.ours == ABSENT and not any(it.theirs["FirstOffset"] <= offset <= it.theirs["LastOffset"] for offset in acquired)
 
 
+def is_late_retry(it):
+    ours, theirs = it.responses
+    is_fenced = ours["ErrorCode"] in (codes.INVALID_PRODUCER_EPOCH, codes.PRODUCER_FENCED)
+    return is_fenced and "ProducerEpoch" in it.request and theirs["ProducerEpoch"] == it.request["ProducerEpoch"] + 1 == it.facts["used epoch"]
+
+
 def has_error(it):
     return all(parent.get("ErrorCode") for parent in it.parents)
 
@@ -96,6 +102,9 @@ KNOWN = [
     Known("fenced batch outside a transaction", "Produce/.*/ErrorCode",
           lambda it: it.ours in (codes.INVALID_TXN_STATE, codes.TRANSACTION_ABORTABLE)
           and it.theirs == codes.INVALID_PRODUCER_EPOCH and it.version < 12),
+    Known("new error code for an old version", "Produce/.*/ErrorCode",
+          lambda it: values(codes.INVALID_TXN_STATE, codes.TRANSACTION_ABORTABLE)(it) and it.version < 11),
+    Known("late retry of a producer's new epoch", "InitProducerId/.*", is_late_retry, ends_round=True),
     Known("abort with nothing begun", "EndTxn/ErrorCode",
           lambda it: values(0, codes.INVALID_TXN_STATE)(it) and it.version < 5 and not it.request["Committed"]),
     Known("topic of the offsets", "DescribeTransactions/.*/Topics", lambda it: it.path.endswith("[__consumer_offsets]")),

@@ -14,7 +14,7 @@ SHORT_TIMEOUT_MS = 3000
 class TransactionRound(IdempotenceRound):
     """Transactions v1: a producer adds partitions and groups itself, and keeps its epoch."""
 
-    STEPS = 100
+    STEPS, KEEPS_EPOCH = 100, True
 
     def set_up(self):
         Round.set_up(self)
@@ -42,6 +42,8 @@ class TransactionRound(IdempotenceRound):
 
     def initialise(self, name, timeout_ms=LONG_MS, **before):
         version = self.version("InitProducerId", 3 if before else 0)
+        is_used = before and self.KEEPS_EPOCH and transaction_state(self.comparison.kafka, name) != "Empty"
+        self.comparison.facts["used epoch"] = self.producers[name][-1].epoch if is_used else None
         self.adopt(name, self.call("InitProducerId", version, TransactionalId=name, TransactionTimeoutMs=timeout_ms, **before))
 
     def restart(self):
@@ -111,6 +113,8 @@ class TransactionRound(IdempotenceRound):
 
 class EpochTransactionRound(TransactionRound):
     """Transactions v2: the server adds partitions and groups, and each end raises the epoch."""
+
+    KEEPS_EPOCH = False
 
     def protocol_version(self, api):
         return self.version(api, SINCE_V2[api])
