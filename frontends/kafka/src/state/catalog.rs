@@ -6,6 +6,7 @@ mod consumers;
 mod group_settings;
 mod groups;
 mod offsets;
+mod saved_group;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -22,10 +23,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::brokers::BrokerAddress;
 pub(crate) use self::brokers::BrokerEntry;
-pub(crate) use self::groups::{SavedGeneration, SavedGroup, SavedMember};
-pub(crate) use self::offsets::{
-    CommittedOffset, METADATA_BYTES_MAX, PendingOffset, check_metadata,
-};
+pub(crate) use self::offsets::{METADATA_BYTES_MAX, PendingOffset, check_metadata};
+pub(crate) use self::saved_group::{CommittedOffset, SavedGeneration, SavedGroup, SavedMember};
 use self::shares::ShareGroupTable;
 pub(crate) use self::shares::ShareName;
 pub(crate) use self::topic_entry::{PartitionName, TopicEntry, topic_id};

@@ -8,22 +8,13 @@
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, PartitionName, SavedGroup};
+use super::saved_group::OffsetOrder;
+use super::{Catalog, CommittedOffset, PartitionName, SavedGroup};
 use crate::protocol::error::KafkaError;
 use crate::protocol::topic_id::TopicKey;
 
 /// Size limit of an offset's metadata, as in Kafka.
 pub(crate) const METADATA_BYTES_MAX: usize = 4_096;
-
-/// An offset that a group has committed.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CommittedOffset {
-    /// May be negative: some clients commit numbers with a special meaning.
-    pub(crate) offset: i64,
-    /// The leader epoch of the last record that was consumed, or -1, as the client has sent it.
-    pub(crate) leader_epoch: i32,
-    pub(crate) metadata: String,
-}
 
 /// Checks the metadata of one offset. A refusal does not concern the others of its request.
 pub(crate) fn check_metadata(metadata: &str) -> Result<(), KafkaError> {
@@ -40,15 +31,6 @@ pub(crate) struct PendingOffset {
     /// Position at which it was added to its transaction.
     pub(crate) added: Position,
     pub(crate) offset: CommittedOffset,
-}
-
-/// The history of an offset that a transaction has named. It is deleted with the offset.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(super) struct OffsetOrder {
-    /// Pending offsets that were added below this position have been deleted.
-    announced: Position,
-    /// Those added below this one have been deleted or replaced.
-    replaced: Position,
 }
 
 impl SavedGroup {
