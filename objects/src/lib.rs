@@ -95,5 +95,5 @@ pub use types::map::Map;
 pub use types::queue::Queue;
 pub use types::register::Register;
 pub use types::set::Set;
-pub use types::{counter, cursors, directory, lock, map, queue, register, set};
+pub use types::{counter, cursors, directory, lock, map, queue, register, set, users};
 pub use view::View;

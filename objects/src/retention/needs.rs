@@ -19,13 +19,15 @@ use crate::lock::LockError;
 use crate::replay::any_object::ObjectKind;
 use crate::replay::record_feed::read_stream;
 use crate::snapshot;
+use crate::users::UsersState;
 use crate::{Cursors, Object, Objects, SnapshotError, TransactError};
 
 /// Objects of the runtime itself. Each has the stream named after its kind.
-pub(super) const RUNTIME: [&str; 3] = [
+pub(super) const RUNTIME: [&str; 4] = [
     DirectoryState::KIND,
     CursorsState::KIND,
     RetentionState::KIND,
+    UsersState::KIND,
 ];
 /// Objects examined concurrently.
 pub(super) const CONCURRENCY: usize = 16;

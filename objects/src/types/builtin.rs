@@ -11,6 +11,7 @@ use crate::register::RegisterState;
 use crate::replay::any_object::ObjectKind;
 use crate::retention::RetentionState;
 use crate::set::SetState;
+use crate::users::UsersState;
 use milonga_client::Log;
 
 impl Objects {
@@ -27,6 +28,7 @@ impl Objects {
             ObjectKind::of::<QueueState>(),
             ObjectKind::of::<LockState>(),
             ObjectKind::of::<RetentionState>(),
+            ObjectKind::of::<UsersState>(),
         ];
         Self::with_kinds(
             log,

@@ -15,6 +15,7 @@ pub(crate) mod observed_leases;
 pub mod queue;
 pub mod register;
 pub mod set;
+pub mod users;
 
 #[cfg(test)]
 pub(crate) mod builtin_tests;

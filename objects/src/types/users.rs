@@ -1,0 +1,135 @@
+//! The users of a cluster, with their roles, grants, password hashes and sessions.
+//!
+//! There is one such object in a log. `milonga user`, Kafka's ACL requests and etcd's Auth service
+//! all change it, and [`AccessPolicy::allows`] makes all decisions. It does no cryptography.
+//!
+//! - AUTH-1 Nothing is allowed without a grant. A denial outweighs all grants but the role `root`.
+//! - AUTH-2 A login belongs to one user, and never to a later one of the same name.
+//! - AUTH-3 A session ends with the password that began it.
+//! - AUTH-4 The log has no password and no token, only hashes, and those are never printed.
+
+mod changes;
+mod credentials;
+mod grants;
+mod policy;
+mod sessions;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use milonga_wire::{Position, SpaceClass, StreamId};
+use serde::{Deserialize, Serialize};
+
+pub use self::changes::{PolicyChange, UsersError};
+pub use self::credentials::{HashBytes, PasswordHash, ScramHash, ScramMechanism};
+pub use self::grants::{Effect, Grant, GrantSet, NamePattern, Operation, Resource, ResourceKind};
+pub use self::policy::{AccessPolicy, ByteRates, Grantee, ROOT, User};
+use self::sessions::SessionTable;
+pub use self::sessions::{LoginSession, TokenDigest};
+use crate::{ImageError, ImageReader, ImageWriter, Object, Objects, View};
+
+/// The users of a cluster.
+pub type Users = View<UsersState>;
+
+impl Users {
+    /// The users of this log. Sends nothing before the first read.
+    pub fn of(objects: &Objects) -> Self {
+        objects.host(UsersState::stream())
+    }
+}
+
+/// Update of the users, as encoded in the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum UsersUpdate {
+    /// Changes users, roles or grants.
+    Change(PolicyChange),
+    /// Begins a session, unless the password has changed since it was checked (AUTH-3).
+    BeginSession(TokenDigest, LoginSession),
+    /// Notes that a session was used, at a time in milliseconds since 1970.
+    RenewSession(TokenDigest, u64),
+}
+
+/// State of the users.
+#[derive(Debug, Default, PartialEq)]
+pub struct UsersState {
+    policy: Arc<AccessPolicy>,
+    sessions: SessionTable,
+}
+
+/// First item of a snapshot.
+#[derive(Serialize, Deserialize)]
+enum SnapshotHead {
+    /// The sessions follow.
+    V1(Arc<AccessPolicy>),
+}
+
+impl UsersState {
+    /// The stream that feeds it.
+    pub fn stream() -> StreamId {
+        StreamId::of_name(Self::KIND)
+    }
+
+    /// Users, roles and grants. A clone is cheap, and can be asked without the lock of the objects.
+    pub fn policy(&self) -> &Arc<AccessPolicy> {
+        &self.policy
+    }
+
+    /// The session of a token, however long ago it was used.
+    pub fn session(&self, token: &TokenDigest) -> Option<&LoginSession> {
+        self.sessions
+            .find(token)
+            .filter(|it| self.has_password_of(it))
+    }
+
+    fn has_password_of(&self, session: &LoginSession) -> bool {
+        let user = self.policy.users().get(&session.user);
+        user.is_some_and(|it| it.password_set == session.password_set)
+    }
+}
+
+impl Object for UsersState {
+    /// Also the name of its stream. Applications are likely to have a stream `users`.
+    const KIND: &'static str = "users-and-grants";
+    type Update = UsersUpdate;
+    type Outcome = Result<(), UsersError>;
+
+    fn apply(&mut self, at: Position, update: UsersUpdate) -> Result<(), UsersError> {
+        match update {
+            UsersUpdate::Change(change) => {
+                let required_logins = self.policy.requires_login();
+                Arc::make_mut(&mut self.policy).apply(at, change)?;
+                if required_logins && !self.policy.requires_login() {
+                    self.sessions = SessionTable::default();
+                }
+            }
+            UsersUpdate::BeginSession(token, session) => {
+                if !self.has_password_of(&session) {
+                    return Err(UsersError::UnknownUser);
+                }
+                self.sessions.insert(token, session);
+            }
+            UsersUpdate::RenewSession(token, time_ms) => self.sessions.renew(token, time_ms),
+        }
+        Ok(())
+    }
+
+    /// An admin must be able to log in, and to lock a writer out, while the disks are full.
+    fn space(_: &UsersUpdate) -> SpaceClass {
+        SpaceClass::Essential
+    }
+
+    fn snapshot(&self, to: &mut ImageWriter) {
+        to.write(&SnapshotHead::V1(self.policy.clone()));
+        self.sessions.all().for_each(|session| to.write(&session));
+    }
+
+    fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
+        let SnapshotHead::V1(policy) = from.read_required()?;
+        let mut sessions = SessionTable::default();
+        while let Some((token, session)) = from.read()? {
+            sessions.insert(token, session);
+        }
+        Ok(Self { policy, sessions })
+    }
+}
