@@ -70,6 +70,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "frontends/server",
         &[
+            "miniature",
             "milonga-client",
             "milonga-host",
             "milonga-objects",

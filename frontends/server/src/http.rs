@@ -76,10 +76,12 @@ pub async fn serve<R, S>(
             client = listener.accept() => client,
         };
         let caller = client.caller;
+        let peer = client.peer;
         let routes = routes
             .clone()
             .map_request(move |request: http::Request<_>| {
                 let mut request = request.map(Body::new);
+                request.extensions_mut().insert(peer.clone());
                 if let Some(caller) = &caller {
                     request.extensions_mut().insert(caller.clone());
                 }

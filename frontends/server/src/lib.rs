@@ -5,6 +5,7 @@
 //!
 //! - [`listener`] accepts connections, checks certificates, and limits the number of clients.
 //! - [`http`] serves HTTP/1.1 and HTTP/2 on a listener, and drains it.
+//! - [`login`] checks passwords and tokens, and gives each request its rights.
 //! - [`roles`] decides what a client's certificate permits.
 //! - [`quota`] and [`request_memory`] limit the bytes that clients send.
 //! - [`registry`] lists the front ends that run.
@@ -15,6 +16,7 @@
 pub mod entries;
 pub mod http;
 pub mod listener;
+pub mod login;
 pub mod quota;
 pub mod refusal;
 pub mod registry;

@@ -18,6 +18,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use self::tls::{HANDSHAKES_MAX, TlsListener, prepare};
+use crate::login::{CertifiedName, LoginOptions, Peer};
 
 /// File descriptors that no client gets. Without one, certificates could not be reloaded (TLS-5).
 const DESCRIPTORS_RESERVED: usize = 64;
@@ -51,6 +52,7 @@ pub struct ClientListener {
     /// Clients without encryption, or with certificates of the cluster.
     incoming: Either<TcpListener, TlsListener>,
     limit: ConnectionLimit,
+    logins: LoginOptions,
 }
 
 /// Counts open connections: each holds a clone of `all`, and one of its client's entry.
@@ -103,6 +105,8 @@ pub struct AcceptedClient {
     pub address: SocketAddr,
     /// The identity in its certificate; `None` without TLS.
     pub caller: Option<Arc<Caller>>,
+    /// All that the connection tells of the client.
+    pub peer: Arc<Peer>,
     /// The reason why that certificate is no longer accepted, once there is one. The connection
     /// counts as open until this is dropped.
     pub distrusted: BoxFuture<'static, String>,
@@ -160,6 +164,10 @@ impl ClientListener {
         let handshakes = HANDSHAKES_MAX * usize::from(matches!(incoming, Either::Right(_)));
         Ok(Self {
             address,
+            logins: LoginOptions {
+                requires_login: handshakes > 0,
+                audit: None,
+            },
             incoming,
             limit: ConnectionLimit::new(descriptors as usize, DESCRIPTORS_RESERVED + handshakes),
         })
@@ -179,6 +187,11 @@ impl ClientListener {
     /// True if clients need TLS and a certificate.
     pub fn is_encrypted(&self) -> bool {
         matches!(self.incoming, Either::Right(_))
+    }
+
+    /// The settings for the [`crate::login::Logins`] of the front end on this port.
+    pub fn login_options(&self) -> &LoginOptions {
+        &self.logins
     }
 
     /// Waits for a client for which there is room. Others are closed.
@@ -206,6 +219,11 @@ impl ClientListener {
                 AcceptedClient {
                     stream: Either::Left(stream),
                     address,
+                    peer: Arc::new(Peer {
+                        address: address.ip(),
+                        certificate: None,
+                        may_send_secrets: address.ip().is_loopback(),
+                    }),
                     caller: None,
                     distrusted: Box::pin(pending()),
                 }
@@ -215,6 +233,11 @@ impl ClientListener {
                 AcceptedClient {
                     stream: Either::Right(client.stream),
                     address,
+                    peer: Arc::new(Peer {
+                        address: address.ip(),
+                        certificate: Some(CertifiedName::Member(client.caller.clone())),
+                        may_send_secrets: true,
+                    }),
                     caller: Some(client.caller),
                     distrusted: client.distrusted,
                 }

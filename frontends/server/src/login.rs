@@ -1,0 +1,266 @@
+//! Logins, and the rights of a front end's clients, whatever their protocol.
+//!
+//! ```text
+//! certificate, password or token ──▶ Principal ──▶ Rights ──▶ allows(operation, resource)
+//!            once                         for each request
+//! ```
+//! The users are replayed together with the front end's other objects. So [`Logins::known_rights`],
+//! asked after a read, has every revocation that precedes the data which was read.
+//!
+//! - AUTH-5 Once a front end knows of any user, it admits no request by a copy of the users that is
+//!   older than four seconds.
+//! - AUTH-6 Failed logins are slow and audited, and take a bounded share of one processor. They
+//!   lock no user out, and tell nothing of which users exist.
+
+mod attempts;
+pub mod audit;
+pub mod passwords;
+mod rights;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use milonga_host::sync::Mutex;
+use milonga_host::{Clock, Moment, Random};
+use milonga_objects::users::{
+    AccessPolicy, Operation, PolicyChange, Resource, TokenDigest, Users, UsersError, UsersState,
+    UsersUpdate,
+};
+use milonga_objects::{DecideError, Objects, PlayError};
+
+use self::attempts::LoginPace;
+use self::audit::{AuditEvent, AuditSink};
+pub use self::rights::{CertifiedName, Client, Peer, Principal, Rights, ServedData, UserLogin};
+
+/// AUTH-5. Idle front ends sync more often than this in any case.
+const POLICY_AGE_MAX: Duration = Duration::from_secs(4);
+/// Time for which a request waits for the log, if an older copy has no users at all.
+const OPEN_SYNC_MAX: Duration = Duration::from_millis(250);
+
+/// The settings of a front end that concern logins.
+#[derive(Clone, Default)]
+pub struct LoginOptions {
+    /// Refuses anonymous clients. Otherwise they may do everything, until the cluster's users
+    /// require logins. It must be set for a port with TLS.
+    pub requires_login: bool,
+    /// Gets failed logins and changes of users, which the process also logs.
+    pub audit: Option<AuditSink>,
+}
+
+/// Reason why a client is not logged in.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LoginError {
+    /// The user is unknown, or the password or token is wrong. Do not tell the client which.
+    #[error("the user name, password or token is not valid")]
+    Invalid,
+    /// Nothing was checked, since failed logins from the same address have used up the time.
+    #[error("too many logins from this address have failed; try again later")]
+    Throttled,
+    /// The users cannot be read now. Try again.
+    #[error(transparent)]
+    Unreadable(#[from] PlayError),
+    /// The session could not be saved. Try again.
+    #[error(transparent)]
+    Unsaved(#[from] DecideError),
+}
+
+/// Reason why users were not changed, or are not known to be.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ManageError {
+    /// Definite: the client may not alter the cluster.
+    #[error("only an admin may change users; log in as one")]
+    Denied,
+    /// Definite.
+    #[error(transparent)]
+    Refused(#[from] UsersError),
+    /// The update failed, or its outcome is unknown.
+    #[error(transparent)]
+    Decide(#[from] DecideError),
+}
+
+/// A front end's copy of the users, and its checks of passwords and tokens.
+pub struct Logins {
+    users: Users,
+    served: Arc<ServedData>,
+    options: LoginOptions,
+    pace: LoginPace,
+    /// The tokens whose use was lately noted in the log from here.
+    renewals: Mutex<BTreeMap<TokenDigest, Moment>>,
+}
+
+impl Logins {
+    /// Adds the users to the `objects` from which the front end serves its data. Sends nothing
+    /// before the first request.
+    pub fn new(objects: &Objects, served: ServedData, options: LoginOptions) -> Self {
+        Self {
+            users: Users::of(objects),
+            served: Arc::new(served),
+            options,
+            pace: LoginPace::new(objects.log().host()),
+            renewals: Mutex::default(),
+        }
+    }
+
+    /// The rights with which a request begins (AUTH-5). It usually sends nothing.
+    ///
+    /// # Errors
+    /// [`PlayError`] if the copy is too old, and the log cannot be read.
+    pub async fn rights(&self, client: &Client) -> Result<Rights, PlayError> {
+        match self.known_rights(client) {
+            Some(known) if self.is_fresh() || matches!(client.principal, Principal::Member(_)) => {
+                Ok(known)
+            }
+            // In a cluster without users, an outage must not end what is served from the copy.
+            Some(known) if known.policy().users().is_empty() => {
+                let current = self
+                    .clock()
+                    .within(OPEN_SYNC_MAX, Box::pin(self.current_rights(client)));
+                Ok(current.await.ok().and_then(Result::ok).unwrap_or(known))
+            }
+            Some(_) | None => Box::pin(self.current_rights(client)).await,
+        }
+    }
+
+    /// The rights after every change that was acknowledged before this call. Ask for them before
+    /// a refusal, so that a new grant holds at once at every front end.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn current_rights(&self, client: &Client) -> Result<Rights, PlayError> {
+        Ok(self.rights_under(self.policy().await?, client))
+    }
+
+    /// The rights according to this front end's copy; `None` while that is not loaded. It takes the
+    /// lock of the objects.
+    pub fn known_rights(&self, client: &Client) -> Option<Rights> {
+        let policy = self.users.read_local(|it| it.policy().clone()).ok()?;
+        Some(self.rights_under(policy, client))
+    }
+
+    /// Waits until the rights of a client no longer suffice for a connection, a watch or a fetch.
+    /// `suffice` runs now, and after each change of the users. Keep the future for the whole wait.
+    ///
+    /// It does not end during an outage, in which no new data reaches the client either.
+    pub async fn until_revoked(&self, client: &Client, mut suffice: impl FnMut(&Rights) -> bool) {
+        loop {
+            let known = self.known_rights(client);
+            if known.as_ref().is_some_and(|it| !suffice(it)) {
+                return;
+            }
+            let version = |policy: &AccessPolicy| (policy.revision(), policy.requires_login());
+            let seen = known.map(|it| version(it.policy()));
+            let changed = self
+                .users
+                .wait_local(|it| Some(version(it.policy())) != seen);
+            let age = self.users.objects().age().unwrap_or(POLICY_AGE_MAX);
+            let pause = POLICY_AGE_MAX.saturating_sub(age).max(POLICY_AGE_MAX / 16);
+            if self.clock().within(pause, changed).await.is_err() {
+                let _ = Box::pin(self.users.read_within(POLICY_AGE_MAX, |_| ())).await;
+            }
+        }
+    }
+
+    /// The users with every change that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn policy(&self) -> Result<Arc<AccessPolicy>, PlayError> {
+        self.users.read(|it| it.policy().clone()).await
+    }
+
+    /// The client of a connection, as far as its certificate tells.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn identify(&self, peer: &Peer) -> Result<Client, PlayError> {
+        let principal = match &peer.certificate {
+            None => Principal::Anonymous,
+            Some(CertifiedName::Member(caller)) => Principal::Member(caller.clone()),
+            Some(CertifiedName::User(name)) => Box::pin(self.admit_name(name)).await?,
+        };
+        Ok(Client {
+            principal,
+            address: peer.address,
+        })
+    }
+
+    /// The principal for a name that a certificate or a bearer token has proved. Without a user of
+    /// that name it has only the grants of all users.
+    ///
+    /// # Errors
+    /// [`PlayError`].
+    pub async fn admit_name(&self, name: &str) -> Result<Principal, PlayError> {
+        let find = |users: &UsersState| users.policy().users().get(name).map(|it| it.created);
+        let created = self.users.read_within(POLICY_AGE_MAX, find).await?;
+        Ok(Principal::User(UserLogin {
+            name: name.into(),
+            created,
+            password_set: None,
+        }))
+    }
+
+    /// Changes the users for a client that may alter the cluster, and audits that.
+    ///
+    /// # Errors
+    /// [`ManageError`].
+    pub async fn change(&self, by: &Rights, change: PolicyChange) -> Result<(), ManageError> {
+        let does = audit::describe(&change);
+        let outcome = async {
+            if !by.allows(Operation::Alter, Resource::CLUSTER) {
+                return Err(ManageError::Denied);
+            }
+            Ok(self.users.update(&UsersUpdate::Change(change)).await?.1?)
+        };
+        let outcome = outcome.await;
+        let client = by.client();
+        self.audit(
+            client.principal.name(),
+            client.address,
+            does,
+            outcome.as_ref().err().map(ToString::to_string),
+        );
+        outcome
+    }
+
+    /// The source of salts and nonces.
+    pub fn random(&self) -> &Random {
+        &self.users.log().host().random
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.users
+            .objects()
+            .age()
+            .is_some_and(|it| it <= POLICY_AGE_MAX)
+    }
+
+    fn clock(&self) -> &Clock {
+        &self.users.log().host().clock
+    }
+
+    fn rights_under(&self, policy: Arc<AccessPolicy>, client: &Client) -> Rights {
+        Rights::new(
+            policy,
+            client.clone(),
+            self.served.clone(),
+            self.options.requires_login,
+        )
+    }
+
+    fn audit(&self, name: Option<&str>, address: IpAddr, does: String, refused: Option<String>) {
+        tracing::info!(target: "audit", name, %address, does, refused);
+        if let Some(sink) = &self.options.audit {
+            sink(AuditEvent {
+                name: name.map(str::to_owned),
+                address,
+                does,
+                refused,
+            });
+        }
+    }
+}

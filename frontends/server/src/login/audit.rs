@@ -1,0 +1,81 @@
+//! The entries that front ends add to an audit log. They hold no secret (AUTH-4). Pure.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use milonga_objects::users::{Grant, NamePattern, PolicyChange};
+use serde::Serialize;
+
+/// Characters of a description. A client that is refused chooses the names in it.
+const DESCRIPTION_CHARS_MAX: usize = 4_096;
+
+/// Takes an event without blocking.
+pub type AuditSink = Arc<dyn Fn(AuditEvent) + Send + Sync>;
+
+/// A failed login, or a change of the users.
+#[derive(Clone, Debug, Serialize)]
+pub struct AuditEvent {
+    /// The client. A name that no user has is left out, since it may be a misplaced password.
+    pub name: Option<String>,
+    /// The address of the client.
+    pub address: IpAddr,
+    /// The action, in words.
+    pub does: String,
+    /// The reason, if it failed.
+    pub refused: Option<String>,
+}
+
+/// A change in words.
+pub fn describe(change: &PolicyChange) -> String {
+    let whole = match change {
+        PolicyChange::AddUser(user, _) | PolicyChange::EnsureUser(user) => {
+            format!("add user {user}")
+        }
+        PolicyChange::RemoveUser(user) => format!("remove user {user}"),
+        PolicyChange::SetPassword(user, _)
+        | PolicyChange::SetScramHash(user, _)
+        | PolicyChange::RemoveScramHash(user, _) => format!("change the password of {user}"),
+        PolicyChange::AddRole(role) => format!("add role {role}"),
+        PolicyChange::RemoveRole(role) => format!("remove role {role}"),
+        PolicyChange::AssignRole(user, role) => format!("give role {role} to {user}"),
+        PolicyChange::UnassignRole(user, role) => format!("take role {role} from {user}"),
+        PolicyChange::ChangeGrants {
+            grantee,
+            revoked,
+            granted,
+        } => {
+            let [revoked, granted] = [revoked, granted]
+                .map(|it| it.iter().map(describe_grant).collect::<Vec<_>>().join(", "));
+            format!("for {grantee:?} revoke [{revoked}] and grant [{granted}]")
+        }
+        PolicyChange::SetRates(user, _) => format!(
+            "set the quota of {}",
+            user.as_deref().unwrap_or("all users")
+        ),
+        PolicyChange::RequireLogin(true) => "require logins".to_owned(),
+        PolicyChange::RequireLogin(false) => "allow anonymous clients".to_owned(),
+    };
+    whole.chars().take(DESCRIPTION_CHARS_MAX).collect()
+}
+
+fn describe_grant(grant: &Grant) -> String {
+    let names = match &grant.pattern {
+        NamePattern::Name(name) => name.escape_ascii().to_string(),
+        NamePattern::Prefix(prefix) => format!("{}*", prefix.escape_ascii()),
+        NamePattern::Range(start, end) => {
+            format!(
+                "{}..{}",
+                start.escape_ascii(),
+                end.as_deref().unwrap_or_default().escape_ascii()
+            )
+        }
+    };
+    let host = grant
+        .host
+        .map(|it| format!(" from {it}"))
+        .unwrap_or_default();
+    format!(
+        "{:?} {:?} {:?} {names}{host}",
+        grant.effect, grant.operation, grant.kind
+    )
+}

@@ -1,0 +1,212 @@
+//! The rights of one client at one moment. Pure.
+//!
+//! A front end uses the log with its own certificate, so the servers cannot check its clients.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind};
+use milonga_wire::{Caller, Position, Role, StreamId};
+
+/// All that a connection tells of its client, before any request.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// The address from which it has connected.
+    pub address: IpAddr,
+    /// The identity in its certificate, if it has shown one.
+    pub certificate: Option<CertifiedName>,
+    /// False if others could read a password or a token on the way. Those are then refused.
+    pub may_send_secrets: bool,
+}
+
+impl Peer {
+    /// A client on this machine, without a certificate.
+    pub const LOCAL: Self = Self {
+        address: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
+        certificate: None,
+        may_send_secrets: true,
+    };
+}
+
+/// The identity in a certificate.
+#[derive(Clone, Debug)]
+pub enum CertifiedName {
+    /// A role and a name, from the cluster's authority.
+    Member(Arc<Caller>),
+    /// The name of a user, from an authority for clients.
+    User(String),
+}
+
+/// The identity that a client has proved.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Principal {
+    /// None.
+    Anonymous,
+    /// The holder of a certificate of the cluster, whose role decides.
+    Member(Arc<Caller>),
+    /// A user, whose grants decide.
+    User(UserLogin),
+}
+
+impl Principal {
+    /// The name of the user, or that in the certificate.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Anonymous => None,
+            Self::Member(caller) => Some(caller.name.as_str()),
+            Self::User(login) => Some(&login.name),
+        }
+    }
+}
+
+/// The proof that a client is a user. Only [`super::Logins`] makes one.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct UserLogin {
+    pub(super) name: Arc<str>,
+    /// The position that added the user; `None` if there was none of that name (AUTH-2).
+    pub(super) created: Option<Position>,
+    /// The position that set the password, if that was the proof.
+    pub(super) password_set: Option<Position>,
+}
+
+/// The sender of a request.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Client {
+    /// Its identity.
+    pub principal: Principal,
+    /// The address from which it has connected.
+    pub address: IpAddr,
+}
+
+/// The data of a front end, in the terms of a certificate that is limited to some streams.
+#[derive(Clone, Debug)]
+pub enum ServedData {
+    /// The topics of this namespace. A certificate names them as `NAMESPACE/TOPIC`.
+    Topics(String),
+    /// The keys in this stream.
+    Keyspace(StreamId),
+    /// Only streams.
+    Streams,
+}
+
+/// The rights of a client under one state of the users. Get new ones for each request.
+#[derive(Clone, Debug)]
+pub struct Rights {
+    policy: Arc<AccessPolicy>,
+    client: Client,
+    served: Arc<ServedData>,
+    requires_login: bool,
+    is_admitted: bool,
+}
+
+impl Rights {
+    /// The rights at a front end that `requires_login` by its own settings, or does not.
+    pub fn new(
+        policy: Arc<AccessPolicy>,
+        client: Client,
+        served: Arc<ServedData>,
+        requires_login: bool,
+    ) -> Self {
+        let requires_login = requires_login || policy.requires_login();
+        let is_admitted = match &client.principal {
+            Principal::Anonymous => !requires_login,
+            Principal::Member(caller) => caller.may(Role::Reader),
+            // A new password ends no connection, as in Kafka: applications get it one by one.
+            Principal::User(login) => login.created.is_none_or(|created| {
+                let user = policy
+                    .users()
+                    .get(&*login.name)
+                    .filter(|it| it.created == created);
+                user.is_some_and(|it| login.password_set.is_none() || !it.password.is_empty())
+            }),
+        };
+        Self {
+            policy,
+            client,
+            served,
+            requires_login,
+            is_admitted,
+        }
+    }
+
+    /// Decides whether the client may do something.
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.is_admitted
+            && match &self.client.principal {
+                Principal::Anonymous => true,
+                Principal::Member(caller) => self.certificate_allows(caller, operation, resource),
+                Principal::User(login) => self.policy.allows(
+                    (&login.name, Some(self.client.address)),
+                    operation,
+                    resource,
+                ),
+            }
+    }
+
+    /// False if the client has to log in first, or its user or password has been removed.
+    pub fn is_admitted(&self) -> bool {
+        self.is_admitted
+    }
+
+    /// True if this front end refuses anonymous clients.
+    pub fn requires_login(&self) -> bool {
+        self.requires_login
+    }
+
+    /// The client.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The users by which these rights are decided.
+    pub fn policy(&self) -> &AccessPolicy {
+        &self.policy
+    }
+
+    fn certificate_allows(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> bool {
+        use Operation::{
+            All, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
+            IdempotentWrite, Read, Write,
+        };
+        match operation {
+            Read | Describe | DescribeConfigs => self.is_in_certificate(caller, resource),
+            Write => caller.may(Role::Writer) && self.is_in_certificate(caller, resource),
+            IdempotentWrite => caller.may(Role::Writer),
+            All | Alter | AlterConfigs | ClusterAction
+                if resource.kind() == ResourceKind::Cluster =>
+            {
+                caller.may(Role::Control)
+            }
+            All | Alter | AlterConfigs | ClusterAction | Create | Delete => caller.may_resolve(),
+        }
+    }
+
+    /// False if a certificate is limited to streams that do not hold the resource.
+    fn is_in_certificate(&self, caller: &Caller, resource: Resource<'_>) -> bool {
+        if caller.streams.is_empty() {
+            return true;
+        }
+        let has_text = |text: &str| caller.may_write_to(StreamId::of_text(text));
+        match (resource, &*self.served) {
+            (Resource::Named(ResourceKind::Topic, name), ServedData::Topics(namespace)) => {
+                has_text(&format!("{namespace}/{}", String::from_utf8_lossy(name)))
+            }
+            (Resource::Named(ResourceKind::Stream, name), _) => {
+                str::from_utf8(name).is_ok_and(has_text)
+            }
+            (_, ServedData::Keyspace(stream)) if resource.kind() == ResourceKind::Key => {
+                caller.may_write_to(*stream)
+            }
+            // A certificate cannot name these, and no topic can be used without them.
+            _ => matches!(
+                resource.kind(),
+                ResourceKind::Group | ResourceKind::TransactionalId
+            ),
+        }
+    }
+}

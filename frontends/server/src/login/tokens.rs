@@ -1,0 +1,102 @@
+//! Tokens, which stand for a login at every front end. The log has only their hashes.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use milonga_objects::users::{LoginSession, TokenDigest, UsersState, UsersUpdate};
+use ring::digest::{SHA256, digest};
+
+use super::attempts::password_login;
+use super::{LoginError, Logins, Principal, UserLogin};
+
+/// A token lasts at least so long after its last use, as in etcd.
+const IDLE_MAX_MS: u64 = 300_000;
+/// A use is noted in the log once in this time, so a token may last that much longer.
+const RENEWAL_MS: u64 = 60_000;
+/// Time after which such a note is tried again.
+const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+
+impl Logins {
+    /// Begins a session for a user that has just given its password, and returns the token.
+    ///
+    /// # Errors
+    /// [`LoginError::Invalid`] if the password has changed meanwhile, or was not the proof.
+    pub async fn issue_token(&self, principal: &Principal) -> Result<String, LoginError> {
+        let Principal::User(UserLogin {
+            name,
+            password_set: Some(password_set),
+            ..
+        }) = principal
+        else {
+            return Err(LoginError::Invalid);
+        };
+        let token = URL_SAFE_NO_PAD.encode([self.random().id(), self.random().id()].concat());
+        let session = LoginSession {
+            user: name.to_string(),
+            password_set: *password_set,
+            used_ms: self.clock().wall_ms(),
+        };
+        let begin = UsersUpdate::BeginSession(digest_of(token.as_bytes()), session);
+        let (_, begun) = self.users.update(&begin).await?;
+        begun.map(|()| token).map_err(|_| LoginError::Invalid)
+    }
+
+    /// The user of a token. It usually sends nothing. Tokens cannot be guessed, so it has no pace.
+    ///
+    /// # Errors
+    /// [`LoginError::Invalid`] if it is unknown, or has ended. Clients then log in again.
+    pub async fn check_token(&self, token: &[u8]) -> Result<Principal, LoginError> {
+        let token = digest_of(token);
+        let now_ms = self.clock().wall_ms();
+        let find = |users: &UsersState| {
+            let session = users.session(&token)?;
+            // A use that a wrong clock has dated far ahead must not keep the token until then.
+            let idle_ms = now_ms.abs_diff(session.used_ms);
+            let user = users.policy().users().get(&session.user)?;
+            (idle_ms < IDLE_MAX_MS + RENEWAL_MS)
+                .then(|| (password_login(&session.user, user), idle_ms))
+        };
+        let (principal, idle_ms) = match self.users.read_local(find) {
+            Ok(Some(found)) if self.is_fresh() => found,
+            // Another front end may have just issued it.
+            Ok(_) | Err(_) => Box::pin(self.users.read(find))
+                .await?
+                .ok_or(LoginError::Invalid)?,
+        };
+        if idle_ms >= RENEWAL_MS {
+            self.renew(token, now_ms);
+        }
+        Ok(principal)
+    }
+
+    /// Notes the use of a token in the background.
+    fn renew(&self, token: TokenDigest, now_ms: u64) {
+        let now = self.clock().now();
+        let mut renewals = self.renewals.lock();
+        if renewals
+            .get(&token)
+            .is_some_and(|at| now.since(*at) < RENEWAL_RETRY)
+        {
+            return;
+        }
+        renewals.retain(|_, at| now.since(*at) < RENEWAL_RETRY);
+        renewals.insert(token, now);
+        let users = self.users.clone();
+        self.users.log().host().tasks.spawn(async move {
+            if let Err(error) = users
+                .update(&UsersUpdate::RenewSession(token, now_ms))
+                .await
+            {
+                tracing::debug!(%error, "the use of a token is noted later");
+            }
+        });
+    }
+}
+
+fn digest_of(token: &[u8]) -> TokenDigest {
+    digest(&SHA256, token)
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
+}
