@@ -22,6 +22,7 @@ use milonga_host::CallError;
 use milonga_objects::lock::LockError;
 use milonga_objects::map::LeaseError;
 use milonga_objects::retention::{RetentionError, StreamTrimError};
+use milonga_objects::users::UsersError;
 use milonga_objects::{
     AtError, DecideError, OpenError, PlayError, RollBackError, SnapshotError, UpdateError,
 };
@@ -380,6 +381,12 @@ convert! {
     }
     StartPositionError wraps Unavailable {
         Conflict: BeyondEnd,
+    }
+    UsersError {
+        Failed: TooLarge,
+        Usage: InvalidName | EmptyRange,
+        Conflict: UserExists | RoleExists | NoRoot,
+        NotFound: UnknownUser | UnknownRole | NotGranted,
     }
     ListenError {
         Usage: NotWriter | NoHostName,

@@ -1,17 +1,33 @@
 //! Entries of the log as text and JSON, and start positions, for commands and HTTP.
+//!
+//! - AUTH-32 No command prints a record or a snapshot of the users, and no client of HTTP reads or
+//!   appends one.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use milonga_client::{Entry, EntryKind, Log, Unavailable};
+use milonga_objects::Object;
+use milonga_objects::users::UsersState;
 use milonga_wire::limits::BACKPOINTERS;
 use milonga_wire::{Backpointers, Position, StreamId};
 use serde::Serialize;
 
 /// Streams in which the objects keep their own state.
-pub const INTERNAL_STREAMS: [&str; 4] = ["directory", "cursors", "keeping", "milonga/leases"];
+pub const INTERNAL_STREAMS: [&str; 5] = [
+    "directory",
+    "cursors",
+    "keeping",
+    "milonga/leases",
+    UsersState::KIND,
+];
+
+/// The streams with the hashes of passwords and tokens.
+static SECRET_STREAMS: LazyLock<[StreamId; 3]> =
+    LazyLock::new(|| streams_of_object(UsersState::KIND, UsersState::stream()));
 
 /// The end of the year 9999, and of the times in RFC 3339. A record may have any time.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -45,8 +61,37 @@ pub fn check_not_internal(streams: &[StreamId]) -> Result<(), ReservedStream> {
     let is_named = |name: &&str| streams.contains(&StreamId::of_name(name));
     match INTERNAL_STREAMS.into_iter().find(is_named) {
         Some(name) => Err(ReservedStream(name)),
+        None if streams.iter().copied().any(is_secret_stream) => {
+            Err(ReservedStream(UsersState::KIND))
+        }
         None => Ok(()),
     }
+}
+
+/// The stream of an object, and the two with its snapshots.
+pub fn streams_of_object(kind: &str, stream: StreamId) -> [StreamId; 3] {
+    let beside = |prefix| StreamId::of_name(&format!("{prefix}/{kind}/{stream}"));
+    [stream, beside("snapshots"), beside("snapshot-parts")]
+}
+
+/// True for the streams of the users and of their snapshots (AUTH-32).
+pub fn is_secret_stream(stream: StreamId) -> bool {
+    SECRET_STREAMS.contains(&stream)
+}
+
+/// True for a record of such a stream.
+pub fn is_secret(entry: &Entry) -> bool {
+    streams_of(entry).any(is_secret_stream)
+}
+
+/// The streams of a record. Other entries have none.
+pub fn streams_of(entry: &Entry) -> impl Iterator<Item = StreamId> {
+    let links = if let EntryKind::Data { streams, .. } = &entry.kind {
+        &streams[..]
+    } else {
+        &[]
+    };
+    links.iter().map(|link| link.stream)
 }
 
 /// An entry in the form that scripts get as JSON. Its payload is in base64.
@@ -76,6 +121,7 @@ pub struct PrintedEntry {
 /// The word for the kind of `entry`, such as `data` or `junk`.
 pub fn kind_name(entry: &Entry) -> &'static str {
     match entry.kind {
+        EntryKind::Data { .. } if is_secret(entry) => "secret",
         EntryKind::Data { .. } => "data",
         EntryKind::Junk { .. } => "junk",
         EntryKind::Trimmed | EntryKind::Collected => "trimmed",
@@ -124,7 +170,7 @@ impl PrintedEntry {
                     Some(streams.iter().map(|link| link.stream.to_string()).collect());
                 let known = streams.iter().filter_map(|link| names.get(&link.stream));
                 printed.stream_names = known.cloned().collect();
-                printed.data = Some(STANDARD.encode(payload));
+                printed.data = (!is_secret(entry)).then(|| STANDARD.encode(payload));
             }
             EntryKind::Junk { term } => printed.term = Some(term.0),
             EntryKind::Trimmed

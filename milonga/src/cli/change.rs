@@ -507,7 +507,8 @@ impl ChangeOptions {
 
 const AFTER_LOSS: &str = "objects go on without the lost records. Later ones that depend on them lose their effect, too: conditional writes, new holders of locks, batches of idempotent Kafka producers, \
     and all of an object that was created there. Later etcd revisions and Kafka offsets are renumbered: restart lock holders, watchers and producers, reset consumer groups, and create change feeds of etcd again. \
-    An object that has lost its snapshot cannot be read: restore a backup, or `milonga object remove` it; `milonga log trim 0 --force` replaces a lost directory of objects by an empty one";
+    Lost changes of users are undone, also revocations, new passwords and the need to log in: check `milonga user list`. If their snapshot is lost, front ends refuse all clients. \
+    An object that has lost its snapshot cannot be read: restore a backup, or `milonga object remove` it; `milonga log trim 0 --force` replaces a lost directory of objects by an empty one, and lost users by none";
 
 /// Warns if older records have fewer copies than new ones will have.
 fn report_pending_copies(layout: &Layout) {

@@ -15,7 +15,7 @@ const MILONGA: &CommandGroups = &[
         "Read and write",
         &["log", "stream", "kv", "lock", "queue", "cursor", "object"],
     ),
-    ("Serve other clients", &["etcd", "kafka", "http"]),
+    ("Serve other clients", &["etcd", "kafka", "http", "user"]),
     ("Run a cluster", &["start", "node", "cluster", "certs"]),
     (
         "Run single servers",

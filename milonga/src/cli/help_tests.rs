@@ -125,13 +125,16 @@ fn every_command_has_a_page_with_its_commands_its_flags_and_an_example() {
     });
 }
 
-/// An action that is only a value has no help page. The one exception names a shell.
+/// An action that is only a value has no help page. Shells and levels of access are no actions.
 #[test]
 fn no_action_is_a_positional_value() {
     holds_everywhere(|command, _| {
         command
             .get_positionals()
-            .filter(|it| !it.get_possible_values().is_empty() && it.get_id() != "shell")
+            .filter(|it| {
+                !it.get_possible_values().is_empty()
+                    && !["shell", "access"].contains(&it.get_id().as_str())
+            })
             .map(|argument| format!("needs subcommands for `{}`", argument.get_id()))
             .collect()
     });

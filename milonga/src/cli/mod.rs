@@ -40,6 +40,7 @@ mod retain;
 mod servers;
 mod status;
 mod stream;
+mod user;
 mod verify;
 
 use std::io::IsTerminal;
@@ -173,6 +174,14 @@ enum Command {
   milonga certs issue --dir certs --role writer --name app"
     )]
     Certs(certs::CertsCommand),
+    /// Manages the users of the front ends, with their passwords, roles and grants.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga user add shop --password-stdin < password.txt
+  milonga user grant shop write --topic 'shop-*' --key '/shop/*'"
+    )]
+    User(user::UserCommand),
     /// Initialises, inspects and changes a cluster.
     #[command(
         subcommand,
@@ -334,6 +343,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Logunit(server) => server.run(ServerRole::LogUnit),
         Command::Certs(certs) => certs.run(&context),
         Command::Cluster(cluster) => block_on(&context, cluster.run(&context)),
+        Command::User(user) => block_on(&context, user.run(&context)),
         Command::Log(log) => block_on(&context, log.run(&context)),
         Command::Stream(stream) => block_on(&context, stream.run(&context)),
         Command::Cursor(cursor) => block_on(&context, cursor.run(&context)),

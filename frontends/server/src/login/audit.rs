@@ -58,8 +58,9 @@ pub fn describe(change: &PolicyChange) -> String {
     whole.chars().take(DESCRIPTION_CHARS_MAX).collect()
 }
 
-fn describe_grant(grant: &Grant) -> String {
-    let names = match &grant.pattern {
+/// A pattern as text: `name`, `prefix*` or `start..end`.
+pub fn describe_pattern(pattern: &NamePattern) -> String {
+    match pattern {
         NamePattern::Name(name) => name.escape_ascii().to_string(),
         NamePattern::Prefix(prefix) => format!("{}*", prefix.escape_ascii()),
         NamePattern::Range(start, end) => {
@@ -69,7 +70,11 @@ fn describe_grant(grant: &Grant) -> String {
                 end.as_deref().unwrap_or_default().escape_ascii()
             )
         }
-    };
+    }
+}
+
+fn describe_grant(grant: &Grant) -> String {
+    let names = describe_pattern(&grant.pattern);
     let host = grant
         .host
         .map(|it| format!(" from {it}"))

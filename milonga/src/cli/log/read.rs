@@ -9,7 +9,7 @@ use futures_util::future::{FutureExt, maybe_done};
 use milonga_admin::history::format_millis;
 use milonga_client::{End, Entry, EntryKind, Follower, Log, control};
 use milonga_frontend_server::entries::{
-    PrintedEntry, belongs_to, check_start, kind_name, lacks_name,
+    PrintedEntry, belongs_to, check_start, is_secret, kind_name, lacks_name,
 };
 use milonga_objects::cursors::{CursorCondition, CursorOutcome as Moved};
 use milonga_objects::{ChangeSignal, Cursors, Objects, kind_of_record};
@@ -311,7 +311,7 @@ impl FollowArguments {
                     return printer.end();
                 }
                 Ok(entry) => {
-                    let is_printed = !self.raw || entry.payload().is_some();
+                    let is_printed = !self.raw || shown_payload(&entry).is_some();
                     left -= u64::from(is_printed && belongs_to(&entry, stream));
                     printer.print_followed(&log, &mut follower, entry).await?;
                     passed += 1;
@@ -570,7 +570,7 @@ impl EntryPrinter {
             let text = format!("the record at {} is not in this stream", entry.position);
             return Err(Failure::not_found(text));
         }
-        if matches!(self.form, EntryFormat::Raw) && entry.payload().is_none() {
+        if matches!(self.form, EntryFormat::Raw) && shown_payload(&entry).is_none() {
             let text = format!(
                 "position {} holds no record: {}",
                 entry.position,
@@ -668,8 +668,13 @@ impl EntryPrinter {
     }
 }
 
+/// The bytes of a record, unless they are secret (AUTH-32).
+fn shown_payload(entry: &Entry) -> Option<&bytes::Bytes> {
+    entry.payload().filter(|_| !is_secret(entry))
+}
+
 fn raw(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
-    match entry.payload() {
+    match shown_payload(entry) {
         Some(payload) => {
             out.write_all(payload)?;
             out.write_all(b"\n")
@@ -684,7 +689,7 @@ fn text(out: &mut impl Write, entry: &Entry) -> io::Result<()> {
     if let Some(time_ms) = entry.time_ms() {
         write!(out, "{}  ", format_millis(time_ms))?;
     }
-    match entry.payload().map(|payload| std::str::from_utf8(payload)) {
+    match shown_payload(entry).map(|payload| std::str::from_utf8(payload)) {
         Some(Ok(text)) => match kind_of_record(text.as_bytes()) {
             // Updates of objects contain control characters, text does not.
             Ok(kind) if text.contains(|letter: char| letter < '\t') => {

@@ -12,6 +12,7 @@ use milonga_objects::retention::{
     RangeOwner, RequiredRange, Retention, RetentionState, RetentionTask, RetentionUpdate,
     SnapshotInterval, TrimResult,
 };
+use milonga_objects::users::UsersState;
 use milonga_objects::{Object, Objects, RetentionPolicy};
 use milonga_wire::Position;
 
@@ -208,6 +209,10 @@ pub(crate) fn report_lost(names: &[String]) {
         let what = match name.strip_prefix("milonga/") {
             Some(DirectoryState::KIND) => {
                 "all objects are lost with their directory: restart the programs that use objects, and the layout servers; opening a name then creates a new object"
+                    .to_owned()
+            }
+            Some(UsersState::KIND) => {
+                "all users, roles and grants are lost, and ports without TLS and --require-login serve anonymous clients again: add the users, and run `milonga user require-login`"
                     .to_owned()
             }
             Some(CursorsState::KIND) => "all cursors are lost".to_owned(),

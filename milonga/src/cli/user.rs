@@ -1,0 +1,233 @@
+//! `milonga user`: the users of the front ends, with their roles and grants.
+
+mod grants;
+mod list;
+
+use std::path::Path;
+
+use clap::Subcommand;
+use milonga_frontend_server::login::passwords::hash_password;
+use milonga_objects::Objects;
+use milonga_objects::users::{Grantee, PasswordHash, PolicyChange, Users, UsersUpdate};
+
+use self::grants::GrantArguments;
+use super::context::CommandContext;
+use super::input::read_value;
+use crate::failure::{Failure, Outcome};
+use crate::output::{notice, printed};
+
+const PASSWORD_BYTES_MAX: usize = 1_024;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum UserCommand {
+    /// Adds a user without any rights. Exits 4 if it exists.
+    #[command(after_help = "Example:
+  milonga user add shop --password-stdin < password.txt
+  milonga user add kube-apiserver-etcd-client --no-password")]
+    Add(PasswordArguments),
+    /// Changes or removes the password of a user, and ends its tokens.
+    #[command(after_help = "Example:
+  milonga user password shop --password-stdin < password.txt")]
+    Password(PasswordArguments),
+    /// Gives rights to a user.
+    #[command(after_help = "Example:
+  milonga user grant shop write --topic 'shop-*' --group 'shop-*' --key '/shop/*'
+  milonga user grant ann admin")]
+    Grant(GrantArguments),
+    /// Takes back all that `grant` gives with the same arguments. Exits 5 if that was not granted.
+    #[command(after_help = "Example:
+  milonga user revoke shop write --topic 'shop-*'")]
+    Revoke(GrantArguments),
+    /// Lists the users with their roles and grants.
+    #[command(after_help = "Example:
+  milonga user list -o json")]
+    List,
+    /// Removes a user with its grants, and ends its connections.
+    #[command(after_help = "Example:
+  milonga user remove shop")]
+    Remove {
+        /// Name of the user.
+        name: String,
+    },
+    /// Manages roles: grants that several users share.
+    #[command(
+        subcommand,
+        after_help = "Example:
+  milonga user role add auditors
+  milonga user role assign auditors ann"
+    )]
+    Role(RoleCommand),
+    /// Makes all front ends refuse anonymous clients, like `etcdctl auth enable`.
+    #[command(after_help = "Example:
+  milonga user require-login")]
+    RequireLogin,
+    /// Undoes `require-login`. Ports with TLS or `--require-login` still refuse anonymous clients.
+    #[command(after_help = "Example:
+  milonga user allow-anonymous")]
+    AllowAnonymous,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RoleCommand {
+    /// Adds a role without grants.
+    #[command(after_help = "Example:
+  milonga user role add auditors")]
+    Add {
+        /// Name of the role.
+        role: String,
+    },
+    /// Gives rights to a role.
+    #[command(after_help = "Example:
+  milonga user role grant auditors read --topic '*'")]
+    Grant(GrantArguments),
+    /// Takes back all that `grant` gives with the same arguments.
+    #[command(after_help = "Example:
+  milonga user role revoke auditors read --topic '*'")]
+    Revoke(GrantArguments),
+    /// Gives a role to a user.
+    #[command(after_help = "Example:
+  milonga user role assign auditors ann")]
+    Assign(RoleAssignment),
+    /// Takes a role from a user.
+    #[command(after_help = "Example:
+  milonga user role unassign auditors ann")]
+    Unassign(RoleAssignment),
+    /// Lists the roles with their grants.
+    #[command(after_help = "Example:
+  milonga user role list")]
+    List,
+    /// Removes a role, also from its users.
+    #[command(after_help = "Example:
+  milonga user role remove auditors")]
+    Remove {
+        /// Name of the role.
+        role: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct RoleAssignment {
+    /// Name of the role.
+    role: String,
+    /// Name of the user.
+    user: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PasswordArguments {
+    /// Name of the user.
+    name: String,
+    /// Reads the password from standard input, as one line.
+    #[arg(long, required_unless_present = "no_password")]
+    password_stdin: bool,
+    /// Sets no password, for a user that a certificate or an OAuth token proves.
+    #[arg(long, conflicts_with = "password_stdin")]
+    no_password: bool,
+}
+
+/// The users, and the output of the command that changes them.
+struct UserEditor<'a> {
+    context: &'a CommandContext,
+    users: Users,
+}
+
+impl UserCommand {
+    pub(super) async fn run(self, context: &CommandContext) -> Outcome {
+        let users = Users::of(&Objects::new(&context.cluster.connect()?));
+        let editor = UserEditor { context, users };
+        let users = &editor.users;
+        let (done, change) = match self {
+            Self::Add(it) => (
+                format!("added {}", it.name),
+                PolicyChange::AddUser(it.name.clone(), it.read_hashes(users)?),
+            ),
+            Self::Password(it) => (
+                format!("changed the password of {}", it.name),
+                PolicyChange::SetPassword(it.name.clone(), it.read_hashes(users)?),
+            ),
+            Self::Grant(it) => (format!("granted to {}", it.name), it.grant(Grantee::User)?),
+            Self::Revoke(it) => return editor.revoke(&it, Grantee::User).await,
+            Self::List => return list::print_users(context, users).await,
+            Self::Remove { name } => (format!("removed {name}"), PolicyChange::RemoveUser(name)),
+            Self::Role(command) => return command.run(&editor).await,
+            Self::RequireLogin => (
+                "all front ends require a login".to_owned(),
+                PolicyChange::RequireLogin(true),
+            ),
+            Self::AllowAnonymous => (
+                "only ports with TLS or --require-login require a login".to_owned(),
+                PolicyChange::RequireLogin(false),
+            ),
+        };
+        editor.apply(change, &done).await
+    }
+}
+
+impl RoleCommand {
+    async fn run(self, editor: &UserEditor<'_>) -> Outcome {
+        let (done, change) = match self {
+            Self::Add { role } => (format!("added {role}"), PolicyChange::AddRole(role)),
+            Self::Grant(it) => (format!("granted to {}", it.name), it.grant(Grantee::Role)?),
+            Self::Revoke(it) => return editor.revoke(&it, Grantee::Role).await,
+            Self::Assign(RoleAssignment { role, user }) => (
+                format!("gave {role} to {user}"),
+                PolicyChange::AssignRole(user, role),
+            ),
+            Self::Unassign(RoleAssignment { role, user }) => (
+                format!("took {role} from {user}"),
+                PolicyChange::UnassignRole(user, role),
+            ),
+            Self::List => return list::print_roles(editor.context, &editor.users).await,
+            Self::Remove { role } => (format!("removed {role}"), PolicyChange::RemoveRole(role)),
+        };
+        editor.apply(change, &done).await
+    }
+}
+
+impl UserEditor<'_> {
+    async fn apply(&self, change: PolicyChange, done: &str) -> Outcome {
+        let (position, outcome) = self.users.update(&UsersUpdate::Change(change)).await?;
+        outcome?;
+        self.context
+            .output
+            .one(&printed! { done, position }, || done.to_owned())
+    }
+
+    async fn revoke(&self, asked: &GrantArguments, holder: fn(String) -> Grantee) -> Outcome {
+        let name = &asked.name;
+        let change = self
+            .users
+            .read(|it| asked.revoke(holder, it.policy()))
+            .await??;
+        self.apply(change, &format!("revoked from {name}")).await?;
+        let is_user = matches!(holder(name.clone()), Grantee::User(_));
+        if is_user
+            && self
+                .users
+                .read_stale(|it| asked.is_still_usable(it.policy()))
+        {
+            notice(format_args!(
+                "note: {name} still has access there by another grant or a role; see `milonga user list`"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl PasswordArguments {
+    fn read_hashes(&self, users: &Users) -> Outcome<Vec<PasswordHash>> {
+        if self.no_password || !self.password_stdin {
+            return Ok(vec![]);
+        }
+        let input = read_value(Path::new("-"))?;
+        let line = input.strip_suffix(b"\n").unwrap_or(&input);
+        let password = line.strip_suffix(b"\r").unwrap_or(line);
+        let is_text = str::from_utf8(password).is_ok_and(|it| !it.contains(char::is_control));
+        if !is_text || !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+            return Err(Failure::usage(format!(
+                "expected a password on standard input: one line of text, with 1 to {PASSWORD_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(hash_password(password, &users.log().host().random))
+    }
+}

@@ -1,0 +1,110 @@
+//! Lists of users and roles. They show no hash (AUTH-4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use milonga_frontend_server::login::audit::describe_pattern;
+use milonga_objects::users::{Effect, GrantSet, Grantee, Operation, ResourceKind, Users};
+use serde::Serialize;
+
+use crate::cli::context::CommandContext;
+use crate::failure::Outcome;
+use crate::output::{notice, printed};
+
+#[derive(Serialize)]
+struct PrintedUser<'a> {
+    name: &'a str,
+    has_password: bool,
+    roles: BTreeSet<String>,
+    grants: Vec<PrintedGrant>,
+}
+
+/// The grants that differ only in their operations.
+#[derive(Serialize)]
+struct PrintedGrant {
+    effect: Effect,
+    kind: ResourceKind,
+    pattern: String,
+    operations: Vec<Operation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<IpAddr>,
+}
+
+/// Grants for all users, which Kafka's tools can give, are listed under the name `*`.
+pub(super) async fn print_users(context: &CommandContext, users: &Users) -> Outcome {
+    let policy = users.read(|it| it.policy().clone()).await?;
+    let named = policy.users().iter().map(|(name, user)| PrintedUser {
+        name,
+        has_password: !user.password.is_empty(),
+        roles: user.roles.clone(),
+        grants: merge_grants(&user.grants),
+    });
+    let common = policy
+        .grants_of(&Grantee::AllUsers)
+        .filter(|it| !it.all().is_empty())
+        .map(|it| PrintedUser {
+            name: "*",
+            has_password: false,
+            roles: BTreeSet::new(),
+            grants: merge_grants(it),
+        });
+    if !policy.requires_login() {
+        notice(
+            "note: ports without TLS and --require-login serve anonymous clients; `milonga user require-login` ends that",
+        );
+    }
+    let all: Vec<_> = named.chain(common).collect();
+    context
+        .output
+        .list(&all, &["user", "password", "roles", "grants"], |user| {
+            vec![
+                user.name.to_owned(),
+                if user.has_password { "yes" } else { "no" }.to_owned(),
+                Vec::from_iter(user.roles.clone()).join(", "),
+                format_grants(&user.grants),
+            ]
+        })
+}
+
+pub(super) async fn print_roles(context: &CommandContext, users: &Users) -> Outcome {
+    let policy = users.read(|it| it.policy().clone()).await?;
+    let all: Vec<_> = policy
+        .roles()
+        .iter()
+        .map(|(name, grants)| printed! { name, grants: merge_grants(grants) })
+        .collect();
+    context.output.list(&all, &["role", "grants"], |role| {
+        vec![role.name.clone(), format_grants(&role.grants)]
+    })
+}
+
+fn merge_grants(grants: &GrantSet) -> Vec<PrintedGrant> {
+    let mut merged: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for it in grants.all() {
+        merged
+            .entry((it.kind, &it.pattern, it.effect, it.host))
+            .or_default()
+            .push(it.operation);
+    }
+    merged
+        .into_iter()
+        .map(|((kind, pattern, effect, host), operations)| PrintedGrant {
+            effect,
+            kind,
+            pattern: describe_pattern(pattern),
+            operations,
+            host,
+        })
+        .collect()
+}
+
+fn format_grants(grants: &[PrintedGrant]) -> String {
+    let lines = grants.iter().map(|it| {
+        let host = it.host.map(|it| format!(" from {it}")).unwrap_or_default();
+        format!(
+            "{:?} {}{host}: {:?} {:?}",
+            it.kind, it.pattern, it.effect, it.operations
+        )
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
