@@ -1,5 +1,6 @@
 //! TCP listeners for the clients of front ends.
 
+mod certificates;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -10,13 +11,13 @@ use std::sync::Arc;
 use axum::serve::Listener;
 use futures_util::future::{BoxFuture, pending};
 use milonga_client::Log;
-use milonga_host::Credentials;
 use milonga_wire::{Caller, Role, ServerName};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
+pub use self::certificates::{PortCertificateError, PortCertificates, UserNameField};
 use self::tls::{HANDSHAKES_MAX, TlsListener, prepare};
 use crate::login::{CertifiedName, LoginOptions, Peer};
 
@@ -46,13 +47,25 @@ pub enum ListenError {
     Bind(SocketAddr, io::Error),
 }
 
+/// The protection of a port.
+#[derive(Default)]
+pub struct PortSecurity {
+    /// Turns TLS on. Clients then need a certificate, unless `logins` requires a login.
+    pub tls: Option<PortCertificates>,
+    /// The settings for logins.
+    pub logins: LoginOptions,
+    /// Accepts passwords and tokens from other machines without TLS.
+    pub allows_plain_secrets: bool,
+}
+
 /// The port of a front end. It accepts as many clients as the limit of open files allows.
 pub struct ClientListener {
     address: SocketAddr,
-    /// Clients without encryption, or with certificates of the cluster.
+    /// Clients without encryption, or with TLS.
     incoming: Either<TcpListener, TlsListener>,
     limit: ConnectionLimit,
     logins: LoginOptions,
+    allows_plain_secrets: bool,
 }
 
 /// Counts open connections: each holds a clone of `all`, and one of its client's entry.
@@ -60,7 +73,7 @@ pub struct ClientListener {
 struct ConnectionLimit {
     connections_max: usize,
     all: Arc<()>,
-    by_client: BTreeMap<ServerName, Arc<()>>,
+    by_client: BTreeMap<String, Arc<()>>,
     is_refusing: bool,
 }
 
@@ -72,18 +85,17 @@ impl ConnectionLimit {
         }
     }
 
-    /// Returns what a new connection holds, if there is room. One certificate's name gets three
-    /// quarters, so that others still get in.
-    fn admit(&mut self, client: Option<&ServerName>) -> Option<impl Send + use<>> {
+    /// Returns what a new connection holds, if there is room. One client gets three quarters,
+    /// so that others still get in.
+    fn admit(&mut self, client: Option<&str>) -> Option<impl Send + use<>> {
         if self.by_client.len() > 2 * self.connections_max {
             self.by_client.retain(|_, it| Arc::strong_count(it) > 1);
         }
-        let own = client.map(|name| self.by_client.entry(name.clone()).or_default().clone());
+        let own = client.map(|name| self.by_client.entry(name.to_owned()).or_default().clone());
         let open = Arc::strong_count(&self.all) - 1;
         let own_open = own.as_ref().map_or(0, |it| Arc::strong_count(it) - 2);
         let is_refused = open >= self.connections_max || own_open >= self.connections_max / 4 * 3;
         if !std::mem::replace(&mut self.is_refusing, is_refused) && is_refused {
-            let client = client.map(tracing::field::display);
             tracing::warn!(
                 open,
                 client,
@@ -130,23 +142,24 @@ pub async fn serve_while_trusted<E: std::fmt::Display>(
 impl ClientListener {
     /// Listens at `asked` for a front end of `log`.
     ///
-    /// With `tls`, the listener presents that certificate, and accepts only clients with one of the
-    /// same cluster. Without it, each client that reaches the port may do what `log` may.
-    ///
     /// # Errors
     /// [`ListenError`].
     pub async fn bind(
         asked: SocketAddr,
-        tls: Option<Credentials>,
+        security: PortSecurity,
         log: &Log,
     ) -> Result<Self, ListenError> {
         if !log.caller().may(Role::Writer) {
             return Err(ListenError::NotWriter);
         }
-        if let Some(credentials) = &tls
-            && credentials.hosts().is_empty()
+        let PortSecurity {
+            tls,
+            mut logins,
+            allows_plain_secrets,
+        } = security;
+        if let Some(Caller { role, name, .. }) =
+            tls.as_ref().and_then(PortCertificates::lacks_host_name)
         {
-            let Caller { role, name, .. } = credentials.identity();
             return Err(ListenError::NoHostName { role, name });
         }
         let failed = |why| ListenError::Bind(asked, why);
@@ -154,8 +167,15 @@ impl ClientListener {
         let address = tcp.local_addr().map_err(failed)?;
         let incoming = match tls {
             None => Either::Left(tcp),
-            Some(credentials) => {
-                Either::Right(TlsListener::new(tcp, credentials, log.host().clock.clone()))
+            Some(certificates) => {
+                // AUTH-31.
+                let is_optional = std::mem::replace(&mut logins.requires_login, true);
+                Either::Right(TlsListener::new(
+                    tcp,
+                    certificates,
+                    is_optional,
+                    log.host().clock.clone(),
+                ))
             }
         };
         let descriptors = getrlimit(Resource::Nofile)
@@ -164,10 +184,8 @@ impl ClientListener {
         let handshakes = HANDSHAKES_MAX * usize::from(matches!(incoming, Either::Right(_)));
         Ok(Self {
             address,
-            logins: LoginOptions {
-                requires_login: handshakes > 0,
-                audit: None,
-            },
+            logins,
+            allows_plain_secrets,
             incoming,
             limit: ConnectionLimit::new(descriptors as usize, DESCRIPTORS_RESERVED + handshakes),
         })
@@ -184,7 +202,7 @@ impl ClientListener {
         format!("{scheme}://{}", self.address)
     }
 
-    /// True if clients need TLS and a certificate.
+    /// True if clients need TLS.
     pub fn is_encrypted(&self) -> bool {
         matches!(self.incoming, Either::Right(_))
     }
@@ -198,7 +216,16 @@ impl ClientListener {
     pub async fn accept(&mut self) -> AcceptedClient {
         loop {
             let client = self.accept_any().await;
-            if let Some(counted) = self.limit.admit(client.caller.as_ref().map(|it| &it.name)) {
+            let name = match &client.peer.certificate {
+                Some(CertifiedName::Member(caller)) => Some(caller.name.to_string()),
+                Some(CertifiedName::User(name)) => Some(format!("user {name}")),
+                // A stranger must not keep the clients of other addresses out.
+                None => self
+                    .logins
+                    .requires_login
+                    .then(|| format!("address {}", client.peer.address)),
+            };
+            if let Some(counted) = self.limit.admit(name.as_deref()) {
                 let distrusted = Box::pin(async move {
                     let _counted = counted;
                     client.distrusted.await
@@ -222,7 +249,8 @@ impl ClientListener {
                     peer: Arc::new(Peer {
                         address: address.ip(),
                         certificate: None,
-                        may_send_secrets: address.ip().is_loopback(),
+                        may_send_secrets: self.allows_plain_secrets
+                            || address.ip().to_canonical().is_loopback(),
                     }),
                     caller: None,
                     distrusted: Box::pin(pending()),
@@ -235,10 +263,13 @@ impl ClientListener {
                     address,
                     peer: Arc::new(Peer {
                         address: address.ip(),
-                        certificate: Some(CertifiedName::Member(client.caller.clone())),
+                        certificate: client.name.clone(),
                         may_send_secrets: true,
                     }),
-                    caller: Some(client.caller),
+                    caller: match client.name {
+                        Some(CertifiedName::Member(caller)) => Some(caller),
+                        Some(CertifiedName::User(_)) | None => None,
+                    },
                     distrusted: client.distrusted,
                 }
             }
@@ -261,9 +292,8 @@ mod tests {
     fn no_client_takes_all_connections_and_all_of_them_leave_descriptors() {
         let mut limit = ConnectionLimit::new(464, 64);
         let mut connect = |name: &str| {
-            let name = name.parse().unwrap();
             (0..1_000)
-                .filter_map(|_| limit.admit(Some(&name)))
+                .filter_map(|_| limit.admit(Some(name)))
                 .collect::<Vec<_>>()
         };
 

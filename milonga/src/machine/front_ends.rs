@@ -28,7 +28,7 @@ enum FrontendPlan {
     #[cfg(feature = "etcd")]
     Etcd(Box<EtcdOptions>),
     #[cfg(feature = "kafka")]
-    Kafka(KafkaOptions),
+    Kafka(Box<KafkaOptions>),
 }
 
 /// Tells whether a front end that has started is cut off from the log.
@@ -58,8 +58,7 @@ impl FrontendThreads {
         let mut plans: Vec<FrontendPlan> = vec![];
         #[cfg(feature = "etcd")]
         if let Some(listen) = asked.etcd {
-            let mut options: EtcdOptions =
-                parse("etcd", listen, asked.plaintext, &asked.etcd_option)?;
+            let mut options: EtcdOptions = parse("etcd", listen, settings, &asked.etcd_option)?;
             let scheme = if options.is_encrypted() {
                 "https"
             } else {
@@ -72,10 +71,9 @@ impl FrontendThreads {
         }
         #[cfg(feature = "kafka")]
         if let Some(listen) = asked.kafka {
-            let mut options: KafkaOptions =
-                parse("kafka", listen, asked.plaintext, &asked.kafka_option)?;
+            let mut options: KafkaOptions = parse("kafka", listen, settings, &asked.kafka_option)?;
             options.advertise.get_or_insert(advertised(listen));
-            plans.push(FrontendPlan::Kafka(options));
+            plans.push(FrontendPlan::Kafka(Box::new(options)));
         }
         Ok(Self {
             planned: plans
@@ -160,17 +158,18 @@ impl FrontendThreads {
     }
 }
 
-/// Parses `options` as flags of the command `name`.
+/// Parses `options` as flags of the command `name`. They override those for all front ends.
 fn parse<T: Parser>(
     name: &str,
     listen: SocketAddr,
-    plaintext: bool,
+    settings: &MachineSettings,
     options: &[String],
 ) -> Outcome<T> {
     let mut flags = vec![format!("milonga {name}"), format!("--listen={listen}")];
-    flags.extend(plaintext.then(|| "--plaintext".to_owned()));
-    for option in options {
-        let key = option.split('=').next().unwrap_or_default();
+    let mut shared = settings.port_flags();
+    shared.retain(|flag| options.iter().all(|it| key_of(it) != key_of(flag)));
+    for option in shared.iter().chain(options) {
+        let key = key_of(option);
         if ["admin", "import", "min-revision"].contains(&key) {
             return Err(Failure::usage(format!(
                 "`{key}` is no option for --{name}-option; `milonga start` has `--admin`, and `milonga etcd` does the others once"
@@ -180,15 +179,20 @@ fn parse<T: Parser>(
     }
     T::try_parse_from(flags).map_err(|error| {
         let text = error.to_string();
-        let first = text
+        let lines: Vec<_> = text
             .lines()
-            .next()
-            .unwrap_or_default()
-            .trim_start_matches("error: ");
+            .map(str::trim)
+            .take_while(|it| !it.is_empty())
+            .collect();
+        let first = lines.join(" ").replacen("error: ", "", 1);
         Failure::usage(format!(
             "--{name}-option: {first}; see `milonga {name} --help`"
         ))
     })
+}
+
+fn key_of(option: &str) -> &str {
+    option.split('=').next().unwrap_or_default()
 }
 
 impl FrontendPlan {

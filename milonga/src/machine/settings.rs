@@ -56,7 +56,8 @@ pub(crate) struct MachineSettings {
     /// address.
     #[arg(long, env = "MILONGA_ADMIN", value_name = "ADDR", value_parser = parse_admin)]
     pub(super) admin: Option<SocketAddr>,
-    /// Audit log file: one JSON object per request that needs a control or admin certificate.
+    /// Audit log file: one JSON object per request that needs a control or admin certificate,
+    /// per failed login, and per change of users through a front end.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
     pub(super) audit: Option<PathBuf>,
     /// Most connections from the clients of one name, to all servers of this machine.
@@ -107,9 +108,40 @@ pub(super) struct FrontendSettings {
     #[arg(long, value_name = "FLAG", requires = "kafka")]
     #[cfg(feature = "kafka")]
     pub(super) kafka_option: Vec<String>,
-    /// Serves remote clients of the front ends without encryption or access control.
+    /// Serves remote clients of the front ends without encryption. Unless logins are required, they
+    /// may do anything.
     #[arg(long, env = "MILONGA_PLAINTEXT")]
     pub(super) plaintext: bool,
+    /// Accepts passwords and tokens from remote clients in spite of `--plaintext`.
+    #[arg(long, env = "MILONGA_PLAINTEXT_PASSWORDS")]
+    plaintext_passwords: bool,
+    /// Refuses anonymous clients, also local ones. With TLS, clients may then log in without a
+    /// certificate. See `milonga user`.
+    #[arg(long, env = "MILONGA_REQUIRE_LOGIN")]
+    require_login: bool,
+    /// Certificate that the front ends show, followed by intermediate ones [default: that of the
+    /// machine].
+    #[arg(
+        long,
+        env = "MILONGA_TLS_CERT",
+        value_name = "FILE",
+        requires = "tls_key"
+    )]
+    tls_cert: Option<String>,
+    /// Key of that certificate: RSA, ECDSA or Ed25519.
+    #[arg(
+        long,
+        env = "MILONGA_TLS_KEY",
+        value_name = "FILE",
+        requires = "tls_cert"
+    )]
+    tls_key: Option<String>,
+    /// Authorities whose certificates prove the name of a user.
+    #[arg(long, env = "MILONGA_CLIENT_CA", value_name = "FILE")]
+    client_ca: Option<String>,
+    /// Name in such a certificate that is the user: `common`, `dns` or `spiffe` [default: common].
+    #[arg(long, env = "MILONGA_CLIENT_NAME", value_name = "KIND")]
+    client_name: Option<String>,
 }
 
 /// A certificate that the machine neither issues nor renews.
@@ -135,6 +167,28 @@ struct OutsideCertificates {
 }
 
 impl MachineSettings {
+    /// The flags that all front ends get, without their dashes.
+    pub(super) fn port_flags(&self) -> Vec<String> {
+        let asked = &self.front_ends;
+        let switch = |name: &str, is_on: bool| is_on.then(|| name.to_owned());
+        let value = |name: &str, value: Option<&String>| value.map(|it| format!("{name}={it}"));
+        [
+            switch("plaintext", asked.plaintext),
+            switch("plaintext-passwords", asked.plaintext_passwords),
+            switch("require-login", asked.require_login),
+            value("tls-cert", asked.tls_cert.as_ref()),
+            value("tls-key", asked.tls_key.as_ref()),
+            value("client-ca", asked.client_ca.as_ref()),
+            value("client-name", asked.client_name.as_ref()),
+            self.audit
+                .as_ref()
+                .map(|it| format!("audit={}", it.display())),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+
     /// The address at which others reach the machine.
     pub(super) fn advertised(&self) -> Outcome<Address> {
         let port = |address: &Address| address.as_str()[address.host().len() + 1..].parse().ok();

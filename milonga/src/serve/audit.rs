@@ -5,16 +5,18 @@
 //! ```
 //! One line per request that needs a control or admin certificate, after its answer. Refused
 //! requests are included up to a limit per second, so that they cannot fill the disk; the next line
-//! has the number of omitted ones.
+//! has the number of omitted ones. Front ends log failed logins and changes of users in that form.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 
 use milonga_admin::history::format_seconds;
+use milonga_frontend_server::login::audit::{AuditEvent, AuditSink};
 use milonga_host::net::NetworkRequest;
 use milonga_host::{Clock, Responder, Service};
 use milonga_wire::{Caller, Payload, Refusal, Reply, RequiredRole, ServerName, Term};
@@ -22,21 +24,18 @@ use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::failure::{Failure, Outcome};
-use crate::output::json;
+use crate::output::{json, printed};
 
 const REFUSALS_MAX: u64 = 100;
 /// Requests that may wait for their answers and the file.
 const WAITING_MAX: usize = 4_096;
 
 #[derive(Serialize)]
-struct AuditRecord<'a> {
+struct AuditRecord<'a, E> {
     time: String,
     server: &'a str,
-    name: &'a str,
-    role: &'a str,
-    does: &'a str,
-    term: Term,
-    refused: Option<String>,
+    #[serde(flatten)]
+    event: E,
     /// Refusals omitted since the previous line.
     #[serde(skip_serializing_if = "is_none")]
     left_out: u64,
@@ -84,18 +83,7 @@ impl AuditedService {
         path: &Path,
         clock: Clock,
     ) -> Outcome<Self> {
-        let mut options = OpenOptions::new();
-        let file = options.append(true).create(true).mode(0o600).open(path);
-        let file = file.map_err(|why| Failure::file(path, why).about("the audit log"))?;
-        let mut log = AuditLog {
-            server,
-            path: path.to_owned(),
-            clock,
-            file,
-            second: 0,
-            refusals: 0,
-            left_out: 0,
-        };
+        let mut log = AuditLog::open(server, path, clock)?;
         // A slow file holds up audited answers only, not the thread that serves the network.
         let (answered, all) = channel();
         let thread = std::thread::Builder::new().name("audit".to_owned());
@@ -139,28 +127,83 @@ impl Service for AuditedService {
     }
 }
 
+/// Opens the audit log of a front end. Its clients do not wait for the file: events for which the
+/// queue has no room are counted as left out.
+pub(crate) fn open_sink(server: ServerName, path: &Path, clock: Clock) -> Outcome<AuditSink> {
+    let mut log = AuditLog::open(server, path, clock)?;
+    let (sender, events) = sync_channel::<AuditEvent>(WAITING_MAX);
+    let dropped = Arc::new(AtomicU64::new(0));
+    let unreported = dropped.clone();
+    let run = move || {
+        for event in events {
+            log.left_out += unreported.swap(0, Ordering::Relaxed);
+            if let Some(line) = log.line(event.refused.is_some(), event) {
+                log.write(&line);
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("audit".to_owned());
+    thread.spawn(run).map_err(Failure::failed)?;
+    Ok(Arc::new(move |event| {
+        if sender.try_send(event).is_err() {
+            dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }))
+}
+
 impl AuditLog {
+    fn open(server: ServerName, path: &Path, clock: Clock) -> Outcome<Self> {
+        let file = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(path)
+            .map_err(|why| Failure::file(path, why).about("the audit log"))?;
+        Ok(Self {
+            server,
+            path: path.to_owned(),
+            clock,
+            file,
+            second: 0,
+            refusals: 0,
+            left_out: 0,
+        })
+    }
+
     /// Logs all waiting answers with one write, then sends them.
     fn run(&mut self, answered: &Receiver<UnloggedAnswer>) {
         while let Ok(first) = answered.recv() {
             let all: Vec<_> = std::iter::once(first).chain(answered.try_iter()).collect();
             let lines: String = all.iter().filter_map(|it| self.line_of(it)).collect();
-            if let Err(error) = self.file.write_all(lines.as_bytes()) {
-                let path = self.path.display();
-                tracing::error!(%path, %error, "the audit log cannot be written");
-            }
+            self.write(&lines);
             for answer in all {
                 answer.respond.send_with(answer.reply, answer.payload);
             }
         }
     }
 
-    /// The line for an answer; `None` for a refusal beyond the limit.
+    fn write(&mut self, lines: &str) {
+        if let Err(error) = self.file.write_all(lines.as_bytes()) {
+            let path = self.path.display();
+            tracing::error!(%path, %error, "the audit log cannot be written");
+        }
+    }
+
     fn line_of(&mut self, answer: &UnloggedAnswer) -> Option<String> {
-        let who = &answer.who;
-        let refused = answer.reply.as_ref().err();
+        let event = printed! {
+            name: answer.who.name.as_str(),
+            role: answer.who.role.as_str(),
+            does: answer.does,
+            term: answer.term,
+            refused: answer.reply.as_ref().err().map(ToString::to_string),
+        };
+        self.line(answer.reply.is_err(), event)
+    }
+
+    /// The line for an event; `None` for a refusal beyond the limit.
+    fn line(&mut self, is_refused: bool, event: impl Serialize) -> Option<String> {
         let now = self.clock.wall_ms();
-        if refused.is_some() {
+        if is_refused {
             if self.second != now / 1_000 {
                 (self.second, self.refusals) = (now / 1_000, 0);
             }
@@ -173,11 +216,7 @@ impl AuditLog {
         let line = AuditRecord {
             time: format_seconds(now),
             server: self.server.as_str(),
-            name: who.name.as_str(),
-            role: who.role.as_str(),
-            does: answer.does,
-            term: answer.term,
-            refused: refused.map(ToString::to_string),
+            event,
             left_out: std::mem::take(&mut self.left_out),
         };
         Some(json(&line) + "\n")

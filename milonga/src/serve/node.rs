@@ -63,7 +63,7 @@ impl Node {
 }
 
 /// From now on SIGHUP requests a reload of `credentials`, and does not end the process.
-pub(crate) fn reload_at_hangup(credentials: Credentials, tasks: &Tasks) {
+fn reload_at_hangup(credentials: Credentials, tasks: &Tasks) {
     let Ok(mut hangups) = signal(SignalKind::hangup()) else {
         return tracing::warn!("SIGHUP cannot be caught; certificates are read every minute");
     };

@@ -1,4 +1,4 @@
-//! A TCP listener for the clients of a front end, with certificates of the cluster.
+//! A TCP listener for the clients of a front end, with TLS.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener;
-use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::future::{AbortHandle, BoxFuture, abortable, pending};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use milonga_host::tls::verified_member;
-use milonga_host::{Clock, Credentials, Moment};
-use milonga_wire::Caller;
+use milonga_host::{Clock, Moment};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+
+use super::certificates::PortCertificates;
+use crate::login::CertifiedName;
 
 /// Concurrent handshakes; above that, the oldest are aborted.
 pub(super) const HANDSHAKES_MAX: usize = 256;
@@ -28,11 +29,11 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
 type Accepted = (TlsConnection, SocketAddr);
 
-/// Accepts clients that prove a certificate of the cluster.
+/// Accepts clients that prove a certificate, and perhaps those without one.
 pub(super) struct TlsListener {
     tcp: TcpListener,
-    credentials: Credentials,
-    acceptor: TlsAcceptor,
+    certificates: PortCertificates,
+    is_certificate_optional: bool,
     clock: Clock,
     handshakes: PendingHandshakes<Accepted>,
     warned: Option<Moment>,
@@ -79,17 +80,22 @@ impl<T: 'static> PendingHandshakes<T> {
 /// A client's connection.
 pub(super) struct TlsConnection {
     pub(super) stream: TlsStream<TcpStream>,
-    pub(super) caller: Arc<Caller>,
+    pub(super) name: Option<CertifiedName>,
     /// The reason why the client's certificate is no longer accepted, once there is one.
     pub(super) distrusted: BoxFuture<'static, String>,
 }
 
 impl TlsListener {
-    pub(super) fn new(tcp: TcpListener, credentials: Credentials, clock: Clock) -> Self {
+    pub(super) fn new(
+        tcp: TcpListener,
+        certificates: PortCertificates,
+        is_certificate_optional: bool,
+        clock: Clock,
+    ) -> Self {
         Self {
             tcp,
-            acceptor: TlsAcceptor::from(Arc::new(credentials.http_config())),
-            credentials,
+            certificates,
+            is_certificate_optional,
             clock,
             handshakes: PendingHandshakes::new(),
             warned: None,
@@ -102,8 +108,9 @@ impl TlsListener {
         address: SocketAddr,
     ) -> BoxFuture<'static, io::Result<Accepted>> {
         let clock = self.clock.clone();
-        let credentials = self.credentials.clone();
-        let accepted = self.acceptor.accept(tcp);
+        let certificates = self.certificates.clone();
+        let config = certificates.server_config(self.is_certificate_optional);
+        let accepted = TlsAcceptor::from(Arc::new(config)).accept(tcp);
         Box::pin(async move {
             let stream = clock
                 .within(HANDSHAKE_TIMEOUT, accepted)
@@ -111,14 +118,22 @@ impl TlsListener {
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
                 .map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let caller = verified_member(chain).ok_or(io::ErrorKind::PermissionDenied)?;
-            let chain: Vec<_> = chain.iter().map(|part| part.clone().into_owned()).collect();
-            let distrusted = async move { credentials.until_distrusted(&chain).await };
-            let connection = TlsConnection {
+            let chain = chain
+                .iter()
+                .map(|it| it.clone().into_owned())
+                .collect::<Vec<_>>();
+            let mut connection = TlsConnection {
                 stream,
-                caller: Arc::new(caller),
-                distrusted: Box::pin(distrusted),
+                name: None,
+                distrusted: Box::pin(pending()),
             };
+            if !chain.is_empty() {
+                let (name, distrusted) = certificates.admit(chain).map_err(|why| {
+                    io::Error::new(io::ErrorKind::InvalidData, format!("{address}: {why}"))
+                })?;
+                connection.name = Some(name);
+                connection.distrusted = Box::pin(distrusted);
+            }
             Ok((connection, address))
         })
     }
@@ -135,7 +150,7 @@ impl TlsListener {
         }
     }
 
-    /// Waits for the next client with a valid certificate.
+    /// Waits for the next client whose handshake succeeds.
     pub(super) async fn accept(&mut self) -> Accepted {
         loop {
             tokio::select! {
@@ -167,7 +182,7 @@ pub(super) fn prepare(stream: &TcpStream) {
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
+    use std::future::ready;
 
     use super::*;
 

@@ -29,7 +29,7 @@ impl Peer {
 }
 
 /// The identity in a certificate.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CertifiedName {
     /// A role and a name, from the cluster's authority.
     Member(Arc<Caller>),

@@ -11,7 +11,7 @@ use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdServer, FrontendInfo, FrontendLimits};
 use milonga_http::log_routes;
 
-use super::port::{EncryptionOptions, listen, parse_url};
+use super::port::{PortOptions, listen, parse_url};
 use crate::failure::{Failure, Outcome};
 use crate::serve::admin::MetricsRegistry;
 use crate::serve::local_path::local_path;
@@ -27,7 +27,7 @@ pub(crate) const KEYSPACE: &str = "etcd";
   milonga etcd --import etcd-snapshot.db        # migrates from etcd
   milonga etcd --listen 0.0.0.0:2379 --advertise https://db-1:2379")]
 pub(crate) struct EtcdOptions {
-    /// Listen address. Remote clients need TLS and a certificate of the cluster.
+    /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:2379")]
     pub(crate) listen: SocketAddr,
     /// URL advertised to clients [default: that of ADDR].
@@ -64,7 +64,7 @@ pub(crate) struct EtcdOptions {
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
-    encryption: EncryptionOptions,
+    port: PortOptions,
 }
 
 fn parse_history_age(text: &str) -> Result<Duration, &'static str> {
@@ -82,7 +82,7 @@ impl EtcdOptions {
 
     /// True if its clients need TLS.
     pub(crate) fn is_encrypted(&self) -> bool {
-        self.encryption.applies_to(self.listen)
+        self.port.is_encrypted(self.listen)
     }
 }
 
@@ -101,7 +101,7 @@ impl EtcdAssembly {
         config: &ClusterConfig,
         options: EtcdOptions,
     ) -> Outcome<Self> {
-        let listener = listen(options.listen, options.encryption, log, config).await?;
+        let listener = listen(options.listen, &options.port, log, config).await?;
         let url = options.advertise.unwrap_or_else(|| listener.url());
         let (_, place) = url.split_once("://").unwrap_or_default();
         let info = FrontendInfo {

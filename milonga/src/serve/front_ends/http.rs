@@ -6,7 +6,7 @@ use clap::Parser;
 use milonga_client::{ClusterConfig, Log};
 use milonga_http::HttpServer;
 
-use super::port::{EncryptionOptions, listen, parse_url};
+use super::port::{PortOptions, listen, parse_url};
 use crate::failure::Outcome;
 
 /// Options of `milonga http`, and of `milonga dev --http`.
@@ -15,7 +15,7 @@ use crate::failure::Outcome;
   milonga http                                  # then: curl http://127.0.0.1:8080/v1/log -d hello
   milonga http --listen 0.0.0.0:8080 --advertise https://db-1:8080")]
 pub(crate) struct HttpOptions {
-    /// Listen address. Remote clients need TLS and a certificate of the cluster.
+    /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
     pub(crate) listen: SocketAddr,
     /// URL that `milonga cluster status` shows [default: that of ADDR].
@@ -25,7 +25,7 @@ pub(crate) struct HttpOptions {
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
-    encryption: EncryptionOptions,
+    port: PortOptions,
 }
 
 impl HttpOptions {
@@ -36,7 +36,7 @@ impl HttpOptions {
 
     /// Opens the port.
     pub(crate) async fn bind(self, log: &Log, config: &ClusterConfig) -> Outcome<HttpServer> {
-        let listener = listen(self.listen, self.encryption, log, config).await?;
+        let listener = listen(self.listen, &self.port, log, config).await?;
         Ok(HttpServer::new(log, listener, self.advertise))
     }
 }

@@ -9,7 +9,7 @@ use milonga_client::{ClusterConfig, Log};
 use milonga_frontend_server::quota::ByteQuota;
 use milonga_kafka::{ChargeClient, FrontendOptions, KafkaServer, StartError};
 
-use super::port::{EncryptionOptions, listen};
+use super::port::{PortOptions, listen};
 use super::topics::TOPICS;
 use crate::failure::{Failure, Outcome};
 use crate::serve::size::parse_size;
@@ -20,7 +20,7 @@ use crate::serve::size::parse_size;
   milonga kafka                                 # then: kcat -b 127.0.0.1:9092 -L
   milonga kafka --listen 0.0.0.0:9092 --advertise db-1:9092")]
 pub(crate) struct KafkaOptions {
-    /// Listen address. Remote clients need TLS and a certificate of the cluster.
+    /// Listen address. Remote clients need TLS, and a certificate or a login.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9092")]
     pub(crate) listen: SocketAddr,
     /// Address advertised to clients [default: ADDR].
@@ -42,7 +42,7 @@ pub(crate) struct KafkaOptions {
     #[arg(long, value_name = "ADDR")]
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
-    encryption: EncryptionOptions,
+    port: PortOptions,
 }
 
 impl KafkaOptions {
@@ -53,7 +53,7 @@ impl KafkaOptions {
 
     /// Opens the port and the namespace.
     pub(crate) async fn bind(self, log: &Log, config: &ClusterConfig) -> Outcome<KafkaServer> {
-        let listener = listen(self.listen, self.encryption, log, config).await?;
+        let listener = listen(self.listen, &self.port, log, config).await?;
         let address = self
             .advertise
             .unwrap_or_else(|| listener.address().to_string());

@@ -11,6 +11,7 @@ pub(crate) mod kafka;
 #[cfg(all(feature = "etcd", feature = "kafka"))]
 mod key_feed;
 mod port;
+mod port_files;
 pub(crate) mod restore;
 #[cfg_attr(not(feature = "kafka"), path = "without_topics.rs")]
 pub(crate) mod topics;

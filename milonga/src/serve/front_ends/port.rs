@@ -1,51 +1,78 @@
 //! The port of a front end, as its flags describe it.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use axum::http::Uri;
 use milonga_client::{ClusterConfig, Log};
-use milonga_frontend_server::listener::ClientListener;
+use milonga_frontend_server::listener::{ClientListener, PortSecurity};
+use milonga_frontend_server::login::LoginOptions;
 
+use super::port_files::CertificateFiles;
 use crate::failure::Outcome;
-use crate::serve::node::reload_at_hangup;
+use crate::serve::audit::open_sink;
+use crate::serve::local_path::local_path;
 use crate::serve::process::raise_descriptors;
 
-/// Exceptions from the rule that clients of other machines need TLS and a certificate.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub(super) struct EncryptionOptions {
-    /// Requires TLS and certificates from local clients, too.
+/// The protection of a port. By default, clients of other machines need TLS and a certificate of
+/// the cluster.
+#[derive(Clone, Debug, clap::Args)]
+#[allow(clippy::struct_excessive_bools)] // They are flags.
+pub(super) struct PortOptions {
+    /// Refuses anonymous clients, also local ones. With TLS, clients may then log in without a
+    /// certificate. See `milonga user`.
+    #[arg(long)]
+    require_login: bool,
+    /// Requires TLS from local clients, too.
     #[arg(long)]
     tls: bool,
-    /// Serves remote clients without encryption or access control.
-    #[arg(long, conflicts_with = "tls")]
+    /// Serves remote clients without encryption. Unless logins are required, they may do anything.
+    #[arg(long, conflicts_with_all = ["tls", "tls_cert", "client_ca"])]
     plaintext: bool,
+    /// Accepts passwords and tokens from remote clients in spite of `--plaintext`.
+    #[arg(long, requires = "plaintext")]
+    plaintext_passwords: bool,
+    #[command(flatten)]
+    certificates: CertificateFiles,
+    /// Audit log file: one JSON object per failed login, and per change of users through this port.
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
+    audit: Option<PathBuf>,
 }
 
-impl EncryptionOptions {
+impl PortOptions {
     /// True if the port at `address` takes TLS.
-    pub(super) fn applies_to(self, address: SocketAddr) -> bool {
-        (self.tls || !address.ip().is_loopback()) && !self.plaintext
+    pub(super) fn is_encrypted(&self, address: SocketAddr) -> bool {
+        (self.tls || self.certificates.are_given() || !address.ip().is_loopback())
+            && !self.plaintext
     }
 }
 
-/// Opens the port. With TLS, it presents the certificate in `config`, and reloads it at SIGHUP.
+/// Opens the port.
 pub(super) async fn listen(
     address: SocketAddr,
-    encryption: EncryptionOptions,
+    options: &PortOptions,
     log: &Log,
     config: &ClusterConfig,
 ) -> Outcome<ClientListener> {
     // Each client takes one.
     raise_descriptors();
-    let tls = if encryption.applies_to(address) {
-        let host = log.host();
-        let credentials = config.credentials(&host.clock, &host.tasks)?;
-        reload_at_hangup(credentials.clone(), &host.tasks);
-        Some(credentials)
-    } else {
-        None
+    let host = log.host();
+    let tls = options
+        .is_encrypted(address)
+        .then(|| options.certificates.load(config, host));
+    let audit = options
+        .audit
+        .as_deref()
+        .map(|path| open_sink(log.caller().name.clone(), path, host.clock.clone()));
+    let security = PortSecurity {
+        tls: tls.transpose()?,
+        logins: LoginOptions {
+            requires_login: options.require_login,
+            audit: audit.transpose()?,
+        },
+        allows_plain_secrets: options.plaintext_passwords,
     };
-    Ok(ClientListener::bind(address, tls, log).await?)
+    Ok(ClientListener::bind(address, security, log).await?)
 }
 
 /// Accepts a URL that clients can use: one bad entry in the member list fails those that try all
