@@ -41,8 +41,12 @@ impl HttpServer {
         let listed = keep_listed(Objects::new(&self.log), || {
             FrontEndRow::new("http", &self.url)
         });
-        let api = log_routes(&self.log, &RequestMemory::new(clock))
-            .fallback(|| async { ApiError::NoPath });
+        let api = log_routes(
+            &self.log,
+            &RequestMemory::new(clock),
+            self.listener.login_options().clone(),
+        )
+        .fallback(|| async { ApiError::NoPath });
         let routes = http::for_local_names(api, &self.listener);
         tokio::select! {
             biased;

@@ -1,5 +1,6 @@
 //! Requests and errors, as clients send and get them. Pure.
 
+pub(crate) mod authorization;
 pub(crate) mod error;
 #[cfg(test)]
 mod fuzz_tests;

@@ -3,10 +3,11 @@
 //! Clients act on the status: after 503 they retry, and after 504 the outcome is unknown.
 
 use axum::Json;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use milonga_client::{AppendError, Unavailable};
 use milonga_frontend_server::entries::{ReservedStream, StartPositionError};
+use milonga_frontend_server::login::LoginError;
 use milonga_frontend_server::refusal::RefusalClass;
 use milonga_frontend_server::request_memory::BodyError;
 use milonga_frontend_server::roles::RefusedClient;
@@ -34,11 +35,19 @@ pub(crate) enum ApiError {
     #[error(transparent)]
     Client(#[from] RefusedClient),
     #[error(
-        "the certificate of {0} does not permit this; it needs the writer role and access to the stream"
+        "the certificate of {0} does not permit this; it needs a client's role, the writer role for changes, and access to the stream"
     )]
-    MayNotWrite(ServerName),
-    #[error("this needs a writer that is not limited to some streams; look for your records")]
-    MayNotResolve,
+    CertificateDenied(ServerName),
+    #[error("the user may not do this, or the stream is reserved; see `milonga user grant`")]
+    Denied,
+    #[error("this needs a login; send a user's password with `Authorization: Basic`")]
+    LoginRequired,
+    #[error(
+        "passwords and tokens from other machines need TLS, or a front end with --plaintext-passwords"
+    )]
+    PlainSecret,
+    #[error(transparent)]
+    Login(#[from] Box<LoginError>),
     #[error(transparent)]
     Reserved(#[from] ReservedStream),
     #[error("{}", explain(.0))]
@@ -58,7 +67,7 @@ pub(crate) enum ApiError {
     #[error(transparent)]
     CursorPosition(#[from] StartPositionError),
     #[error(transparent)]
-    CursorRead(#[from] PlayError),
+    Replay(#[from] PlayError),
     #[error(transparent)]
     CursorWrite(#[from] Box<DecideError>),
 }
@@ -74,9 +83,18 @@ impl ApiError {
             | Self::NoCursor => StatusCode::NOT_FOUND,
             Self::Request(_) | Self::Body(BodyError::Incomplete) => StatusCode::BAD_REQUEST,
             Self::Http(status, _) => *status,
-            Self::Client(_) | Self::MayNotWrite(_) | Self::MayNotResolve | Self::Reserved(_) => {
-                StatusCode::FORBIDDEN
-            }
+            Self::LoginRequired => StatusCode::UNAUTHORIZED,
+            Self::Login(error) => match &**error {
+                LoginError::Invalid => StatusCode::UNAUTHORIZED,
+                LoginError::Throttled => StatusCode::TOO_MANY_REQUESTS,
+                LoginError::Unreadable(error) => status_of_replay(error),
+                LoginError::Unsaved(_) => StatusCode::SERVICE_UNAVAILABLE,
+            },
+            Self::Client(_)
+            | Self::CertificateDenied(_)
+            | Self::Denied
+            | Self::PlainSecret
+            | Self::Reserved(_) => StatusCode::FORBIDDEN,
             Self::Body(BodyError::Busy) | Self::Unreadable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::CursorMoved(_) | Self::CursorPosition(StartPositionError::BeyondEnd { .. }) => {
                 StatusCode::CONFLICT
@@ -90,7 +108,7 @@ impl ApiError {
                 }
                 AppendError::Unknown { .. } => StatusCode::GATEWAY_TIMEOUT,
             },
-            Self::CursorRead(error) => status_of_replay(error),
+            Self::Replay(error) => status_of_replay(error),
             Self::CursorWrite(error) => status_of_update(error),
         }
     }
@@ -117,7 +135,10 @@ impl ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        (self.status(), Json(self.body())).into_response()
+        let status = self.status();
+        let challenge = (status == StatusCode::UNAUTHORIZED)
+            .then_some([(header::WWW_AUTHENTICATE, r#"Basic realm="milonga""#)]);
+        (status, challenge, Json(self.body())).into_response()
     }
 }
 

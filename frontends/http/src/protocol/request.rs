@@ -97,6 +97,8 @@ impl AppendRequest {
 pub(crate) struct ReadRequest {
     pub(crate) span: Span,
     pub(crate) stream: Option<StreamId>,
+    /// The same stream as the client spelt it.
+    pub(crate) stream_text: Option<String>,
     pub(crate) limit: usize,
 }
 
@@ -109,6 +111,7 @@ impl ReadRequest {
         Ok(Self {
             span: Span::new(start, end),
             stream: parameters.stream()?,
+            stream_text: parameters.stream_text(),
             limit: limit.clamp(1, ENTRIES_MAX) as usize,
         })
     }
@@ -119,6 +122,8 @@ pub(crate) struct FollowRequest {
     /// `None` for the end of the log.
     pub(crate) from: Option<Position>,
     pub(crate) stream: Option<StreamId>,
+    /// The same stream as the client spelt it.
+    pub(crate) stream_text: Option<String>,
 }
 
 impl FollowRequest {
@@ -132,7 +137,11 @@ impl FollowRequest {
             .map(|id| position_after(id).ok_or(RequestError::LastEvent))
             .transpose()?;
         let from = resumed.or(parameters.number("from")?).map(Position);
-        Ok(Self { from, stream })
+        Ok(Self {
+            from,
+            stream,
+            stream_text: parameters.stream_text(),
+        })
     }
 }
 
@@ -165,7 +174,7 @@ struct CursorMove {
 
 pub(crate) fn decode_cursor_move(
     body: &[u8],
-) -> Result<(Position, CursorCondition, Option<StreamId>), RequestError> {
+) -> Result<(Position, CursorCondition, Option<String>), RequestError> {
     let to: CursorMove = serde_json::from_slice(body)?;
     if to.position.max(to.version.unwrap_or_default()) > NUMBER_MAX {
         return Err(RequestError::CursorNumber);
@@ -175,8 +184,8 @@ pub(crate) fn decode_cursor_move(
         Some(0) => CursorCondition::Absent,
         Some(version) => CursorCondition::Version(Position(version)),
     };
-    let stream = Parameters(to.stream.map(|it| ("stream", it)).into_iter().collect()).stream()?;
-    Ok((Position(to.position), expect, stream))
+    Parameters(to.stream.iter().map(|it| ("stream", it.clone())).collect()).stream()?;
+    Ok((Position(to.position), expect, to.stream))
 }
 
 pub(crate) fn check_cursor_name(name: &str) -> Result<(), RequestError> {
@@ -229,6 +238,10 @@ impl Parameters {
         }
         let streams: BTreeSet<StreamId> = self.all("stream").map(StreamId::of_text).collect();
         Ok(streams.into_iter().collect())
+    }
+
+    fn stream_text(&self) -> Option<String> {
+        self.all("stream").last().map(str::to_owned)
     }
 
     /// The stream to read, if any.

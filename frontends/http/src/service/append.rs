@@ -6,15 +6,17 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, header};
 use milonga_client::RecordOutcome;
 use milonga_frontend_server::entries::check_not_internal;
+use milonga_objects::users::Operation;
 use serde_json::json;
 
-use super::context::{Client, LogApi, check_writer};
+use super::access::ClientAccess;
+use super::context::LogApi;
 use crate::protocol::error::{Answer, ApiError};
 use crate::protocol::request::{AppendRequest, BODY_BYTES_MAX, RequestError, decode_stamp};
 
 pub(super) async fn append(
     State(api): State<LogApi>,
-    client: Client,
+    mut access: ClientAccess,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
     body: Body,
@@ -26,10 +28,14 @@ pub(super) async fn append(
         return Err(RequestError::Compressed.into());
     }
     let request = AppendRequest::decode(query.as_deref())?;
-    check_writer(&client, &request.streams)?;
     check_not_internal(&request.streams)?;
+    access
+        .require_streams(Operation::Write, &request.stream_texts)
+        .await?;
     let (body, _share) = api.memory.read(body, BODY_BYTES_MAX).await?;
     let records = request.records(body)?;
+    // The client decides how long its body takes.
+    access.confirm_append(&request.streams).await?;
     api.names.register(&request.stream_texts).await;
     match api.log.producer(&request.streams).append(&records).await {
         Ok(positions) => Ok(Json(json!({
@@ -42,15 +48,7 @@ pub(super) async fn append(
 }
 
 /// The final outcome of an append whose answer was lost or late.
-pub(super) async fn outcome(
-    State(api): State<LogApi>,
-    client: Client,
-    Path(stamp): Path<String>,
-) -> Answer {
-    // A resume fills holes at any position in the stamp.
-    if client.is_some_and(|caller| !caller.may_resolve()) {
-        return Err(ApiError::MayNotResolve);
-    }
+pub(super) async fn outcome(State(api): State<LogApi>, Path(stamp): Path<String>) -> Answer {
     let outcomes = api.log.resume(&decode_stamp(&stamp)?).await?;
     let records = outcomes.into_iter().map(|(record, outcome)| {
         let (outcome, position) = match outcome {

@@ -6,30 +6,46 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
 use milonga_frontend_server::entries::check_start;
 use milonga_objects::cursors::{CursorCondition, CursorOutcome};
+use milonga_objects::users::Operation;
+use milonga_wire::StreamId;
 use serde_json::json;
 
-use super::context::{Client, LogApi, check_writer};
+use super::access::ClientAccess;
+use super::context::LogApi;
 use crate::protocol::error::{Answer, ApiError, cursor_json};
 use crate::protocol::request::{check_cursor_name, check_no_parameters, decode_cursor_move};
 
-pub(super) async fn show_cursor(State(api): State<LogApi>, Path(name): Path<String>) -> Answer {
+pub(super) async fn show_cursor(
+    State(api): State<LogApi>,
+    mut access: ClientAccess,
+    Path(name): Path<String>,
+) -> Answer {
     check_cursor_name(&name)?;
+    access.require_cursor(Operation::Describe, &name).await?;
     let found = api.cursors.get(&name).await?.ok_or(ApiError::NoCursor)?;
     Ok(Json(cursor_json(found)))
 }
 
 pub(super) async fn move_cursor(
     State(api): State<LogApi>,
-    client: Client,
+    mut access: ClientAccess,
     Path(name): Path<String>,
     RawQuery(query): RawQuery,
     body: Bytes,
 ) -> Answer {
     check_no_parameters(query.as_deref())?;
-    check_writer(&client, &[api.cursors.stream()])?;
     check_cursor_name(&name)?;
     let (position, expect, stream) = decode_cursor_move(&body)?;
+    let has_checked_stream = access.require_cursor(Operation::Read, &name).await?;
+    if stream.is_some() || !has_checked_stream {
+        access
+            .require_streams(Operation::Read, stream.as_slice())
+            .await?;
+    }
     check_start(&api.log, position).await?;
+    // Later requests are checked by the name of the cursor's stream.
+    api.names.register(stream.as_slice()).await;
+    let stream = stream.as_deref().map(StreamId::of_text);
     let moved = match stream {
         Some(_) => api.cursors.move_in(&name, stream, position, expect).await,
         None => api.cursors.move_to(&name, position, expect).await,
@@ -44,13 +60,13 @@ pub(super) async fn move_cursor(
 
 pub(super) async fn remove_cursor(
     State(api): State<LogApi>,
-    client: Client,
+    mut access: ClientAccess,
     Path(name): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Result<StatusCode, ApiError> {
     check_no_parameters(query.as_deref())?;
-    check_writer(&client, &[api.cursors.stream()])?;
     check_cursor_name(&name)?;
+    access.require_cursor(Operation::Delete, &name).await?;
     api.cursors
         .remove(&name, CursorCondition::Always)
         .await

@@ -10,7 +10,9 @@ use futures_util::{StreamExt, stream};
 use milonga_client::EntryKind;
 use milonga_frontend_server::entries::PrintedEntry;
 use milonga_frontend_server::terminal::json;
+use milonga_objects::users::Operation;
 
+use super::access::ClientAccess;
 use super::context::LogApi;
 use super::read::SKIPPED_MIN;
 use super::shared_tail::TailStep;
@@ -24,11 +26,20 @@ const LAST_EVENT: &str = "last-event-id";
 /// id, and misses nothing.
 pub(super) async fn follow(
     State(api): State<LogApi>,
+    mut access: ClientAccess,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
 ) -> Result<Response, ApiError> {
     let last_event = headers.get(LAST_EVENT).map(HeaderValue::as_bytes);
-    let FollowRequest { from, stream } = FollowRequest::decode(query.as_deref(), last_event)?;
+    let FollowRequest {
+        from,
+        stream,
+        stream_text,
+    } = FollowRequest::decode(query.as_deref(), last_event)?;
+    if let Some(text) = stream_text {
+        access.require_streams(Operation::Read, &[text]).await?;
+    }
+    let revoked = access.clone().until_revoked(stream);
     let end = api.log.end().await?.counter;
     let start = from.unwrap_or(end);
     // Without an id, a client that reconnects before its first record would begin later.
@@ -43,11 +54,11 @@ pub(super) async fn follow(
         Event::default().event("trimmed").data(gap)
     });
     let following = (
-        api.clone(),
+        access,
         api.tail.follow(&api.log, stream, start.max(trimmed), end),
     );
     let events = stream::unfold(Some(following), move |following| async move {
-        let (api, mut follower) = following?;
+        let (mut access, mut follower) = following?;
         let from = follower.position();
         loop {
             // After an error, or a trim that has overtaken it, the client connects again.
@@ -62,20 +73,24 @@ pub(super) async fn follow(
                     return Some((Event::default().event("unreadable").data(why), None));
                 }
                 Some(EntryKind::Data { .. }) => {
-                    let printed = api.names.printed(entry.as_slice()).await;
-                    let event = Event::default().data(json(&printed[0]));
-                    return Some((with_id(event), Some((api, follower))));
+                    let mut shown = Vec::from_iter(entry);
+                    access.retain_readable(&mut shown, stream).await.ok()?;
+                    if let Some(printed) = access.api.names.printed(&shown).await.pop() {
+                        let event = Event::default().data(json(&printed));
+                        return Some((with_id(event), Some((access, follower))));
+                    }
                 }
                 Some(EntryKind::Collected | EntryKind::Junk { .. } | EntryKind::Unwritten)
                 | None => {}
             }
             if position.next().since(from) >= SKIPPED_MIN {
-                return Some((with_id(Event::default()), Some((api, follower))));
+                return Some((with_id(Event::default()), Some((access, follower))));
             }
         }
     });
     let events = stream::iter(first.into_iter().chain(gap))
         .chain(events)
+        .take_until(revoked)
         .map(Ok::<_, Infallible>);
     let events = Sse::new(events).keep_alive(KeepAlive::default());
     // Otherwise nginx holds events back until its buffer is full.

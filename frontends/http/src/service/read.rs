@@ -5,9 +5,11 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use milonga_client::{Entry, EntryKind, Log, control};
+use milonga_objects::users::Operation;
 use milonga_wire::{Position, Span, StreamId};
 use serde_json::json;
 
+use super::access::ClientAccess;
 use super::context::LogApi;
 use crate::protocol::error::{Answer, ApiError};
 use crate::protocol::request::ReadRequest;
@@ -19,8 +21,15 @@ pub(super) const SKIPPED_MIN: u64 = 1_000;
 /// Time that a read of a stream waits for the watermark, which needs all chains.
 const WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -> Answer {
+pub(super) async fn read(
+    State(api): State<LogApi>,
+    mut access: ClientAccess,
+    RawQuery(query): RawQuery,
+) -> Answer {
     let request = ReadRequest::decode(query.as_deref())?;
+    if let Some(text) = request.stream_text {
+        access.require_streams(Operation::Read, &[text]).await?;
+    }
     let Span { start, end } = request.span;
     let trim_point = || match request.stream {
         Some(stream) => api.log.stream_trimmed(stream),
@@ -62,6 +71,7 @@ pub(super) async fn read(State(api): State<LogApi>, RawQuery(query): RawQuery) -
         None
     };
     entries.retain(|entry| entry.payload().is_some());
+    access.retain_readable(&mut entries, request.stream).await?;
     Ok(Json(json!({
         "entries": api.names.printed(&entries).await,
         "next": next,
@@ -130,11 +140,12 @@ pub(super) async fn end(State(api): State<LogApi>) -> Answer {
     Ok(Json(json!({"end": end.counter, "trimmed": trimmed})))
 }
 
-pub(super) async fn streams(State(api): State<LogApi>) -> Answer {
+pub(super) async fn streams(State(api): State<LogApi>, mut access: ClientAccess) -> Answer {
     // Without the layout servers, the list would be empty.
     api.log.newest_layout().await?;
     api.log.check_current()?;
-    let names = control::stream_names(&api.log).await;
+    let mut names = control::stream_names(&api.log).await;
+    access.retain_visible(&mut names).await?;
     let streams = names
         .iter()
         .map(|(id, name)| json!({"id": id.to_string(), "name": name}));

@@ -1,43 +1,144 @@
 //! The paths of the API, and the checks that all requests pass.
+//!
+//! - AUTH-35 Every route has a rule, which is checked before its handler runs.
 
-use axum::Router;
+use std::sync::Arc;
+
 use axum::body::to_bytes;
-use axum::extract::Request;
-use axum::http::header;
-use axum::middleware::{Next, from_fn};
+use axum::extract::{Request, State};
+use axum::handler::Handler;
+use axum::http::{Method, header};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, on};
+use axum::{Extension, Router};
 use milonga_client::Log;
+use milonga_frontend_server::login::{LoginOptions, Peer, Rights};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_frontend_server::roles::check_client;
+use milonga_objects::users::Operation;
 
+use super::access::{ALL_STREAMS, ClientAccess, allows_some_stream};
 use super::append::{append, outcome};
-use super::context::LogApi;
+use super::context::{ApiState, LogApi};
 use super::cursors::{move_cursor, remove_cursor, show_cursor};
 use super::follow::follow;
+use super::login::{identify, log_in};
 use super::read::{end, read, streams};
 use crate::protocol::DESCRIPTION;
 use crate::protocol::error::ApiError;
 
 const REASON_BYTES_MAX: usize = 1 << 10;
 
+/// The least that the client of a route needs. Handlers check the names in the request.
+#[derive(Clone, Copy)]
+enum RouteRule {
+    /// Nothing.
+    Public,
+    /// A login, where one is required.
+    Admitted,
+    /// This right to at least one stream.
+    SomeStream(Operation),
+    /// This right to all streams.
+    AllStreams(Operation),
+}
+
+impl RouteRule {
+    fn admits(self, rights: &Rights) -> bool {
+        match self {
+            Self::Public => true,
+            Self::Admitted => rights.is_admitted(),
+            Self::SomeStream(operation) => allows_some_stream(rights, operation),
+            Self::AllStreams(operation) => rights.allows(operation, ALL_STREAMS),
+        }
+    }
+}
+
+pub(super) struct ApiRoute {
+    #[cfg(test)]
+    pub(super) method: Method,
+    pub(super) path: &'static str,
+    rule: RouteRule,
+    handler: MethodRouter<LogApi>,
+}
+
 /// The routes below `/v1` that serve `log`. The bodies of appends count against `memory`.
 ///
-/// A listener that knows a client's certificate adds it to each request as an `Arc<Caller>`.
-/// Without it, a client may do what `log` may.
-pub fn log_routes(log: &Log, memory: &RequestMemory) -> Router {
-    let description = ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION);
-    let cursor = get(show_cursor).put(move_cursor).delete(remove_cursor);
-    Router::new()
-        .route("/v1/log", get(read).post(append))
-        .route("/v1/log/end", get(end))
-        .route("/v1/log/follow", get(follow))
-        .route("/v1/log/streams", get(streams))
-        .route("/v1/log/appends/{*stamp}", get(outcome))
-        .route("/v1/log/cursors/{name}", cursor)
-        .route("/v1/openapi.json", get(move || async move { description }))
-        .route_layer(from_fn(admit))
-        .with_state(LogApi::new(log, memory))
+/// Each request needs the `Arc<Peer>` of its connection as an extension.
+pub fn log_routes(log: &Log, memory: &RequestMemory, logins: LoginOptions) -> Router {
+    router(Arc::new(ApiState::new(log, memory, logins)))
+}
+
+pub(super) fn route_table() -> Vec<ApiRoute> {
+    use Operation::{Describe, Read, Write};
+    use RouteRule::{Admitted, AllStreams, Public, SomeStream};
+    let describe = || async { ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION) };
+    let cursor = "/v1/log/cursors/{name}";
+    vec![
+        route(Method::GET, "/v1/openapi.json", Public, describe),
+        route(Method::POST, "/v1/login", Admitted, log_in),
+        route(Method::GET, "/v1/log", SomeStream(Read), read),
+        route(Method::POST, "/v1/log", SomeStream(Write), append),
+        route(Method::GET, "/v1/log/end", SomeStream(Describe), end),
+        route(Method::GET, "/v1/log/follow", SomeStream(Read), follow),
+        route(
+            Method::GET,
+            "/v1/log/streams",
+            SomeStream(Describe),
+            streams,
+        ),
+        // A resume fills holes at any position in the stamp.
+        route(
+            Method::GET,
+            "/v1/log/appends/{*stamp}",
+            AllStreams(Write),
+            outcome,
+        ),
+        route(Method::GET, cursor, SomeStream(Read), show_cursor),
+        route(Method::PUT, cursor, SomeStream(Read), move_cursor),
+        route(Method::DELETE, cursor, SomeStream(Read), remove_cursor),
+    ]
+}
+
+fn route<T: 'static>(
+    method: Method,
+    path: &'static str,
+    rule: RouteRule,
+    handler: impl Handler<T, LogApi>,
+) -> ApiRoute {
+    ApiRoute {
+        #[cfg(test)]
+        method: method.clone(),
+        path,
+        rule,
+        handler: on(method.try_into().expect("it is a standard method"), handler),
+    }
+}
+
+pub(super) fn router(api: LogApi) -> Router {
+    let mut router = Router::new();
+    for route in route_table() {
+        let check = from_fn_with_state((api.clone(), route.rule), check_rule);
+        router = router.route(route.path, route.handler.route_layer(check));
+    }
+    router.route_layer(from_fn(admit)).with_state(api)
+}
+
+async fn check_rule(
+    State((api, rule)): State<(LogApi, RouteRule)>,
+    Extension(peer): Extension<Arc<Peer>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (mut head, body) = request.into_parts();
+    if !matches!(rule, RouteRule::Public) {
+        let client = identify(&api.logins, &peer, &head.headers).await?;
+        let rights = api.logins.rights(&client).await?;
+        let mut access = ClientAccess::new(api, rights);
+        access.require(|it| rule.admits(it.rights())).await?;
+        head.extensions.insert(access);
+    }
+    Ok(next.run(Request::from_parts(head, body)).await)
 }
 
 async fn admit(request: Request, next: Next) -> Result<Response, ApiError> {
@@ -67,11 +168,10 @@ async fn with_reason(response: Response) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use axum::body::Body;
     use axum::http::request::Builder;
     use milonga_client::Options;
+    use milonga_frontend_server::login::CertifiedName;
     use milonga_wire::Role;
     use miniature::{Cluster, Fault};
     use tower::ServiceExt;
@@ -82,8 +182,14 @@ mod tests {
         let (host, caller) = cluster.connect(Role::Writer);
         let memory = RequestMemory::new(&host.clock);
         let log = Log::new(host, caller, vec![cluster.address()], Options::default());
-        let request = request.body(Body::from("a record")).unwrap();
-        let response = log_routes(&log, &memory).oneshot(request).await.unwrap();
+        let mut request = request.body(Body::from("a record")).unwrap();
+        request
+            .extensions_mut()
+            .get_or_insert(Arc::new(Peer::LOCAL));
+        let response = log_routes(&log, &memory, LoginOptions::default())
+            .oneshot(request)
+            .await
+            .unwrap();
         response.status().as_u16()
     }
 
@@ -95,6 +201,18 @@ mod tests {
             (Role::Reader, None, Request::get("/v1/log"), 200),
             (Role::LogUnit, None, Request::get("/v1/log"), 403),
             (Role::Reader, None, Request::post("/v1/log"), 403),
+            (
+                Role::Writer,
+                Some("a"),
+                Request::get("/v1/log?stream=a"),
+                200,
+            ),
+            (
+                Role::Writer,
+                Some("a"),
+                Request::get("/v1/log?stream=b"),
+                403,
+            ),
             (Role::Writer, None, Request::post("/v1/log"), 200),
             (Role::Writer, Some("a"), Request::post("/v1/log"), 403),
             (
@@ -113,7 +231,11 @@ mod tests {
             let (_, mut caller) = cluster.connect(role);
             caller.streams = own_stream.into_iter().map(str::to_owned).collect();
             let case = format!("{caller:?} {request:?}");
-            let status = status_of(&cluster, request.extension(Arc::new(caller))).await;
+            let peer = Peer {
+                certificate: Some(CertifiedName::Member(caller.into())),
+                ..Peer::LOCAL
+            };
+            let status = status_of(&cluster, request.extension(Arc::new(peer))).await;
             assert_eq!(status, expected, "{case}");
         }
         let page = Request::post("/v1/log").header(header::ORIGIN, "https://example.com");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use milonga_client::{Entry, Log, control};
+use milonga_client::{Entry, Log, Unavailable, control};
 use milonga_frontend_server::entries::{PrintedEntry, lacks_name};
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
@@ -15,6 +15,8 @@ const NAMES_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct StreamNames {
     log: Log,
     known: Mutex<KnownNames>,
+    /// The start of the last refresh. Concurrent ones share a request.
+    refreshed: tokio::sync::Mutex<Option<Moment>>,
 }
 
 /// Names of streams, as the layout servers know them.
@@ -29,7 +31,39 @@ impl StreamNames {
         Self {
             log: log.clone(),
             known: Mutex::default(),
+            refreshed: tokio::sync::Mutex::default(),
         }
+    }
+
+    pub(super) fn has(&self, stream: StreamId) -> bool {
+        self.known.lock().names.contains_key(&stream)
+    }
+
+    pub(super) fn name_of(&self, stream: StreamId) -> Option<String> {
+        self.known.lock().names.get(&stream).cloned()
+    }
+
+    /// Adds names to the cache. An id keeps its first one, since grants go by it.
+    pub(super) fn insert(&self, names: impl IntoIterator<Item = (StreamId, String)>) {
+        let mut known = self.known.lock();
+        for (stream, name) in names {
+            known.names.entry(stream).or_insert(name);
+        }
+    }
+
+    /// Learns the names that were registered before this call.
+    pub(super) async fn refresh(&self) -> Result<(), Unavailable> {
+        let clock = &self.log.host().clock;
+        let asked = clock.now();
+        let mut refreshed = self.refreshed.lock().await;
+        if refreshed.is_none_or(|began| began <= asked) {
+            let began = clock.now();
+            // Without the layout servers, the list would be empty.
+            self.log.newest_layout().await?;
+            self.insert(control::stream_names(&self.log).await);
+            *refreshed = Some(began);
+        }
+        Ok(())
     }
 
     /// Registers names, once each. Streams that were given by their ids have none.
@@ -47,7 +81,7 @@ impl StreamNames {
         };
         let names: Vec<String> = new.values().cloned().collect();
         if !new.is_empty() && control::name_streams(&self.log, &names).await {
-            self.known.lock().names.extend(new);
+            self.insert(new);
         }
     }
 
@@ -60,10 +94,8 @@ impl StreamNames {
             is_old && entries.iter().any(|entry| lacks_name(entry, &known.names))
         };
         if is_due {
-            let names = control::stream_names(&self.log).await;
-            let mut known = self.known.lock();
-            known.names.extend(names);
-            known.read = Some(now);
+            self.insert(control::stream_names(&self.log).await);
+            self.known.lock().read = Some(now);
         }
         let known = self.known.lock();
         entries

@@ -9,6 +9,7 @@ use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
 use milonga_client::{ClusterConfig, Log};
 use milonga_etcd::{EtcdServer, FrontendInfo, FrontendLimits};
+use milonga_frontend_server::login::LoginOptions;
 use milonga_http::log_routes;
 
 use super::port::{PortOptions, listen, parse_url};
@@ -90,6 +91,7 @@ impl EtcdOptions {
 pub(crate) struct EtcdAssembly {
     pub(crate) server: EtcdServer,
     log: Log,
+    logins: LoginOptions,
     metrics: MetricsRegistry,
 }
 
@@ -115,6 +117,7 @@ impl EtcdAssembly {
             },
         };
         Ok(Self {
+            logins: listener.login_options().clone(),
             server: EtcdServer::open(log, listener, &options.keyspace, info).await?,
             log: log.clone(),
             metrics,
@@ -126,9 +129,10 @@ impl EtcdAssembly {
         let Self {
             server,
             log,
+            logins,
             metrics,
         } = self;
-        let others = log_routes(&log, server.frontend().request_memory())
+        let others = log_routes(&log, server.frontend().request_memory(), logins)
             .route("/metrics", get(|| async move { metrics.response() }));
         server.run(others, stop).await.map_err(Failure::failed)
     }

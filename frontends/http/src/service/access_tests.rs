@@ -1,0 +1,359 @@
+//! Users at the API, on a cluster in memory.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, header};
+use axum::response::Response;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use milonga_client::{Log, Options, control};
+use milonga_frontend_server::entries::streams_of_object;
+use milonga_frontend_server::login::passwords::scram_hash;
+use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
+use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_objects::users::Operation::{All, Read};
+use milonga_objects::users::{
+    Grant, Grantee, NamePattern, Operation, PasswordHash, PolicyChange, ROOT, ResourceKind,
+    ScramMechanism, Users, UsersState, UsersUpdate,
+};
+use milonga_objects::{Map, Object};
+use milonga_wire::{Role, StreamId};
+use miniature::Cluster;
+use serde_json::Value;
+use tower::ServiceExt;
+
+use super::context::{ApiState, LogApi};
+use super::routes::{route_table, router};
+use crate::protocol::DESCRIPTION;
+
+/// A front end that requires logins. Each password is `right`.
+struct Fixture {
+    _cluster: Cluster,
+    log: Log,
+    users: Users,
+    api: LogApi,
+    routes: Router,
+}
+
+fn grants(operation: Operation, prefix: &str) -> BTreeSet<Grant> {
+    [ResourceKind::Stream, ResourceKind::Group]
+        .map(|kind| Grant::allow(operation, kind, NamePattern::Prefix(prefix.into())))
+        .into()
+}
+
+fn basic(name: &str, password: &str) -> String {
+    format!(
+        "Basic {}",
+        BASE64_STANDARD.encode(format!("{name}:{password}"))
+    )
+}
+
+async fn json_of(response: Response) -> Value {
+    assert_eq!(response.status(), 200);
+    serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap()
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let cluster = Cluster::new(1, 1, 64, 1);
+        let (host, caller) = cluster.connect(Role::Control);
+        let memory = RequestMemory::new(&host.clock);
+        let log = Log::new(host, caller, vec![cluster.address()], Options::default());
+        let options = LoginOptions {
+            requires_login: true,
+            ..LoginOptions::default()
+        };
+        let api = Arc::new(ApiState::new(&log, &memory, options));
+        let users = Users::of(&milonga_objects::Objects::new(&log));
+        let fixture = Self {
+            _cluster: cluster,
+            routes: router(api.clone()),
+            log,
+            users,
+            api,
+        };
+        let hash = PasswordHash::Scram(scram_hash(ScramMechanism::Sha256, b"right", vec![1], 1));
+        for name in ["idle", "other", "reader", "writer", "wide", "root"] {
+            fixture
+                .change(PolicyChange::AddUser(name.into(), vec![hash.clone()]))
+                .await;
+        }
+        for (name, operation, prefix) in [
+            ("other", All, "b"),
+            ("reader", Read, "a"),
+            ("writer", All, "a"),
+            ("wide", All, ""),
+        ] {
+            fixture
+                .regrant(name, BTreeSet::new(), grants(operation, prefix))
+                .await;
+        }
+        fixture
+            .change(PolicyChange::AssignRole("root".into(), ROOT.into()))
+            .await;
+        fixture
+    }
+
+    async fn change(&self, change: PolicyChange) {
+        self.users
+            .update(&UsersUpdate::Change(change))
+            .await
+            .unwrap()
+            .1
+            .unwrap();
+    }
+
+    async fn regrant(&self, name: &str, revoked: BTreeSet<Grant>, granted: BTreeSet<Grant>) {
+        let grantee = Grantee::User(name.into());
+        self.change(PolicyChange::ChangeGrants {
+            grantee,
+            revoked,
+            granted,
+        })
+        .await;
+    }
+
+    /// Appends as a command does, not through the front end.
+    async fn append(&self, text: &'static str, names: &[&str]) {
+        let streams: Vec<_> = names.iter().map(|it| StreamId::of_name(it)).collect();
+        let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+        control::name_streams(&self.log, &names).await;
+        self.log.append_to(text, &streams).await.unwrap();
+    }
+
+    /// Sends `METHOD PATH [BODY]`.
+    async fn send(&self, peer: Peer, proof: Option<String>, line: &str) -> Response {
+        let mut words = line.split(' ');
+        let mut request = Request::builder()
+            .method(words.next().unwrap())
+            .uri(words.next().unwrap())
+            .extension(Arc::new(peer));
+        if let Some(proof) = proof {
+            request = request.header(header::AUTHORIZATION, proof);
+        }
+        let request = request.body(Body::from(words.collect::<String>())).unwrap();
+        self.routes.clone().oneshot(request).await.unwrap()
+    }
+
+    async fn ask(&self, user: &str, line: &str) -> Response {
+        self.send(Peer::LOCAL, Some(basic(user, "right")), line)
+            .await
+    }
+
+    async fn read(&self, user: &str, query: &str) -> Vec<String> {
+        let page = json_of(self.ask(user, &format!("GET /v1/log?{query}")).await).await;
+        page["entries"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| {
+                BASE64_STANDARD
+                    .decode(it["data"].as_str().unwrap())
+                    .unwrap()
+            })
+            .map(|it| String::from_utf8_lossy(&it).into_owned())
+            .collect()
+    }
+}
+
+/// A request about `a`, and its statuses for `idle`, `other`, `reader` and `writer`.
+fn case_of(route: &str) -> (&'static str, [u16; 4]) {
+    match route {
+        "GET /v1/openapi.json" | "POST /v1/login" => ("", [200; 4]),
+        "GET /v1/log" | "GET /v1/log/follow" => ("?stream=a", [403, 403, 200, 200]),
+        "POST /v1/log" => ("?stream=a x", [403, 403, 403, 200]),
+        "GET /v1/log/end" | "GET /v1/log/streams" => ("", [403, 200, 200, 200]),
+        "GET /v1/log/appends/{stamp}" => ("x", [403; 4]),
+        "GET /v1/log/cursors/{name}" => ("a", [403, 403, 404, 404]),
+        "PUT /v1/log/cursors/{name}" => (r#"a {"position":0,"stream":"a"}"#, [403, 403, 200, 200]),
+        "DELETE /v1/log/cursors/{name}" => ("a", [403, 403, 403, 204]),
+        _ => panic!("{route} has no expected statuses"),
+    }
+}
+
+/// AUTH-35.
+#[tokio::test(start_paused = true)]
+async fn every_route_serves_only_the_users_that_its_rule_names() {
+    let description: Value = serde_json::from_str(DESCRIPTION).unwrap();
+    let mut described = BTreeSet::new();
+    for (path, methods) in description["paths"].as_object().unwrap() {
+        let methods = methods
+            .as_object()
+            .unwrap()
+            .keys()
+            .filter(|it| *it != "parameters");
+        described.extend(methods.map(|it| format!("{} {path}", it.to_uppercase())));
+    }
+    let fixture = Fixture::new().await;
+    for route in route_table() {
+        let route = format!("{} {}", route.method, route.path.replace('*', ""));
+        assert!(described.remove(&route), "{route}");
+        let (rest, expected) = case_of(&route);
+        let line = format!("{}{rest}", route.split('{').next().unwrap());
+        let stranger = if route.ends_with(".json") { 200 } else { 401 };
+        for proof in [
+            None,
+            Some(basic("writer", "wrong")),
+            Some("Bearer x".into()),
+            Some("Basic".into()),
+        ] {
+            assert_eq!(
+                fixture.send(Peer::LOCAL, proof, &line).await.status(),
+                stranger,
+                "{line}"
+            );
+        }
+        for (user, status) in ["idle", "other", "reader", "writer"]
+            .into_iter()
+            .zip(expected)
+        {
+            assert_eq!(
+                fixture.ask(user, &line).await.status(),
+                status,
+                "{user}: {line}"
+            );
+        }
+    }
+    assert_eq!(described, BTreeSet::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn tokens_and_certificates_prove_users_and_secrets_need_a_safe_connection() {
+    let fixture = Fixture::new().await;
+    let answer = json_of(fixture.ask("reader", "POST /v1/login").await).await;
+    let token = Some(format!("Bearer {}", answer["token"].as_str().unwrap()));
+    let certified = Peer {
+        certificate: Some(CertifiedName::User("reader".into())),
+        ..Peer::LOCAL
+    };
+    let exposed = Peer {
+        may_send_secrets: false,
+        ..Peer::LOCAL
+    };
+
+    for (peer, proof, expected) in [
+        (Peer::LOCAL, token.clone(), [200, 403, 401]),
+        (certified, None, [200, 403, 401]),
+        (exposed, token, [403; 3]),
+    ] {
+        for (line, status) in [
+            "GET /v1/log?stream=a",
+            "POST /v1/log?stream=a",
+            "POST /v1/login",
+        ]
+        .into_iter()
+        .zip(expected)
+        {
+            assert_eq!(
+                fixture
+                    .send(peer.clone(), proof.clone(), line)
+                    .await
+                    .status(),
+                status,
+                "{peer:?} {line}"
+            );
+        }
+    }
+}
+
+/// AUTH-32, AUTH-33.
+#[tokio::test(start_paused = true)]
+async fn a_record_is_shown_only_with_a_right_to_all_its_streams() {
+    let fixture = Fixture::new().await;
+    fixture.users.snapshot().await.unwrap();
+    for (text, streams) in [
+        ("a", &["a"][..]),
+        ("both", &["a", "b"]),
+        ("b", &["b"]),
+        ("none", &[]),
+    ] {
+        fixture.append(text, streams).await;
+    }
+    let [a, b] = ["a", "b"].map(StreamId::of_name);
+
+    for query in ["", "stream=a", &format!("stream={a}")] {
+        assert_eq!(fixture.read("reader", query).await, ["a"], "{query}");
+    }
+    assert_eq!(fixture.read("wide", "").await, ["a", "both", "b", "none"]);
+    assert!(!fixture.read("root", "").await.concat().contains("reader"));
+    let listed = json_of(fixture.ask("reader", "GET /v1/log/streams").await).await;
+    assert_eq!(listed["streams"].as_array().unwrap().len(), 1);
+    let of_b = r#"PUT /v1/log/cursors/a1 {"position":0,"stream":"b"}"#;
+    json_of(fixture.ask("wide", of_b).await).await;
+    for line in [
+        &format!("GET /v1/log?stream={b}"),
+        &format!("POST /v1/log?stream={b}"),
+        "POST /v1/log?stream=a&stream=b",
+        "POST /v1/log",
+        "DELETE /v1/log/cursors/a1",
+        &of_b.replace("a1", "a2"),
+        r#"PUT /v1/log/cursors/a3 {"position":0}"#,
+    ] {
+        assert_eq!(fixture.ask("writer", line).await.status(), 403, "{line}");
+    }
+}
+
+/// AUTH-32, AUTH-34. Names are entered under other ids, in place of real collisions.
+#[tokio::test(start_paused = true)]
+async fn no_grant_reaches_an_object_or_a_stream_of_another_name() {
+    let fixture = Fixture::new().await;
+    let map = Map::open(fixture.users.objects(), "m").await.unwrap();
+    let mut refused = vec![("writer", "a-twin".to_owned())];
+    fixture
+        .api
+        .names
+        .insert([(StreamId::of_name("a-twin"), "b".to_owned())]);
+    for stream in streams_of_object("map", map.stream()) {
+        fixture.api.names.insert([(stream, "a".to_owned())]);
+        refused.push(("wide", stream.to_string()));
+    }
+    refused.extend(["directory", "cursors", "map/removed/7"].map(|it| ("wide", it.to_owned())));
+    refused.extend(
+        streams_of_object(UsersState::KIND, UsersState::stream())
+            .map(|it| ("root", it.to_string())),
+    );
+
+    for (user, stream) in refused {
+        for route in ["GET /v1/log", "POST /v1/log", "GET /v1/log/follow"] {
+            let line = format!("{route}?stream={stream}");
+            assert_eq!(
+                fixture.ask(user, &line).await.status(),
+                403,
+                "{user}: {line}"
+            );
+        }
+    }
+}
+
+/// AUTH-33. The clock is simulated.
+#[tokio::test(start_paused = true)]
+async fn a_follower_gets_only_its_records_and_ends_within_five_seconds_of_a_revocation() {
+    for line in ["GET /v1/log/follow", "GET /v1/log/follow?stream=a"] {
+        let fixture = Fixture::new().await;
+        let clock = &fixture.log.host().clock;
+        let body = fixture.ask("reader", line).await.into_body();
+        let mut events = Box::pin(to_bytes(body, usize::MAX));
+        fixture.append("both", &["a", "b"]).await;
+        fixture.append("own", &["a", "a-new"]).await;
+        clock
+            .within(Duration::from_secs(9), &mut events)
+            .await
+            .unwrap_err();
+
+        fixture
+            .regrant("reader", grants(Read, "a"), BTreeSet::new())
+            .await;
+
+        let events = clock
+            .within(Duration::from_secs(5), events)
+            .await
+            .unwrap()
+            .unwrap();
+        let events = String::from_utf8_lossy(&events);
+        assert_eq!(events.matches("data: ").count(), 1, "{events}");
+        assert!(events.contains("a-new"), "{events}");
+    }
+}

@@ -1,0 +1,90 @@
+//! The streams of objects and of Milonga itself, which grants on streams do not reach (AUTH-34).
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use milonga_frontend_server::entries::{INTERNAL_STREAMS, streams_of_object};
+use milonga_host::sync::Mutex;
+use milonga_objects::directory::DirectoryState;
+use milonga_objects::{Object, Objects, PlayError, View};
+use milonga_wire::{Position, StreamId};
+
+/// The same as for the users, so the directory needs no requests of its own.
+const AGE_MAX: Duration = Duration::from_secs(4);
+/// Milonga's kinds of named objects, besides those that begin with `kafka-`.
+const KINDS: [&str; 9] = [
+    "counter", "etcd", "folder", "kafka", "lock", "map", "queue", "register", "set",
+];
+
+type StreamSet = Arc<BTreeSet<StreamId>>;
+
+pub(super) struct ObjectStreams {
+    objects: Objects,
+    /// Loaded by the first user that needs it.
+    directory: OnceLock<View<DirectoryState>>,
+    /// The streams, with the last change of the directory that they are known to have.
+    known: Mutex<Option<(Option<Position>, StreamSet)>>,
+}
+
+impl ObjectStreams {
+    pub(super) fn new(objects: &Objects) -> Self {
+        Self {
+            objects: objects.clone(),
+            directory: OnceLock::new(),
+            known: Mutex::default(),
+        }
+    }
+
+    /// The streams of a few seconds ago. It usually sends nothing.
+    pub(super) async fn recent(&self) -> Result<StreamSet, PlayError> {
+        Box::pin(self.directory().read_within(AGE_MAX, |_| ())).await?;
+        self.collect()
+    }
+
+    /// The streams of all objects that were created before this call.
+    pub(super) async fn current(&self) -> Result<StreamSet, PlayError> {
+        Box::pin(self.directory().sync()).await?;
+        self.collect()
+    }
+
+    fn directory(&self) -> &View<DirectoryState> {
+        self.directory
+            .get_or_init(|| self.objects.host(StreamId::of_name(DirectoryState::KIND)))
+    }
+
+    fn collect(&self) -> Result<StreamSet, PlayError> {
+        let mut known = self.known.lock();
+        let applied = self.directory().applied();
+        if let Some((_, streams)) = known.as_ref().filter(|(at, _)| *at == applied) {
+            return Ok(streams.clone());
+        }
+        let mut streams: BTreeSet<_> = self.directory().read_local(|directory| {
+            directory
+                .all()
+                .flat_map(|(_, it)| streams_of_object(&it.kind, it.stream))
+                .collect()
+        })?;
+        for name in INTERNAL_STREAMS {
+            streams.extend(streams_of_object(name, StreamId::of_name(name)));
+        }
+        streams.insert(StreamId::NONE);
+        Ok(known.insert((applied, Arc::new(streams))).1.clone())
+    }
+}
+
+/// True for the names that the streams of removed and future objects have: `KIND/NAME/POSITION`,
+/// and those of snapshots. The directory lists neither.
+pub(super) fn is_reserved_name(name: &str) -> bool {
+    let Some((first, rest)) = name.split_once('/') else {
+        return false;
+    };
+    let last = rest.rsplit_once('/').map_or("", |(_, last)| last);
+    match first {
+        "milonga" => true,
+        "snapshots" | "snapshot-parts" => last.parse::<StreamId>().is_ok(),
+        kind => {
+            (KINDS.contains(&kind) || kind.starts_with("kafka-")) && last.parse::<u64>().is_ok()
+        }
+    }
+}
