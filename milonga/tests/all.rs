@@ -39,6 +39,7 @@ mod seats;
 mod signals;
 mod support;
 mod upgrade;
+mod users;
 mod verify;
 mod watching;
 mod write_modes;

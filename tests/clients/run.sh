@@ -11,6 +11,7 @@
 # root, iproute2, Java 17 and Maven; scaling root and iproute2; the Helm chart these, micromamba and openssl.
 # Flink and the Java history need Java 17 and Maven, Debezium also micromamba; franz-go Go 1.26.
 # The guides for moving in need iproute2 and user namespaces; those for etcd and Kubernetes Go 1.26, openssl and jq.
+# The company's certificates need micromamba, OpenSSL 3 and curl.
 # The clients' packages come from their registries and go to a temporary folder.
 # A client whose programs are missing is skipped.
 # The exit code is 1 if a client failed; then the folder with all logs stays. HISTORY_SECONDS: duration of
@@ -81,6 +82,10 @@ kubernetes_packages() {
 kubernetes_storage_packages() {
     cp -r "$here/kubernetes_storage" "$WORK" && harness_packages || return
     nice go -C "$WORK/kubernetes_storage" test -mod=mod -vet=off -c k8s.io/apiserver/pkg/storage/etcd3
+}
+
+kubeadm_packages() {
+    openssl version && curl --version && conda_packages kubeadm kubernetes-{server,node,client}=1.34.3
 }
 
 coredns_packages() {
@@ -226,6 +231,7 @@ try_client python_etcd3gw "$python $here/python_etcd3gw.py" python_packages etcd
 try_client node_etcd3 "node $here/node_etcd3.js" node_packages etcd3@1.1.2
 try_client patroni "$here/patroni.sh" \
     python_packages 'patroni[etcd3]==4.1.5' psycopg2-binary==2.9.13
+try_client company_certificates "$here/company_certificates.sh $WORK/conda/kubeadm/bin" kubeadm_packages
 try_client vault "$here/vault.sh $WORK/conda/vault/bin" conda_packages vault vault=2.0.1
 try_client coredns "$python $here/coredns.py $WORK/conda/coredns/bin/coredns" coredns_packages
 

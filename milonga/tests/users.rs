@@ -1,0 +1,162 @@
+//! `milonga user`, and the flags for logins, at a real front end.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use crate::etcd::Frontend;
+use crate::support::load::Wait;
+use crate::support::{Dev, Ran, SMALL};
+
+fn command(dev: &Dev, line: &str) -> Ran {
+    dev.run(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn set_password(dev: &Dev, verb: &str, input: &str) -> Ran {
+    dev.feed(
+        &["user", verb, "annabel", "--password-stdin"],
+        input.as_bytes(),
+    )
+}
+
+/// The status of an answer; 0 if there is none.
+fn status_in(answer: impl std::io::Read) -> u16 {
+    let mut line = String::new();
+    let _ = BufReader::new(answer).read_line(&mut line);
+    line.split(' ').nth(1).map_or(0, |it| it.parse().unwrap())
+}
+
+/// AUTH-4, AUTH-32.
+#[test]
+fn users_are_managed_by_commands_that_print_no_secret() {
+    let dev = Dev::start(&SMALL);
+    set_password(&dev, "add", "\n").refused(2, &["password"]);
+    set_password(&dev, "add", "right\n").done();
+    for (line, code) in [
+        ("add annabel --no-password", 4),
+        ("grant other read --key a", 5),
+        ("grant annabel read", 2),
+        ("grant annabel read --key a*b", 2),
+        ("grant annabel write --topic a* --key a --key b", 0),
+        ("revoke annabel write --key a --key misspelt", 5),
+        ("revoke annabel write --key a --key b", 0),
+        ("role add team", 0),
+        ("role grant team admin", 2),
+        ("role assign team annabel", 0),
+        ("require-login", 4),
+        ("grant annabel admin", 0),
+        ("require-login", 0),
+        ("remove annabel", 4),
+        ("allow-anonymous", 0),
+        ("revoke annabel admin", 0),
+    ] {
+        let ran = command(&dev, &format!("user {line}"));
+        assert_eq!(ran.code, code, "{line}: {ran:?}");
+    }
+
+    let operations = ["Read", "Write", "Create", "DescribeConfigs"];
+    let grant =
+        json!({"effect": "Allow", "kind": "Topic", "pattern": "a*", "operations": operations});
+    assert_eq!(
+        command(&dev, "user list -o json").json(),
+        json!({"name": "annabel", "has_password": true, "roles": ["team"], "grants": [grant]})
+    );
+    assert!(
+        !command(&dev, "log read 0.. --raw")
+            .done()
+            .out
+            .contains("annabel")
+    );
+    let records = command(&dev, "log read 0.. --stream users-and-grants -o json").lines();
+    assert!(!records.is_empty() && records.iter().all(|it| it["data"].is_null()));
+    assert_ne!(
+        command(&dev, "log append x --stream users-and-grants").code,
+        0
+    );
+}
+
+#[tokio::test]
+async fn a_port_requires_logins_and_audits_those_that_fail() {
+    let dev = Dev::start(&SMALL);
+    let audit = dev.file("audit");
+    let front = Frontend::start_command(
+        "http",
+        &dev.file("milonga.toml"),
+        &["--require-login", "--audit", &audit],
+    );
+    let append = |password: &str| {
+        let proof = BASE64_STANDARD.encode(format!("annabel:{password}"));
+        status_in(front.send(
+            &format!("POST /v1/log?stream=a HTTP/1.0\r\nAuthorization: Basic {proof}"),
+            "x",
+        ))
+    };
+    set_password(&dev, "add", "former").done();
+    set_password(&dev, "password", "right\r\n").done();
+
+    assert_eq!(status_in(front.send("GET /v1/log HTTP/1.0", "")), 401);
+    assert_eq!([append("former"), append("right")], [401, 403]);
+    command(&dev, "user grant annabel write --stream a").done();
+    assert_eq!(append("right"), 200);
+
+    let read = || std::fs::read_to_string(&audit).unwrap();
+    Wait::until("the audit log", || read().ends_with('\n')).await;
+    let line: Value = serde_json::from_str(&read()).unwrap();
+    assert_eq!([&line["name"], &line["does"]], ["annabel", "log in"]);
+    assert!(!read().contains("former"));
+}
+
+/// AUTH-30, AUTH-31. `tests/clients/company_certificates.sh` has other kinds of keys and names.
+#[test]
+fn a_certificate_of_an_authority_for_users_has_no_role() {
+    let dev = Dev::start(&SMALL);
+    command(
+        &dev,
+        &format!(
+            "certs issue --dir {} --role admin --name web --host localhost",
+            dev.file("certs")
+        ),
+    )
+    .done();
+    let [ca, cert, key] =
+        ["ca.pem", "web.pem", "web.key"].map(|it| dev.file(&format!("certs/{it}")));
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(&ca).unwrap())
+        .unwrap();
+    let client = ClientConfig::builder().with_root_certificates(roots);
+    let clients = [
+        client.clone().with_no_client_auth(),
+        client
+            .with_client_auth_cert(
+                vec![CertificateDer::from_pem_file(&cert).unwrap()],
+                PrivateKeyDer::from_pem_file(&key).unwrap(),
+            )
+            .unwrap(),
+    ];
+
+    for (flags, expected) in [
+        (&[][..], [0, 200]),
+        (&["--require-login"], [401, 200]),
+        (&["--client-ca", &ca], [0, 403]),
+    ] {
+        let flags = [&["--tls-cert", &cert, "--tls-key", &key], flags].concat();
+        let front = Frontend::start_command("http", &dev.file("milonga.toml"), &flags);
+        let statuses = clients.clone().map(|config| {
+            let tls = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap());
+            let tcp = TcpStream::connect(&front.address).unwrap();
+            tcp.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            let mut stream = StreamOwned::new(tls.unwrap(), tcp);
+            let _ = stream.write_all(b"GET /v1/log HTTP/1.0\r\n\r\n");
+            status_in(stream)
+        });
+        assert_eq!(statuses, expected, "{flags:?}");
+    }
+}
