@@ -39,10 +39,11 @@ impl EtcdServer {
         keyspace: &str,
         info: FrontendInfo,
     ) -> Result<Self, OpenError> {
+        let logins = listener.login_options().clone();
         let advertised = info.client_urls.first().cloned();
         Ok(Self {
             log: log.clone(),
-            frontend: Frontend::open(log, keyspace, info).await?,
+            frontend: Frontend::open_with_logins(log, keyspace, info, logins).await?,
             keyspace: keyspace.to_owned(),
             url: advertised.unwrap_or_else(|| listener.url()),
             listener,

@@ -19,6 +19,7 @@ pub(crate) use self::messages::alarm_request::AlarmAction;
 pub(crate) use self::messages::compare::{CompareResult, CompareTarget, Operand};
 pub(crate) use self::messages::event::EventType;
 pub(crate) use self::messages::health_check_response::ServingStatus;
+pub(crate) use self::messages::permission::PermissionType;
 pub(crate) use self::messages::range_request::{SortOrder, SortTarget};
 pub(crate) use self::messages::request_op::Request as Operation;
 pub(crate) use self::messages::response_op::Response as OperationResult;

@@ -5,11 +5,16 @@
 //! ```text
 //! Frontend                                  puts them together, and lists the methods
 //! Locks      Maintenance
-//! Keys       Leases      Health
+//! Keys       Leases      Health      Auth
 //! Quota      Members     Compactor   Snapshots   watches
+//! Access                                    checks the rights of a client
 //! Replica                                   follows the log, reads, appends
 //! ```
 
+mod access;
+#[cfg(test)]
+mod access_tests;
+mod auth;
 pub(crate) mod change_feed;
 mod compaction;
 #[cfg(test)]

@@ -3,6 +3,9 @@
 pub(crate) mod check;
 pub(crate) mod keyspace;
 pub(crate) mod lease_clocks;
+pub(crate) mod permissions;
 mod prefix_index;
+pub(crate) mod rules;
 pub(crate) mod snapshot_file;
+pub(crate) mod stored_users;
 pub(crate) mod watchers;

@@ -71,9 +71,66 @@ pub(crate) enum EtcdError {
     SortedRangeStream,
     #[error("RangeStream does not support revision filters")]
     FilteredRangeStream,
+    #[error("etcdserver: user name is empty")]
+    UserNameEmpty,
+    #[error("etcdserver: role name is empty")]
+    RoleNameEmpty,
+    #[error("etcdserver: authentication failed, invalid user ID or password")]
+    AuthFailed,
+    #[error("etcdserver: invalid auth management")]
+    InvalidAuthManagement,
+    #[error("etcdserver: permission not given")]
+    PermissionNotGiven,
+    #[error("etcdserver: invalid auth token")]
+    InvalidToken,
+    #[error("etcdserver: authentication is not enabled")]
+    AuthNotEnabled,
+    #[error("etcdserver: root user does not exist")]
+    NoRootUser,
+    #[error("etcdserver: root user does not have root role")]
+    NoRootRole,
+    #[error("etcdserver: user name already exists")]
+    UserExists,
+    #[error("etcdserver: user name not found")]
+    UserNotFound,
+    #[error("etcdserver: role name already exists")]
+    RoleExists,
+    #[error("etcdserver: role name not found")]
+    RoleNotFound,
+    #[error("etcdserver: role is not granted to the user")]
+    RoleNotGranted,
+    #[error("etcdserver: permission is not granted to the role")]
+    PermissionNotGranted,
+    #[error("etcdserver: too many requests")]
+    TooManyLogins,
+    #[error("etcdserver: passwords and tokens are not accepted in plain text; connect with TLS")]
+    SecretInPlainText,
+    #[error("etcdserver: this front end requires logins, since it has TLS or --require-login")]
+    LoginsRequiredByPort,
+    #[error("etcdserver: the lease has got other keys meanwhile; repeat the request")]
+    LeaseKeysChanged,
+    /// A name or a number of users that etcd would accept.
+    #[error("etcdserver: {0}")]
+    UsersLimit(String),
+    /// A refusal by `Lock` or `Election`, where etcd keeps the text and loses the code.
+    #[error("{0}")]
+    WithoutCode(String),
 }
 
 impl EtcdError {
+    /// True if the client lacks a login or a right.
+    pub(crate) fn is_denial(&self) -> bool {
+        matches!(
+            self,
+            Self::UserNameEmpty | Self::InvalidToken | Self::PermissionDenied
+        )
+    }
+
+    /// The error as gRPC for Go prints it, which is etcd's reason for refusing a watcher.
+    pub(crate) fn cancel_reason(&self) -> String {
+        format!("rpc error: code = {:?} desc = {self}", self.code())
+    }
+
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::EmptyKey
@@ -83,21 +140,46 @@ impl EtcdError {
             | Self::TooManyOperations
             | Self::DuplicateKey
             | Self::InvalidSortOption
-            | Self::RequestTooLarge => Code::InvalidArgument,
+            | Self::RequestTooLarge
+            | Self::UserNameEmpty
+            | Self::RoleNameEmpty
+            | Self::AuthFailed
+            | Self::InvalidAuthManagement
+            | Self::PermissionNotGiven
+            | Self::UsersLimit(_) => Code::InvalidArgument,
             Self::Compacted | Self::FutureRevision | Self::TtlTooLarge => Code::OutOfRange,
             Self::LeaseNotFound => Code::NotFound,
-            Self::LeaseExists | Self::NotEmpty | Self::OtherImport => Code::FailedPrecondition,
+            Self::LeaseExists
+            | Self::NotEmpty
+            | Self::OtherImport
+            | Self::AuthNotEnabled
+            | Self::NoRootUser
+            | Self::NoRootRole
+            | Self::UserExists
+            | Self::UserNotFound
+            | Self::RoleExists
+            | Self::RoleNotFound
+            | Self::RoleNotGranted
+            | Self::PermissionNotGranted
+            | Self::SecretInPlainText
+            | Self::LoginsRequiredByPort => Code::FailedPrecondition,
             Self::TimedOut
             | Self::Unavailable(_)
             | Self::Importing
             | Self::LogLost
-            | Self::Stopping => Code::Unavailable,
-            Self::TooManyLargeRequests | Self::NoSpace => Code::ResourceExhausted,
+            | Self::Stopping
+            | Self::LeaseKeysChanged => Code::Unavailable,
+            Self::TooManyLargeRequests | Self::NoSpace | Self::TooManyLogins => {
+                Code::ResourceExhausted
+            }
+            Self::InvalidToken => Code::Unauthenticated,
             Self::SortedRangeStream | Self::FilteredRangeStream => Code::Unimplemented,
             Self::PermissionDenied => Code::PermissionDenied,
-            Self::NoLeader | Self::NotLeader | Self::SessionExpired | Self::MissingLeaderKey => {
-                Code::Unknown
-            }
+            Self::NoLeader
+            | Self::NotLeader
+            | Self::SessionExpired
+            | Self::MissingLeaderKey
+            | Self::WithoutCode(_) => Code::Unknown,
         }
     }
 }

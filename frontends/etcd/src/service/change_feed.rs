@@ -174,7 +174,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::{CompactionRequest, PutRequest};
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::replica::PAUSE;
     use crate::service::testing::frontend;
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use milonga_host::Host;
 
+use super::access::Access;
 use super::change_feed::release_history;
 use super::quota::Quota;
-use super::replica::{Access, Answer, PAUSE, Replica};
+use super::replica::{Answer, PAUSE, Replica};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{CompactionRequest, HeaderResponse};
 use crate::state::keyspace::{Keyspace, KeyspaceUpdate};
@@ -32,7 +33,7 @@ pub(super) async fn drop_compacted_history(host: Host, replica: Weak<Replica>, q
         let dropped = replica.view().read_stale(|keyspace| keyspace.dropped);
         if let Some(revision) = due.filter(|due| *due > dropped) {
             let update = KeyspaceUpdate::DropHistory { revision };
-            if let Err(error) = replica.update(Access::Full, &update).await {
+            if let Err(error) = replica.update(&update).await {
                 tracing::debug!(%error, "compacted history is kept for longer");
             }
         }
@@ -61,7 +62,7 @@ impl Compactor {
     /// have taken place.
     pub(super) async fn compact(
         self: Arc<Self>,
-        access: Access,
+        _: Access,
         request: CompactionRequest,
     ) -> Answer<HeaderResponse> {
         let revision = request.revision;
@@ -69,7 +70,7 @@ impl Compactor {
         while let Some(revision) = self.replica.read(next_step).await? {
             match self
                 .replica
-                .update(access, &KeyspaceUpdate::Compact { revision })
+                .update(&KeyspaceUpdate::Compact { revision })
                 .await
             {
                 // Another client may compact at the same time.
@@ -79,7 +80,7 @@ impl Compactor {
         }
         let (revision, _) = self
             .replica
-            .update(access, &KeyspaceUpdate::Compact { revision })
+            .update(&KeyspaceUpdate::Compact { revision })
             .await?;
         release_history(self.replica.view()).await;
         Ok(self.replica.done(revision))
@@ -90,7 +91,7 @@ impl Compactor {
         let is_lower = self.replica.read(Keyspace::revision).await? < revision;
         if is_lower {
             let raise = KeyspaceUpdate::RaiseRevision { revision };
-            self.replica.update(Access::Full, &raise).await?;
+            self.replica.update(&raise).await?;
         }
         Ok(is_lower)
     }
@@ -138,8 +139,8 @@ mod tests {
     use super::*;
     use crate::Frontend;
     use crate::protocol::{Operation, PutRequest, RequestOp, TxnRequest};
+    use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
-    use crate::service::replica::Access::Full;
     use crate::service::testing::{frontend, put_key};
 
     /// Regression: a compaction of a million changes held up all requests for seconds.

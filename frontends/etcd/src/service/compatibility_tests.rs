@@ -10,7 +10,7 @@ use miniature::{Cluster, Fault};
 use serde_json::{Value, json};
 use tower::Service;
 
-use super::replica::Access::Full;
+use super::access::Access::Full;
 use super::testing::{frontend, put_key};
 use super::watch::serve_watches;
 use crate::Frontend;

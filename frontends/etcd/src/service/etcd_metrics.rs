@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::Frontend;
     use crate::protocol::{CompactionRequest, EmptyRequest};
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::testing::{frontend, put_key};
 
     /// Counters and gauges, each under its name and the values of its labels.

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use axum::Router;
 use milonga_client::Log;
+use milonga_frontend_server::login::{LoginOptions, Logins, ServedData};
 use milonga_frontend_server::request_memory::RequestMemory;
 use milonga_host::{Host, Moment};
 use milonga_objects::retention::RetentionTask;
 use milonga_objects::{Objects, OpenError};
 use tokio_util::sync::CancellationToken;
 
+use super::auth::Auth;
 use super::compaction::{Compactor, drop_compacted_history};
 use super::config::FrontendInfo;
-use super::etcd_metrics::CallKind::{BidiStream, ServerStream};
 use super::etcd_metrics::report_gauges;
 use super::health::Health;
 use super::kv::Keys;
@@ -28,6 +29,7 @@ use super::snapshots::Snapshots;
 use super::watch::serve_watches;
 use crate::protocol::limits::DecodeLimits;
 use crate::state::keyspace::Keyspace;
+use crate::state::rules;
 use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys};
 
 /// Pause between two renewals in the list of members.
@@ -46,6 +48,8 @@ pub struct Frontend {
     pub(super) health: Arc<Health>,
     pub(super) maintenance: Arc<Maintenance>,
     pub(super) snapshots: Arc<Snapshots>,
+    pub(super) logins: Arc<Logins>,
+    auth: Arc<Auth>,
     keyspace: Arc<str>,
     request_memory: RequestMemory,
     limits: DecodeLimits,
@@ -60,7 +64,23 @@ impl Frontend {
     /// # Errors
     /// [`OpenError`].
     pub async fn open(log: &Log, name: &str, info: FrontendInfo) -> Result<Self, OpenError> {
+        Self::open_with_logins(log, name, info, LoginOptions::default()).await
+    }
+
+    /// Like [`Frontend::open`], with the settings of its port for logins.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn open_with_logins(
+        log: &Log,
+        name: &str,
+        info: FrontendInfo,
+        options: LoginOptions,
+    ) -> Result<Self, OpenError> {
         let replica = Replica::open(log, name, &info).await?;
+        let served = ServedData::Keyspace(replica.view().stream());
+        let logins = Arc::new(Logins::new(replica.view().objects(), served, options));
+        logins.policy().await?;
         let quota = Quota::new(&replica, info.limits.quota_bytes);
         let keys = Keys::new(&replica, &quota, info.limits.operations_max);
         let members = Members::new(&replica, &info);
@@ -72,6 +92,8 @@ impl Frontend {
             locks: Locks::new(&replica, &keys, &leases, &stopping),
             maintenance: Maintenance::new(&replica, &quota, &health),
             snapshots: Snapshots::new(&replica),
+            auth: Auth::new(&replica, &logins),
+            logins,
             keyspace: name.into(),
             request_memory: RequestMemory::new(&log.host().clock),
             limits: DecodeLimits::new(info.limits.operations_max),
@@ -104,54 +126,73 @@ impl Frontend {
         Ok(front)
     }
 
-    /// All methods that this front end offers, for HTTP/1.1 and HTTP/2. A listener that knows a
-    /// client's certificate adds it to each request as an `Arc<Caller>`; without it, a client may
-    /// do what the front end may.
+    /// All methods that this front end offers, for HTTP/1.1 and HTTP/2. A listener adds an
+    /// `Arc<Peer>` to each request; without one, the client counts as local, with no certificate.
     ///
     /// `others` are served beside them, to the same clients.
     pub fn routes(&self, others: Router) -> EtcdRoutes {
+        self.methods()
+            .into_routes(others.merge(self.health.routes()))
+    }
+
+    pub(super) fn methods(&self) -> Methods {
         let mut methods = Methods::new(CallContext {
+            logins: Arc::clone(&self.logins),
             replica: Arc::clone(&self.replica),
             memory: self.request_memory.clone(),
             limits: self.limits,
             stopping: self.stopping.clone(),
         });
         self.add_methods(&mut methods);
-        methods.into_routes(others.merge(self.health.routes()))
+        methods
     }
 
-    /// One line for each method: its name in gRPC, its paths for JSON, its service and its handler.
+    /// One line for each method: its name in gRPC, paths for JSON, service, handler and rule.
     #[rustfmt::skip]
     fn add_methods(&self, add: &mut Methods) {
-        add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range);
-        add.streaming(ServerStream, "etcdserverpb.KV/RangeStream", &[], &self.keys, Keys::range_stream);
-        add.unary("etcdserverpb.KV/Put", &["kv/put"], &self.keys, Keys::put);
-        add.unary("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], &self.keys, Keys::delete_range);
-        add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn);
-        add.unary("etcdserverpb.KV/Compact", &["kv/compaction"], &self.compactor, Compactor::compact);
-        add.streaming(BidiStream, "etcdserverpb.Watch/Watch", &["watch"], &self.replica, serve_watches);
-        add.unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], &self.leases, Leases::grant_lease);
-        add.unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], &self.leases, Leases::revoke_lease);
-        add.streaming(BidiStream, "etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], &self.leases, Leases::keep_leases);
-        add.unary("etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"], &self.leases, Leases::show_lease);
-        add.unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], &self.leases, Leases::list_leases);
-        add.unary("etcdserverpb.Cluster/MemberList", &["cluster/member/list"], &self.members, Members::list_members);
-        add.unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], &self.maintenance, Maintenance::status);
-        add.unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], &self.maintenance, Maintenance::alarms);
-        add.unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hash", "maintenance/hashkv"], &self.maintenance, Maintenance::checksum);
-        add.unary("etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], &self.maintenance, Maintenance::do_nothing);
-        add.streaming(ServerStream, "etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"], &self.snapshots, Snapshots::snapshot);
-        add.unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], &self.maintenance, Maintenance::auth_status);
-        add.unary("etcdserverpb.Auth/UserList", &["auth/user/list"], &self.maintenance, Maintenance::do_nothing);
-        add.unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], &self.maintenance, Maintenance::do_nothing);
-        add.unary("grpc.health.v1.Health/Check", &[], &self.health, Health::check_health);
-        add.unary("v3lockpb.Lock/Lock", &["lock/lock"], &self.locks, Locks::lock);
-        add.unary("v3lockpb.Lock/Unlock", &["lock/unlock"], &self.locks, Locks::unlock);
-        add.unary("v3electionpb.Election/Campaign", &["election/campaign"], &self.locks, Locks::campaign);
-        add.unary("v3electionpb.Election/Proclaim", &["election/proclaim"], &self.locks, Locks::proclaim);
-        add.unary("v3electionpb.Election/Leader", &["election/leader"], &self.locks, Locks::leader);
-        add.unary("v3electionpb.Election/Resign", &["election/resign"], &self.locks, Locks::resign);
-        add.streaming(ServerStream, "v3electionpb.Election/Observe", &["election/observe"], &self.locks, Locks::observe);
+        add.unary("etcdserverpb.KV/Range", &["kv/range"], &self.keys, Keys::range, rules::range);
+        add.server_stream("etcdserverpb.KV/RangeStream", &[], &self.keys, Keys::range_stream, rules::range);
+        add.unary("etcdserverpb.KV/Put", &["kv/put"], &self.keys, Keys::put, rules::put);
+        add.unary("etcdserverpb.KV/DeleteRange", &["kv/deleterange"], &self.keys, Keys::delete_range, rules::delete);
+        add.unary("etcdserverpb.KV/Txn", &["kv/txn"], &self.keys, Keys::txn, rules::txn);
+        add.unary("etcdserverpb.KV/Compact", &["kv/compaction"], &self.compactor, Compactor::compact, rules::writing_operator);
+        add.bidi_stream("etcdserverpb.Watch/Watch", &["watch"], &self.replica, serve_watches);
+        add.unary("etcdserverpb.Lease/LeaseGrant", &["lease/grant"], &self.leases, Leases::grant_lease, rules::lease_holder);
+        add.unary("etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], &self.leases, Leases::revoke_lease, rules::lease_holder);
+        add.bidi_stream("etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], &self.leases, Leases::keep_leases);
+        add.unary("etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"], &self.leases, Leases::show_lease, rules::login);
+        add.unary("etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], &self.leases, Leases::list_leases, rules::login);
+        add.unary("etcdserverpb.Cluster/MemberList", &["cluster/member/list"], &self.members, Members::list_members, rules::login);
+        add.unary("etcdserverpb.Maintenance/Status", &["maintenance/status"], &self.maintenance, Maintenance::status, rules::login);
+        add.unary("etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], &self.maintenance, Maintenance::alarms, rules::alarm);
+        add.unary("etcdserverpb.Maintenance/HashKV", &["maintenance/hash", "maintenance/hashkv"], &self.maintenance, Maintenance::checksum, rules::reading_operator);
+        add.unary("etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], &self.maintenance, Maintenance::defragment, rules::reading_operator);
+        add.server_stream("etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"], &self.snapshots, Snapshots::snapshot, rules::reading_operator);
+        add.unary("etcdserverpb.Auth/Authenticate", &["auth/authenticate"], &self.auth, Auth::authenticate, rules::open);
+        add.unary("etcdserverpb.Auth/AuthStatus", &["auth/status"], &self.auth, Auth::status, rules::open);
+        add.unary("etcdserverpb.Auth/AuthEnable", &["auth/enable"], &self.auth, Auth::enable, rules::admin);
+        add.unary("etcdserverpb.Auth/AuthDisable", &["auth/disable"], &self.auth, Auth::disable, rules::admin);
+        add.unary("etcdserverpb.Auth/UserAdd", &["auth/user/add"], &self.auth, Auth::add_user, rules::admin);
+        add.unary("etcdserverpb.Auth/UserGet", &["auth/user/get"], &self.auth, Auth::show_user, rules::own_user);
+        add.unary("etcdserverpb.Auth/UserList", &["auth/user/list"], &self.auth, Auth::list_users, rules::admin);
+        add.unary("etcdserverpb.Auth/UserDelete", &["auth/user/delete"], &self.auth, Auth::delete_user, rules::admin);
+        add.unary("etcdserverpb.Auth/UserChangePassword", &["auth/user/changepw"], &self.auth, Auth::change_password, rules::admin);
+        add.unary("etcdserverpb.Auth/UserGrantRole", &["auth/user/grant"], &self.auth, Auth::grant_role, rules::admin);
+        add.unary("etcdserverpb.Auth/UserRevokeRole", &["auth/user/revoke"], &self.auth, Auth::revoke_role, rules::admin);
+        add.unary("etcdserverpb.Auth/RoleAdd", &["auth/role/add"], &self.auth, Auth::add_role, rules::admin);
+        add.unary("etcdserverpb.Auth/RoleGet", &["auth/role/get"], &self.auth, Auth::show_role, rules::own_role);
+        add.unary("etcdserverpb.Auth/RoleList", &["auth/role/list"], &self.auth, Auth::list_roles, rules::admin);
+        add.unary("etcdserverpb.Auth/RoleDelete", &["auth/role/delete"], &self.auth, Auth::delete_role, rules::admin);
+        add.unary("etcdserverpb.Auth/RoleGrantPermission", &["auth/role/grant"], &self.auth, Auth::grant_permission, rules::admin);
+        add.unary("etcdserverpb.Auth/RoleRevokePermission", &["auth/role/revoke"], &self.auth, Auth::revoke_permission, rules::admin);
+        add.unary("grpc.health.v1.Health/Check", &[], &self.health, Health::check_health, rules::open);
+        add.unary("v3lockpb.Lock/Lock", &["lock/lock"], &self.locks, Locks::lock, rules::lock);
+        add.unary("v3lockpb.Lock/Unlock", &["lock/unlock"], &self.locks, Locks::unlock, rules::unlock);
+        add.unary("v3electionpb.Election/Campaign", &["election/campaign"], &self.locks, Locks::campaign, rules::campaign);
+        add.unary("v3electionpb.Election/Proclaim", &["election/proclaim"], &self.locks, Locks::proclaim, rules::proclaim);
+        add.unary("v3electionpb.Election/Leader", &["election/leader"], &self.locks, Locks::leader, rules::leader);
+        add.unary("v3electionpb.Election/Resign", &["election/resign"], &self.locks, Locks::resign, rules::resign);
+        add.server_stream("v3electionpb.Election/Observe", &["election/observe"], &self.locks, Locks::observe, rules::leader);
     }
 
     /// The memory for its requests, which other routes on its listener should share.
@@ -192,7 +233,8 @@ impl Frontend {
     }
 
     /// Fills the keyspace with a snapshot of etcd: keys with their history, revisions and leases.
-    /// It must be new. Until this ends, clients get an error.
+    /// Its users become those of the cluster, unless that has others.
+    /// The keyspace must be new. Until this ends, clients get an error.
     ///
     /// # Errors
     /// [`ImportError::Refused`]. Import again: that starts over.

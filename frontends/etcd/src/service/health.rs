@@ -11,8 +11,9 @@ use milonga_client::SpaceClass;
 use milonga_client::control::{AppendObstacle, check_appendable};
 use serde_json::json;
 
+use super::access::Access;
 use super::quota::Quota;
-use super::replica::{Access, Answer, LOST_AFTER, Replica};
+use super::replica::{Answer, LOST_AFTER, Replica};
 use super::routes::not_offered;
 use crate::protocol::error::EtcdError;
 use crate::protocol::{EmptyRequest, HealthCheckResponse, ServingStatus};
@@ -193,7 +194,7 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
 
     /// A read takes up to two deadlines to fail.

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
+use super::access::Access;
 use super::quota::Quota;
-use super::replica::{Access, Answer, Replica};
+use super::replica::{Answer, Replica};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, Operation, OperationResult, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use crate::state::check;
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, UpdateEffect, has_put};
+use crate::state::keyspace::{
+    Keyspace, KeyspaceUpdate, LeaseUpdate, UpdateEffect, has_put, leased_puts,
+};
 
 /// Serves ranges, puts, deletions and transactions.
 pub(super) struct Keys {
@@ -145,12 +148,12 @@ impl Keys {
         if has_put(&request) {
             self.quota.check().await?;
         }
-        match self
-            .replica
-            .update(access, &KeyspaceUpdate::Txn(request))
-            .await?
-            .1
-        {
+        let (_, effect) = if leased_puts(&request).is_empty() {
+            self.replica.update(&KeyspaceUpdate::Txn(request)).await?
+        } else {
+            Box::pin(access.update_leases(&self.replica, LeaseUpdate::Txn(request))).await?
+        };
+        match effect {
             UpdateEffect::Txn(response) => Ok(response),
             UpdateEffect::Lease { .. } | UpdateEffect::Done => {
                 unreachable!("a transaction is answered by one")
@@ -181,7 +184,7 @@ mod tests {
     use miniature::{Cluster, Fault};
 
     use super::*;
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::streams::while_synced;
     use crate::service::testing::{frontend, put_key};
 

@@ -8,17 +8,19 @@ use futures_util::stream::{StreamExt, iter};
 use milonga_host::sync::Mutex;
 use milonga_wire::Position;
 
+use super::access::Access;
 use super::members::Members;
 use super::quota::Quota;
-use super::replica::{Access, Answer, LOST_AFTER, Replica};
+use super::replica::{Answer, LOST_AFTER, Replica};
 use super::streams::Messages;
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
     EmptyRequest, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest,
     LeaseResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, UpdateEffect};
+use crate::state::keyspace::{Keyspace, KeyspaceUpdate, Lease, LeaseUpdate, UpdateEffect};
 use crate::state::lease_clocks::LeaseClocks;
+use crate::state::rules::{Requirement, may_read};
 
 /// Shortest lifetime that is granted, and longest, in seconds; as in etcd.
 const TTL_MIN: i64 = 2;
@@ -71,7 +73,7 @@ impl Leases {
         let ended = iter(due).for_each_concurrent(UPDATES_MAX, |(lease, renewed)| {
             async move {
                 let expiry = KeyspaceUpdate::Expire { lease, renewed };
-                match self.replica.update(Access::Full, &expiry).await {
+                match self.replica.update(&expiry).await {
                     // Another front end was first, or the lease was renewed meanwhile.
                     Ok(_) | Err(EtcdError::LeaseNotFound) => {}
                     Err(error) => tracing::debug!(%error, lease, "a lease could not be ended"),
@@ -105,7 +107,7 @@ impl Leases {
 
     pub(super) async fn grant_lease(
         self: Arc<Self>,
-        access: Access,
+        _: Access,
         request: LeaseGrantRequest,
     ) -> Answer<LeaseResponse> {
         if request.ttl > TTL_MAX {
@@ -120,7 +122,7 @@ impl Leases {
         let ttl = request.ttl.max(TTL_MIN);
         let (revision, _) = self
             .replica
-            .update(access, &KeyspaceUpdate::Grant { lease, ttl })
+            .update(&KeyspaceUpdate::Grant { lease, ttl })
             .await?;
         Ok(LeaseResponse {
             header: Some(self.replica.header(revision)),
@@ -135,9 +137,8 @@ impl Leases {
         request: LeaseRequest,
     ) -> Answer<HeaderResponse> {
         let lease = request.id;
-        let (revision, _) = self
-            .replica
-            .update(access, &KeyspaceUpdate::Revoke { lease })
+        let (revision, _) = access
+            .update_leases(&self.replica, LeaseUpdate::Revoke { lease })
             .await?;
         Ok(self.replica.done(revision))
     }
@@ -148,18 +149,21 @@ impl Leases {
         requests: Messages<LeaseRequest>,
     ) -> Messages<LeaseResponse> {
         // Clients renew all their leases here, and each renewal is an append.
-        let renewed = requests.map(move |request| {
-            let leases = Arc::clone(&self);
-            async move { Ok(leases.keep_lease(access, request?).await?) }
-        });
-        renewed.buffered(UPDATES_MAX).boxed()
+        access.guard_stream(Requirement::Login, move |access| {
+            let renewed = requests.map(move |request| {
+                let access = access.clone();
+                let leases = Arc::clone(&self);
+                async move { Ok(leases.keep_lease(access, request?).await?) }
+            });
+            renewed.buffered(UPDATES_MAX).boxed()
+        })
     }
 
     async fn keep_lease(&self, access: Access, request: LeaseRequest) -> Answer<LeaseResponse> {
+        access.admit(&Requirement::LeaseHolder).await?;
         let lease = request.id;
-        let (revision, ttl) = match self
-            .replica
-            .update(access, &KeyspaceUpdate::Renew { lease })
+        let (revision, ttl) = match access
+            .update_leases(&self.replica, LeaseUpdate::Renew { lease })
             .await
         {
             Ok((revision, UpdateEffect::Lease { ttl })) => (revision, ttl),
@@ -177,7 +181,7 @@ impl Leases {
 
     pub(super) async fn show_lease(
         self: Arc<Self>,
-        _: Access,
+        access: Access,
         request: LeaseTimeToLiveRequest,
     ) -> Answer<LeaseTimeToLiveResponse> {
         let id = request.id;
@@ -193,6 +197,9 @@ impl Leases {
         };
         let read = |keyspace: &Keyspace| (keyspace.revision(), keyspace.lease(id).map(copy));
         let (revision, lease) = self.replica.read(read).await?;
+        access
+            .admit_if(|rights| lease.as_ref().is_none_or(|it| may_read(rights, &it.keys)))
+            .await?;
         let now = self.replica.host().clock.now();
         let clocks = self.clocks.lock();
         let ttl = |lease: &Lease| clocks.remaining(id, lease, now);
@@ -207,7 +214,7 @@ impl Leases {
 
     pub(super) async fn list_leases(
         self: Arc<Self>,
-        _: Access,
+        access: Access,
         _: EmptyRequest,
     ) -> Answer<LeaseLeasesResponse> {
         let read = |keyspace: &Keyspace| {
@@ -218,6 +225,14 @@ impl Leases {
             (keyspace.revision(), leases.collect())
         };
         let (revision, leases) = self.replica.read(read).await?;
+        let view = self.replica.view();
+        access
+            .admit_if(|rights| {
+                view.read_stale(|keyspace| {
+                    may_read(rights, keyspace.leases().flat_map(|(_, it)| &it.keys))
+                })
+            })
+            .await?;
         Ok(LeaseLeasesResponse {
             header: Some(self.replica.header(revision)),
             leases,
@@ -233,7 +248,7 @@ mod tests {
 
     use super::*;
     use crate::Frontend;
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::streams::while_synced;
     use crate::service::testing::frontend;
 

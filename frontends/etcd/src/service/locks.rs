@@ -1,5 +1,6 @@
 //! Locks and elections: each waits until no older key with its prefix is left.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,9 +8,10 @@ use futures_util::StreamExt;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::access::{Access, Admission};
 use super::kv::{Keys, revision_of};
 use super::leases::Leases;
-use super::replica::{Access, Answer, Replica};
+use super::replica::{Answer, Replica};
 use super::streams::{Messages, answer_from};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
@@ -19,6 +21,7 @@ use crate::protocol::{
     RequestOp, ResignRequest, TxnRequest, UnlockRequest,
 };
 use crate::state::keyspace::{KeyRange, Keyspace};
+use crate::state::rules::{Requirement, queue_entry, queued_key};
 
 /// Lifetime, in seconds, of the lease of a caller who names none. Nothing renews it.
 const TTL: i64 = 60;
@@ -32,7 +35,8 @@ type QueuePlace = (i64, Bytes);
 /// A key in a queue of keys. If the caller goes before its turn, the key goes, too.
 struct QueuedKey {
     locks: Arc<Locks>,
-    access: Access,
+    admission: Admission,
+    needed: Requirement,
     queue: KeyRange,
     place: QueuePlace,
     lease: i64,
@@ -66,12 +70,11 @@ impl Drop for QueuedKey {
             return;
         }
         let locks = Arc::clone(&self.locks);
-        let access = self.access;
         let queue = self.queue.clone();
         let place = self.place.clone();
         let written = self.written;
         self.locks.replica.host().tasks.spawn(async move {
-            if let Err(error) = locks.leave(access, &queue, place, written).await {
+            if let Err(error) = locks.leave(&queue, place, written).await {
                 tracing::debug!(%error, "a key stays queued until its lease ends");
             }
         });
@@ -280,13 +283,19 @@ impl Locks {
         lease: i64,
         value: Option<Bytes>,
     ) -> Answer<QueuedKey> {
+        let needed = queue_entry(name, lease);
+        let admission = access.admit(&needed).await?;
         let lease = if lease == 0 {
             let request = LeaseGrantRequest { ttl: TTL, id: 0 };
-            self.leases.clone().grant_lease(access, request).await?.id
+            self.leases
+                .clone()
+                .grant_lease(access.clone(), request)
+                .await?
+                .id
         } else {
             lease
         };
-        let key = Bytes::from([&queue_of(name)[..], format!("{lease:x}").as_bytes()].concat());
+        let key = queued_key(name, lease);
         let put = |ignore_value| {
             let request = Some(Operation::Put(PutRequest {
                 key: key.clone(),
@@ -313,7 +322,8 @@ impl Locks {
         };
         Ok(QueuedKey {
             locks: Arc::clone(self),
-            access,
+            admission,
+            needed,
             queue: keys_with(&queue_of(name)),
             place: (before.map_or(written, |before| before.create_revision), key),
             lease,
@@ -324,13 +334,7 @@ impl Locks {
 
     /// Deletes a key that was last written at `written`. If an earlier call created it, that one
     /// may have been granted the lock: then it is deleted only while another key is before it.
-    async fn leave(
-        &self,
-        access: Access,
-        queue: &KeyRange,
-        own: QueuePlace,
-        written: i64,
-    ) -> Answer<()> {
+    async fn leave(&self, queue: &KeyRange, own: QueuePlace, written: i64) -> Answer<()> {
         for _ in 0..LEAVING_TRIES {
             let mut conditions = vec![Compare {
                 target: CompareTarget::Mod as i32,
@@ -351,7 +355,7 @@ impl Locks {
             let delete = Operation::DeleteRange(delete(&own.1));
             if self
                 .keys
-                .change_if(access, conditions, delete)
+                .change_if(Access::Full, conditions, delete)
                 .await?
                 .succeeded
                 || !is_repeated
@@ -372,8 +376,15 @@ impl Locks {
             (keyspace.revision(), exists(keyspace, &own), before)
         };
         let view = self.replica.view();
+        let mut revoked = pin!(
+            queued
+                .admission
+                .clone()
+                .until_revoked(queued.needed.clone())
+        );
         loop {
             let (revision, is_queued, before) = self.replica.read(read).await?;
+            queued.admission.confirm(&queued.needed).await?;
             if !is_queued {
                 return Err(view.read_stale(|keyspace| queued.explain_removal(keyspace)));
             }
@@ -395,6 +406,7 @@ impl Locks {
                 tokio::select! {
                     biased;
                     error = self.replica.handed_over() => return Err(error),
+                    error = &mut revoked => return Err(error),
                     changed = changed => changed.ok_or(EtcdError::Stopping)?,
                 }
             }
@@ -467,7 +479,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::LeaseRequest;
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
 
     /// Regression: a front end that resumed took locks again that their callers had released

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use super::access::Access;
 use super::health::Health;
 use super::quota::Quota;
-use super::replica::{Access, Answer, Replica};
+use super::replica::{Answer, Replica};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse,
-    DowngradeInfo, EmptyRequest, HashKvRequest, HashKvResponse, HeaderResponse, StatusResponse,
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, EmptyRequest,
+    HashKvRequest, HashKvResponse, HeaderResponse, StatusResponse,
 };
 use crate::state::keyspace::Keyspace;
 use crate::{API_VERSION, STORAGE_VERSION};
@@ -126,23 +127,8 @@ impl Maintenance {
         })
     }
 
-    /// Authentication is off, and its settings have never changed.
-    pub(super) async fn auth_status(
-        self: Arc<Self>,
-        _: Access,
-        _: EmptyRequest,
-    ) -> Answer<AuthStatusResponse> {
-        let revision = self.replica.read(Keyspace::revision).await?;
-        Ok(AuthStatusResponse {
-            header: Some(self.replica.header(revision)),
-            enabled: false,
-            auth_revision: 1,
-        })
-    }
-
-    /// Answers with a header alone: there is nothing to defragment, and there are no users or
-    /// roles to list.
-    pub(super) async fn do_nothing(
+    /// There is nothing to defragment.
+    pub(super) async fn defragment(
         self: Arc<Self>,
         _: Access,
         _: EmptyRequest,
@@ -158,7 +144,7 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
 
     #[tokio::test(start_paused = true)]

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::access::Access;
 use super::config::FrontendInfo;
-use super::replica::{Access, Answer, Replica};
+use super::replica::{Answer, Replica};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{Member, MemberListRequest, MemberListResponse};
 use crate::state::keyspace::{Keyspace, KeyspaceUpdate, MemberInfo};
@@ -37,7 +38,7 @@ impl Members {
             ttl: MEMBER_TTL,
             member: self.own.clone(),
         };
-        let joined = self.replica.update(Access::Full, &update).await;
+        let joined = self.replica.update(&update).await;
         // A client may have chosen the same number for a lease.
         matches!(joined, Ok(_) | Err(EtcdError::LeaseExists))
     }
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
     use crate::Frontend;
     use crate::FrontendLimits;
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
 
     /// Regression: clients that follow the list left a promoted mirror for its source.
     #[tokio::test(start_paused = true)]

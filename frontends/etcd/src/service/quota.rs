@@ -102,8 +102,8 @@ mod tests {
         AlarmRequest, CompactionRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest,
         LeaseRequest, Operation, PutRequest, RequestOp, TxnRequest,
     };
+    use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
-    use crate::service::replica::Access::Full;
     use crate::service::testing::frontend;
     use crate::state::keyspace::KeyspaceUpdate;
 
@@ -240,7 +240,7 @@ mod tests {
         let in_use_from = async |from| {
             let object = "topic".to_owned();
             let retain = KeyspaceUpdate::Retain { object, from };
-            front.replica.update(Full, &retain).await.unwrap();
+            front.replica.update(&retain).await.unwrap();
             front
                 .replica
                 .read(|keys| front.quota.bytes_in_use(keys))

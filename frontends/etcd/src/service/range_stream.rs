@@ -8,15 +8,16 @@ use std::sync::Arc;
 use futures_util::stream::{StreamExt, TryStreamExt, once, try_unfold};
 use tonic::Status;
 
+use super::access::Access;
 use super::kv::Keys;
-use super::replica::{Access, Replica};
+use super::replica::Replica;
 use super::streams::Messages;
 use crate::protocol::{RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::state::check;
 use crate::state::keyspace::{Keyspace, RangeCursor, RangeProgress};
 
 impl Keys {
-    /// Serves one call of `RangeStream`. Like `Range`, it is open to every client.
+    /// Serves one call of `RangeStream`.
     pub(super) fn range_stream(
         self: Arc<Self>,
         _: Access,
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
     use crate::Frontend;
     use crate::protocol::{CompactionRequest, PutRequest, SortOrder, SortTarget};
-    use crate::service::replica::Access::{Full, ReadOnly};
+    use crate::service::access::Access::Full;
     use crate::service::testing::{frontend, put_key};
 
     fn everything() -> RangeRequest {
@@ -85,7 +86,7 @@ mod tests {
 
     fn stream(front: &Frontend, request: RangeRequest) -> Messages<RangeStreamResponse> {
         let requests = iter([Ok(request)]).boxed();
-        front.keys.clone().range_stream(ReadOnly, requests)
+        front.keys.clone().range_stream(Full, requests)
     }
 
     /// ETCD-14.
@@ -97,7 +98,7 @@ mod tests {
 
         let sent: Vec<_> = stream(&front, everything()).try_collect().await.unwrap();
 
-        let whole = front.keys.clone().range(ReadOnly, everything()).await;
+        let whole = front.keys.clone().range(Full, everything()).await;
         let range_response = Some(whole.unwrap());
         assert_eq!(sent, [RangeStreamResponse { range_response }]);
     }

@@ -7,11 +7,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use milonga_client::{Log, Unavailable};
-use milonga_frontend_server::roles::may_append;
 use milonga_host::Host;
 use milonga_host::sync::Mutex;
 use milonga_objects::{DecideError, FollowGuard, Objects, OpenError, PlayError, UpdateError, View};
-use milonga_wire::{Caller, Refusal};
+use milonga_wire::Refusal;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::config::FrontendInfo;
@@ -41,14 +40,6 @@ pub(super) const LOST_AFTER: Duration = Duration::from_secs(5);
 pub(super) const PROPOSALS_FAILED: &str = "etcd_server_proposals_failed_total";
 
 pub(super) type Answer<M> = Result<M, EtcdError>;
-
-/// The rights of the client for which a request is served. Every handler gets them.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Access {
-    ReadOnly,
-    /// Also for the front end's own work.
-    Full,
-}
 
 /// The local copy of the keyspace, and the identity under which it answers.
 pub(super) struct Replica {
@@ -116,15 +107,6 @@ impl Replica {
     /// Duration of the last successful sync in the background.
     pub(super) fn sync_time(&self) -> Duration {
         *self.sync_time.lock()
-    }
-
-    /// The rights of a client with this certificate. Without one, it has those of the front end.
-    pub(super) fn access_of(&self, caller: Option<&Arc<Caller>>) -> Access {
-        if caller.is_none_or(|it| may_append(it, &[self.view.stream()])) {
-            Access::Full
-        } else {
-            Access::ReadOnly
-        }
     }
 
     pub(super) fn host(&self) -> &Host {
@@ -232,12 +214,9 @@ impl Replica {
     /// Appends an update. Returns the revision after it, and its answer.
     pub(super) async fn update(
         &self,
-        access: Access,
+
         update: &KeyspaceUpdate,
     ) -> Result<(i64, UpdateEffect), EtcdError> {
-        if access == Access::ReadOnly {
-            return Err(EtcdError::PermissionDenied);
-        }
         let (_, done) = self.view.update(update).await.map_err(|error| {
             metrics::counter!(PROPOSALS_FAILED).increment(1);
             outcome(error)
@@ -272,11 +251,11 @@ impl KeySubscription {
     }
 }
 
-fn unavailable(error: &PlayError) -> EtcdError {
+pub(super) fn unavailable(error: &PlayError) -> EtcdError {
     EtcdError::Unavailable(format!("etcdserver: no answer from the log: {error}"))
 }
 
-fn outcome(error: DecideError) -> EtcdError {
+pub(super) fn outcome(error: DecideError) -> EtcdError {
     match error {
         DecideError::Update(UpdateError::TooLarge { .. } | UpdateError::TooMany { .. }) => {
             EtcdError::RequestTooLarge
@@ -319,7 +298,6 @@ mod tests {
     use miniature::Cluster;
 
     use super::*;
-    use crate::service::replica::Access::Full;
     use crate::service::testing::frontend;
 
     /// Regression: for half a second it acknowledged writes that no later front end had.
@@ -332,7 +310,7 @@ mod tests {
         objects.remove("etcd").await.unwrap().unwrap();
 
         let grant = KeyspaceUpdate::Grant { lease: 7, ttl: 60 };
-        let refused = front.replica.update(Full, &grant).await;
+        let refused = front.replica.update(&grant).await;
 
         assert!(matches!(refused, Err(EtcdError::Unavailable(_))));
     }

@@ -13,8 +13,9 @@ use axum::extract::Request;
 use axum::http::{HeaderName, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use futures_util::stream::{Stream, StreamExt, iter};
+use futures_util::stream::{Stream, StreamExt, TryStreamExt, iter, once};
 use metrics::Histogram;
+use milonga_frontend_server::login::Logins;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
 use milonga_frontend_server::roles::check_client;
 use milonga_host::{BoxFuture, Clock, Moment};
@@ -29,8 +30,9 @@ use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
+use super::access::Access;
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
-use super::replica::{Access, Answer, Replica};
+use super::replica::{Answer, Replica};
 use super::request_stream::read_messages;
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
@@ -38,6 +40,7 @@ use crate::protocol::error::EtcdError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
+use crate::state::rules::Rule;
 use crate::{API_VERSION, STORAGE_VERSION};
 
 /// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
@@ -94,6 +97,7 @@ impl Service<Request> for EtcdRoutes {
 /// The parts of a front end that every call needs, whatever its method.
 pub(super) struct CallContext {
     pub(super) replica: Arc<Replica>,
+    pub(super) logins: Arc<Logins>,
     pub(super) memory: RequestMemory,
     pub(super) limits: DecodeLimits,
     pub(super) stopping: CancellationToken,
@@ -104,6 +108,8 @@ pub(super) struct Methods {
     context: Arc<CallContext>,
     grpc: BTreeMap<String, GrpcMethod>,
     router: Router,
+    /// The paths for JSON of each method, by its name in gRPC.
+    pub(super) json_paths: BTreeMap<&'static str, Vec<String>>,
 }
 
 /// The parts that the calls of one method with a single answer share.
@@ -112,6 +118,35 @@ struct UnaryMethod<S> {
     service: Arc<S>,
     durations: RequestDurations,
     counters: Arc<CallCounters>,
+    /// True for locks and elections, whose refusals etcd sends as `UNKNOWN`.
+    loses_codes: bool,
+}
+
+impl<S> UnaryMethod<S> {
+    /// Calls the handler between the checks of its rule (AUTH-20, AUTH-21).
+    async fn answer<Q, P, F: Future<Output = Answer<P>>>(
+        &self,
+        call: fn(Arc<S>, Access, Q) -> F,
+        rule: Rule<Q>,
+        access: Access,
+        request: Q,
+    ) -> Answer<P> {
+        let loses_codes = self.loses_codes && !access.is_member();
+        let adapt = |error: EtcdError| {
+            if loses_codes && error.is_denial() {
+                EtcdError::WithoutCode(error.to_string())
+            } else {
+                error
+            }
+        };
+        let needed = rule(&request);
+        let mut admission = access.admit(&needed).await.map_err(adapt)?;
+        let answer = call(Arc::clone(&self.service), access, request)
+            .await
+            .map_err(adapt)?;
+        admission.confirm_answer(&needed).await.map_err(adapt)?;
+        Ok(answer)
+    }
 }
 
 impl Methods {
@@ -129,6 +164,7 @@ impl Methods {
             context: Arc::new(context),
             grpc: BTreeMap::new(),
             router: Router::new(),
+            json_paths: BTreeMap::new(),
         }
     }
 
@@ -156,6 +192,7 @@ impl Methods {
         paths: &[&str],
         service: &Arc<S>,
         call: fn(Arc<S>, Access, Q) -> F,
+        rule: Rule<Q>,
     ) where
         F: Future<Output = Answer<P>> + Send + 'static,
     {
@@ -164,13 +201,14 @@ impl Methods {
             service: Arc::clone(service),
             durations: RequestDurations::new(&self.context.replica.host().clock, name),
             counters: CallCounters::new(CallKind::Unary, name),
+            loses_codes: name.starts_with("v3"),
         });
         let for_grpc = Arc::clone(&method);
         self.add_grpc(name, move |request| {
             // Hundreds of requests wait at a time, so each keeps as little as possible.
             let method = Arc::clone(&for_grpc);
             let replica = &method.context.replica;
-            let access = replica.access_of(request.extensions().get());
+            let access = Access::of(&method.context.logins, &request);
             let is_refused = is_set(&request, REQUIRE_LEADER) && replica.is_cut_off();
             let body = request.into_body();
             Box::pin(async move {
@@ -187,7 +225,7 @@ impl Methods {
                 let answer = if is_refused {
                     Err(EtcdError::LogLost)
                 } else {
-                    call(Arc::clone(&method.service), access, request).await
+                    method.answer(call, rule, access, request).await
                 };
                 let answer = method.durations.record(open, begun, answer);
                 Ok(unary::response(answer.map_err(Status::from)))
@@ -195,7 +233,7 @@ impl Methods {
         });
         let json = post(move |request: Request| async move {
             let replica = &method.context.replica;
-            let access = replica.access_of(request.extensions().get());
+            let access = Access::of(&method.context.logins, &request);
             let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && replica.is_cut_off();
             let (request, _share) = match read_json(&method.context, request.into_body()).await {
                 Ok((requests, share)) => (requests.into_iter().next().unwrap_or_default(), share),
@@ -206,31 +244,63 @@ impl Methods {
             let answer = if is_refused {
                 Err(EtcdError::LogLost)
             } else {
-                call(Arc::clone(&method.service), access, request).await
+                method.answer(call, rule, access, request).await
             };
             match method.durations.record(open, begun, answer) {
                 Ok(answer) => json_response(answer),
                 Err(error) => failure(&error.into()),
             }
         });
-        self.add_json(paths, &json);
+        self.add_json(name, paths, &json);
     }
 
-    /// Adds a method with a stream of answers. A single request comes as a stream of one.
-    pub(super) fn streaming<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
+    /// Adds a method with a stream of answers. Its request comes as a stream of one.
+    pub(super) fn server_stream<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
         &mut self,
-        kind: CallKind,
+        name: &'static str,
+        paths: &[&str],
+        service: &Arc<S>,
+        call: fn(Arc<S>, Access, Messages<Q>) -> Messages<P>,
+        rule: Rule<Q>,
+    ) {
+        let service = Arc::clone(service);
+        let guarded = move |access: Access, mut requests: Messages<Q>| {
+            let service = Arc::clone(&service);
+            let answers = async move {
+                let request = requests.try_next().await?;
+                let needed = rule(request.as_ref().unwrap_or(&Q::default()));
+                let serve = move |access| call(service, access, iter(request.map(Ok)).boxed());
+                Ok::<_, Status>(access.guard_stream(needed, serve))
+            };
+            once(answers).try_flatten().boxed()
+        };
+        self.add_stream(CallKind::ServerStream, name, paths, guarded);
+    }
+
+    /// Adds a method with a stream in each direction. Its handler checks each request's rights.
+    pub(super) fn bidi_stream<S: Send + Sync + 'static, Q: ApiRequest, P: ApiResponse>(
+        &mut self,
         name: &'static str,
         paths: &[&str],
         service: &Arc<S>,
         call: fn(Arc<S>, Access, Messages<Q>) -> Messages<P>,
     ) {
         let service = Arc::clone(service);
+        let call = move |access, requests| call(Arc::clone(&service), access, requests);
+        self.add_stream(CallKind::BidiStream, name, paths, call);
+    }
+
+    fn add_stream<Q: ApiRequest, P: ApiResponse>(
+        &mut self,
+        kind: CallKind,
+        name: &'static str,
+        paths: &[&str],
+        call: impl Fn(Access, Messages<Q>) -> Messages<P> + Clone + Send + Sync + 'static,
+    ) {
         let replica = Arc::clone(&self.context.replica);
         let counters = CallCounters::new(kind, name);
         let call = move |access, needs_log, requests| {
-            let mut answers =
-                until_handed_over(replica.clone(), call(service.clone(), access, requests));
+            let mut answers = until_handed_over(replica.clone(), call(access, requests));
             if needs_log {
                 answers = while_synced(replica.clone(), answers);
             }
@@ -241,7 +311,7 @@ impl Methods {
         self.add_grpc(name, move |request| {
             let context = Arc::clone(&context);
             let call = for_grpc.clone();
-            let access = context.replica.access_of(request.extensions().get());
+            let access = Access::of(&context.logins, &request);
             let needs_log = is_set(&request, REQUIRE_LEADER);
             // tonic checks the headers and encodes the answers, but does not get the body.
             let (head, mut body) = request.into_parts();
@@ -253,7 +323,7 @@ impl Methods {
                     let tasks = &context.replica.host().tasks;
                     let body = std::mem::take(&mut body);
                     let requests = read_messages(tasks, &context.memory, body, context.limits);
-                    let answers = call(access, needs_log, requests);
+                    let answers = call(access.clone(), needs_log, requests);
                     ready(Ok(tonic::Response::new(until_stopping(
                         &context.stopping,
                         answers,
@@ -264,7 +334,7 @@ impl Methods {
         });
         let context = Arc::clone(&self.context);
         let json = post(move |request: Request| async move {
-            let access = context.replica.access_of(request.extensions().get());
+            let access = Access::of(&context.logins, &request);
             let needs_log = is_set(&request, REQUIRE_LEADER_JSON);
             let (requests, _share) = match read_json::<Q>(&context, request.into_body()).await {
                 Ok(read) => read,
@@ -283,7 +353,7 @@ impl Methods {
             }
             json_stream(answers.map(|answer| line(answer).into_bytes()))
         });
-        self.add_json(paths, &json);
+        self.add_json(name, paths, &json);
     }
 
     fn add_grpc(
@@ -294,11 +364,13 @@ impl Methods {
         self.grpc.insert(format!("/{name}"), Arc::new(method));
     }
 
-    fn add_json(&mut self, paths: &[&str], method: &MethodRouter) {
+    fn add_json(&mut self, name: &'static str, paths: &[&str], method: &MethodRouter) {
+        let listed = self.json_paths.entry(name).or_default();
         for version in VERSIONS {
             for path in paths {
                 let path = format!("{version}/{path}");
                 self.router = std::mem::take(&mut self.router).route(&path, method.clone());
+                listed.push(path);
             }
         }
     }
@@ -345,12 +417,7 @@ impl RequestDurations {
 
 pub(super) async fn not_offered(request: Request) -> Response {
     let path = request.uri().path();
-    let status = if path.to_ascii_lowercase().ends_with("/authenticate") {
-        // Clients with a user name go on without it.
-        Status::failed_precondition("etcdserver: authentication is not enabled")
-    } else {
-        Status::unimplemented(format!("{path} is not offered by Milonga"))
-    };
+    let status = Status::unimplemented(format!("{path} is not offered by Milonga"));
     refuse(&request, &status)
 }
 
@@ -452,7 +519,7 @@ mod tests {
     use crate::protocol::{
         PutRequest, RangeRequest, RangeResponse, WatchCommand, WatchCreateRequest, WatchRequest,
     };
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
 
     /// Returns once the status of the response is known.

@@ -1,16 +1,25 @@
 //! Sends snapshots to etcd's tools, and imports theirs.
+//!
+//! - AUTH-23 Only a client that may alter the cluster gets the hashes of passwords.
+//! - AUTH-24 If a snapshot requires logins, all front ends do before its first key is in the log.
+//! - AUTH-25 An import adds all of its users and roles or none, and only to a cluster without any.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_frontend_server::login::Rights;
+use milonga_objects::users::{Users, UsersUpdate};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::replica::{Access, Replica};
+use super::access::Access;
+use super::replica::{Answer, Replica, unavailable};
 use super::streams::{Messages, answer_from};
 use crate::protocol::error::EtcdError;
 use crate::protocol::{EmptyRequest, SnapshotResponse};
 use crate::state::keyspace::{ImportStep, Keyspace, KeyspaceCopy, KeyspaceUpdate};
+use crate::state::rules::Requirement;
 use crate::state::snapshot_file::{EtcdSnapshot, ImportError, ImportedKeys, blobs};
+use crate::state::stored_users::{StoredUsers, UsersConflict};
 
 /// Snapshots that are sent at a time. Each holds a list of all versions.
 const SNAPSHOTS_MAX: usize = 4;
@@ -20,10 +29,13 @@ const BLOBS_AHEAD: usize = 4;
 const COPIED_AT_ONCE: usize = 1_024;
 /// Time after which a client that has stopped reading loses its snapshot to make room for others.
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time after which every front end admits requests by the new users (AUTH-5).
+const USERS_SPREAD: Duration = Duration::from_secs(5);
 
 /// Serves `Snapshot`, and imports.
 pub(super) struct Snapshots {
     replica: Arc<Replica>,
+    users: Users,
     permits: Semaphore,
 }
 
@@ -31,13 +43,14 @@ impl Snapshots {
     pub(super) fn new(replica: &Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
+            users: Users::of(replica.view().objects()),
             permits: Semaphore::new(SNAPSHOTS_MAX),
         })
     }
 
     pub(super) fn snapshot(
         self: Arc<Self>,
-        _: Access,
+        access: Access,
         _: Messages<EmptyRequest>,
     ) -> Messages<SnapshotResponse> {
         let host = self.replica.host().clone();
@@ -56,10 +69,14 @@ impl Snapshots {
             {
                 tokio::task::yield_now().await;
             }
+            let users = self.export_users(&access).await?;
             let header = self.replica.header(copy.revision());
             let clock = &self.replica.host().clock;
             let (reply, prepared) = oneshot::channel();
-            milonga_host::run_blocking(clock, move || drop(reply.send(blobs(copy.finish())))).await;
+            milonga_host::run_blocking(clock, move || {
+                drop(reply.send(blobs(copy.finish(), users)))
+            })
+            .await;
             for blob in prepared.await.or(Err(EtcdError::TimedOut))? {
                 let header = Some(header);
                 let sent = to.send(Ok(SnapshotResponse { header, ..blob }));
@@ -71,16 +88,64 @@ impl Snapshots {
         })
     }
 
+    async fn export_users(&self, access: &Access) -> Answer<StoredUsers> {
+        let policy = self
+            .users
+            .read(|it| it.policy().clone())
+            .await
+            .map_err(|it| unavailable(&it))?;
+        let admission = access.admit(&Requirement::Login).await?;
+        let requires_login = admission
+            .rights()
+            .map_or(policy.requires_login(), Rights::requires_login);
+        let mut users = StoredUsers::of(&policy, requires_login);
+        if admission.check(&Requirement::Admin).is_err() || !access.peer().may_send_secrets {
+            users.remove_hashes();
+        }
+        Ok(users)
+    }
+
+    /// Adds the users in one transaction, and waits until they hold everywhere.
+    async fn import_users(&self, stored: &StoredUsers) -> Result<(), ImportError> {
+        let imported = self.users.objects().transact(|transaction| {
+            let planned = transaction.read(&self.users, |it| stored.plan_import(it.policy()));
+            for change in planned
+                .map_err(|it| it.to_string())?
+                .map_err(|it| explain(&it))?
+            {
+                transaction.update(&self.users, &UsersUpdate::Change(change));
+            }
+            Ok::<_, String>(())
+        });
+        imported
+            .await
+            .map_err(|it| ImportError::Refused(it.to_string()))?;
+        if stored.is_enabled {
+            self.replica.host().clock.sleep(USERS_SPREAD).await;
+        }
+        Ok(())
+    }
+
     /// Appends the steps of an import.
     pub(super) async fn import(&self, snapshot: EtcdSnapshot) -> Result<ImportedKeys, ImportError> {
+        // A conflict is found before the keyspace is blocked, and keys before users are added.
+        let planned = self
+            .users
+            .read(|it| snapshot.users.plan_import(it.policy()))
+            .await;
+        planned
+            .map_err(|it| ImportError::Refused(it.to_string()))?
+            .map_err(|it| ImportError::Refused(explain(&it)))?;
         let id = self.replica.host().random.next();
         for step in snapshot.steps {
+            let is_first = matches!(step, ImportStep::Begin);
             let is_last = matches!(step, ImportStep::End { .. });
             match self
                 .replica
-                .update(Access::Full, &KeyspaceUpdate::Import { id, step })
+                .update(&KeyspaceUpdate::Import { id, step })
                 .await
             {
+                Ok(_) if is_first => Box::pin(self.import_users(&snapshot.users)).await?,
                 Ok(_) => {}
                 // The answer was lost, and the state tells whether the import has ended.
                 Err(EtcdError::TimedOut)
@@ -94,6 +159,10 @@ impl Snapshots {
         }
         Ok(snapshot.keys)
     }
+}
+
+fn explain(conflict: &UsersConflict) -> String {
+    format!("{conflict}; pass --without-users, and protect the keys with the cluster's own users")
 }
 
 /// The error for a keyspace at the revision `has`, and a snapshot that ends at `wanted`.
@@ -117,7 +186,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::{PutRequest, WatchCommand, WatchCreateRequest, WatchRequest};
-    use crate::service::replica::Access::Full;
+    use crate::service::access::Access::Full;
     use crate::service::testing::frontend;
     use crate::service::watch::serve_watches;
     use crate::state::keyspace::{KeyVersion, StoredKeyspace};
@@ -133,7 +202,7 @@ mod tests {
         let step = ImportStep::Begin;
         front
             .replica
-            .update(Full, &KeyspaceUpdate::Import { id, step })
+            .update(&KeyspaceUpdate::Import { id, step })
             .await
             .unwrap();
         let request = Some(WatchCommand::Create(WatchCreateRequest::default()));
@@ -151,10 +220,12 @@ mod tests {
         };
         front
             .replica
-            .update(Full, &KeyspaceUpdate::Import { id, step })
+            .update(&KeyspaceUpdate::Import { id, step })
             .await
             .unwrap();
-        let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
+        let file: Bytes = blobs(copied(&filled()), StoredUsers::default())
+            .flat_map(|it| it.blob)
+            .collect();
         let refused = front.import(EtcdSnapshot::read(&file).unwrap()).await;
         let why = refused.unwrap_err().to_string();
         assert!(why.contains("not those of this snapshot"), "{why}");
@@ -198,7 +269,7 @@ mod tests {
             versions: vec![("k".into(), version)],
             leases: vec![],
         };
-        let file = blobs(stored.clone()).flat_map(|blob| blob.blob);
+        let file = blobs(stored.clone(), StoredUsers::default()).flat_map(|blob| blob.blob);
         let front = frontend(&Cluster::new(1, 2, 8, 1)).await;
 
         let snapshot = EtcdSnapshot::read(&file.collect());

@@ -11,8 +11,8 @@ use milonga_objects::{Map, Objects};
 use milonga_wire::{Position, Role, Span, StreamId, StreamTrim};
 use miniature::{Cluster, Fault, Gate, once};
 
+use super::access::Access::Full;
 use super::kv::revision_of;
-use super::replica::Access::Full;
 use super::replica::Answer;
 use super::testing::{frontend, put_key};
 use super::watch::serve_watches;
@@ -122,8 +122,8 @@ async fn a_filling_disk_refuses_puts_last_and_ends_no_lease() {
     let grant = KeyspaceUpdate::Grant { lease: 7, ttl: 5 };
     let renew = KeyspaceUpdate::Renew { lease: 7 };
     put_large(&front).await.unwrap();
-    front.replica.update(Full, &grant).await.unwrap();
-    front.replica.update(Full, &renew).await.unwrap();
+    front.replica.update(&grant).await.unwrap();
+    front.replica.update(&renew).await.unwrap();
     assert_eq!(front.health.lacks_space().await, Ok(false));
 
     cluster.in_reserve(UNIT);
@@ -132,7 +132,7 @@ async fn a_filling_disk_refuses_puts_last_and_ends_no_lease() {
     assert_eq!(front.health.lacks_space().await, Ok(true));
     wait(front.replica.view().log(), 20).await;
     let revoke = KeyspaceUpdate::Revoke { lease: 7 };
-    front.replica.update(Full, &revoke).await.unwrap();
+    front.replica.update(&revoke).await.unwrap();
 }
 
 /// ETCD-10: the feed's copy is loaded again, and the snapshot has the compacted changes.

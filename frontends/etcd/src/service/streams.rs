@@ -71,7 +71,7 @@ pub(super) fn until_stopping<P: Send + 'static>(
 }
 
 /// Ends `answers` with the error of `event`, once that has happened.
-fn fail_after<P: Send + 'static>(
+pub(super) fn fail_after<P: Send + 'static>(
     answers: Messages<P>,
     event: impl Future<Output = EtcdError> + Send + 'static,
 ) -> Messages<P> {

@@ -4,8 +4,8 @@ use milonga_client::{Log, Options};
 use milonga_wire::Role;
 use miniature::Cluster;
 
+use super::access::Access::Full;
 use super::kv::revision_of;
-use super::replica::Access::Full;
 use crate::protocol::PutRequest;
 use crate::{Frontend, FrontendInfo, FrontendLimits};
 

@@ -114,8 +114,8 @@ mod tests {
     use super::*;
     use crate::Frontend;
     use crate::protocol::PutRequest;
+    use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
-    use crate::service::replica::Access::Full;
     use crate::service::testing::frontend;
     use crate::state::keyspace::KeyRange;
 

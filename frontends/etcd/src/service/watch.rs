@@ -10,12 +10,14 @@ use futures_util::stream::StreamExt;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::replica::{Access, Replica};
+use super::access::{Access, Admission};
+use super::replica::Replica;
 use super::streams::{Messages, answer_from};
 use crate::protocol::error::EtcdError;
-use crate::protocol::{WatchCommand, WatchRequest, WatchResponse};
+use crate::protocol::{WatchCommand, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::state::keyspace::Keyspace;
-use crate::state::watchers::{NO_WATCHER, Watchers};
+use crate::state::rules::{self, Requirement};
+use crate::state::watchers::{NO_WATCHER, Watchers, refusal};
 
 /// Responses that may wait for a slow client. It gets the rest from the history.
 const RESPONSES_WAITING: usize = 16;
@@ -25,6 +27,9 @@ const PROGRESS: Duration = Duration::from_secs(5);
 
 struct WatchSession {
     replica: Arc<Replica>,
+    access: Access,
+    /// The rights under which all watchers were last checked.
+    admission: Admission,
     /// Shared only while the session waits for a change.
     watchers: Arc<Watchers>,
     out: mpsc::Sender<Result<WatchResponse, Status>>,
@@ -35,12 +40,14 @@ struct WatchSession {
 /// Serves one stream of `Watch`. Streams share nothing but the replica.
 pub(super) fn serve_watches(
     replica: Arc<Replica>,
-    _: Access,
+    access: Access,
     requests: Messages<WatchRequest>,
 ) -> Messages<WatchResponse> {
     answer_from(replica.host(), RESPONSES_WAITING, |out| {
         let session = WatchSession {
             replica: Arc::clone(&replica),
+            access,
+            admission: Admission::default(),
             watchers: Arc::default(),
             out,
             progress_wanted: None,
@@ -57,6 +64,7 @@ impl WatchSession {
         let clock = self.replica.host().clock.clone();
         let mut progress = clock.now().plus(PROGRESS);
         let mut round = 0;
+        let mut policy_changes = self.access.policy_changes();
         loop {
             let revision = self.deliver_some().await?;
             self.answer_progress_requests(revision).await?;
@@ -71,6 +79,7 @@ impl WatchSession {
             let waiter = subscription.wait_after(revision, move |keys| {
                 !watchers.concerned_by(keys).is_empty()
             });
+            let mut has_new_policy = false;
             let request = tokio::select! {
                 biased;
                 () = self.out.closed() => return Ok(()),
@@ -79,6 +88,10 @@ impl WatchSession {
                     None => return Ok(()),
                 },
                 () = waiter.changed() => None,
+                _ = policy_changes.next() => {
+                    has_new_policy = true;
+                    None
+                }
                 () = clock.sleep_until(progress) => None,
             };
             let unchanged = waiter.unchanged_upto();
@@ -88,6 +101,9 @@ impl WatchSession {
                 self.watchers_mut()
                     .distribute(&[], unchanged)
                     .for_each(drop);
+            }
+            if has_new_policy && self.admission.refresh().await? {
+                self.end_forbidden().await?;
             }
             if let Some(request) = request {
                 self.serve(request).await?;
@@ -102,6 +118,9 @@ impl WatchSession {
     async fn serve(&mut self, request: WatchRequest) -> Result<(), Status> {
         match request.request {
             Some(WatchCommand::Create(request)) => {
+                if !self.admit(&request).await? {
+                    return Ok(());
+                }
                 // A series of such requests would restart a catch-up, for which all watchers wait.
                 let start = Some(request.start_revision).filter(|start| *start > 0);
                 if start.is_some() && start < self.watchers.lowest {
@@ -114,6 +133,10 @@ impl WatchSession {
                     Ok::<_, EtcdError>((keyspace.revision(), keyspace.readable_from()))
                 };
                 let (revision, compacted) = self.replica.read(read).await??;
+                // The catch-up and the read may have met a revocation.
+                if !self.admit(&request).await? {
+                    return Ok(());
+                }
                 // etcd-cpp-apiv3 chooses ids, and cancels a watch that starts above the header.
                 let needs_newest = request.watch_id != 0;
                 let created = self.watchers_mut().create(request, revision);
@@ -147,6 +170,47 @@ impl WatchSession {
         }
     }
 
+    /// Checks the rights for a new watcher. After a refusal the stream goes on, as in etcd.
+    async fn admit(&mut self, request: &WatchCreateRequest) -> Result<bool, Status> {
+        match self.access.admit(&rules::watch(request)).await {
+            Ok(admission) => {
+                if !std::mem::replace(&mut self.admission, admission).is_same(&self.admission) {
+                    self.end_forbidden().await?;
+                }
+                Ok(true)
+            }
+            Err(error) if error.is_denial() => {
+                self.send(refusal(&error.cancel_reason()), self.revision())
+                    .await?;
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Cancels the watchers whose keys the client may no longer read (AUTH-21). If none would be
+    /// left, the stream fails instead: clients take more notice of that.
+    async fn end_forbidden(&mut self) -> Result<(), Status> {
+        self.admission.check(&Requirement::Login)?;
+        let mut forbidden = vec![];
+        for (id, request) in self.watchers.requests() {
+            if self.admission.check(&rules::watch(request)).is_err() {
+                forbidden.push(id);
+            }
+        }
+        if !forbidden.is_empty() && forbidden.len() == self.watchers.requests().len() {
+            return Err(EtcdError::PermissionDenied.into());
+        }
+        for id in forbidden {
+            let next = self.watchers.next_revision(id);
+            if let Some((mut canceled, next)) = self.watchers_mut().cancel(id).zip(next) {
+                canceled.cancel_reason = EtcdError::PermissionDenied.cancel_reason();
+                self.send(canceled, (next - 1).min(self.revision())).await?;
+            }
+        }
+        Ok(())
+    }
+
     fn revision(&self) -> i64 {
         self.replica.view().read_stale(Keyspace::revision)
     }
@@ -172,6 +236,9 @@ impl WatchSession {
         };
         for ended in ended {
             self.send(ended, revision).await?;
+        }
+        if self.admission.refresh().await? {
+            self.end_forbidden().await?;
         }
         let mut watchers = std::mem::take(&mut self.watchers);
         for (response, upto) in Arc::make_mut(&mut watchers).distribute(&events, reached) {
@@ -241,11 +308,9 @@ mod tests {
 
     use super::*;
     use crate::Frontend;
-    use crate::protocol::{
-        CompactionRequest, EmptyRequest, PutRequest, WatchCancelRequest, WatchCreateRequest,
-    };
+    use crate::protocol::{CompactionRequest, EmptyRequest, PutRequest, WatchCancelRequest};
+    use crate::service::access::Access::Full;
     use crate::service::kv::revision_of;
-    use crate::service::replica::Access::Full;
     use crate::service::testing::frontend;
     use crate::state::watchers::tests::{revisions, watch};
     use crate::state::watchers::{EXAMINED_AT_ONCE, RESPONSE_BYTES};

@@ -15,6 +15,7 @@ mod copy;
 mod history;
 mod image;
 mod import;
+mod lease_guard;
 mod lease_table;
 mod range;
 mod range_cursor;
@@ -40,11 +41,13 @@ use crate::protocol::error::EtcdError;
 
 pub(crate) use self::copy::{KeyspaceCopy, StoredKeyspace};
 pub(crate) use self::history::{HistoryCursor, SortedKeys};
+pub(crate) use self::lease_guard::leased_puts;
 pub(crate) use self::lease_table::Lease;
 pub(crate) use self::range::{KeyRange, shared_prefix_len};
 pub(crate) use self::range_cursor::{RangeCursor, RangeProgress};
 pub(crate) use self::update::{
-    ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, MemberInfo, UpdateEffect, has_put,
+    ImportStep, KeyspaceOutcome, KeyspaceUpdate, LeaseGrant, LeaseUpdate, MemberInfo, UpdateEffect,
+    has_put,
 };
 pub(crate) use self::usage::CompactedBytes;
 pub(crate) use self::version::{KeyContent, KeyVersion};
@@ -265,6 +268,12 @@ impl Keyspace {
             }
             _ if self.import.is_some() => Err(EtcdError::Importing),
             KeyspaceUpdate::Txn(request) => self.commit(&request).map(UpdateEffect::Txn),
+            KeyspaceUpdate::Guarded { writable, update } => {
+                if !self.has_only(&writable, &update) {
+                    return Err(EtcdError::LeaseKeysChanged);
+                }
+                self.update(at, update.unguarded())
+            }
             KeyspaceUpdate::Grant { lease, ttl } => self.grant(at, lease, ttl),
             KeyspaceUpdate::Renew { lease } => self.renew(at, lease),
             KeyspaceUpdate::Revoke { lease } => match self.lease(lease) {
@@ -328,11 +337,19 @@ impl Object for Keyspace {
             // No lease may expire while its renewals are refused. A `Join` shows if they are.
             KeyspaceUpdate::Grant { .. }
             | KeyspaceUpdate::Renew { .. }
+            | KeyspaceUpdate::Guarded {
+                update: LeaseUpdate::Txn(_) | LeaseUpdate::Renew { .. },
+                ..
+            }
             | KeyspaceUpdate::Expire { .. }
             | KeyspaceUpdate::Join { .. }
             | KeyspaceUpdate::RaiseRevision { .. } => SpaceClass::Essential,
             KeyspaceUpdate::Txn(_)
             | KeyspaceUpdate::Revoke { .. }
+            | KeyspaceUpdate::Guarded {
+                update: LeaseUpdate::Revoke { .. },
+                ..
+            }
             | KeyspaceUpdate::Compact { .. }
             | KeyspaceUpdate::DropHistory { .. }
             | KeyspaceUpdate::Retain { .. }

@@ -17,6 +17,7 @@ use crate::protocol::bolt::{self, BoltError, BoltReader, CUT_SHORT, Pair, Pairs}
 use crate::protocol::limits::REQUEST_BYTES_MAX;
 use crate::protocol::{KeyValue, LeaseRecord, SnapshotResponse};
 use crate::state::keyspace::{ImportStep, KeyContent, KeyVersion, LeaseGrant, StoredKeyspace};
+use crate::state::stored_users::StoredUsers;
 
 /// Bytes of a file in one message, about.
 const BLOB_BYTES: usize = 64 << 10;
@@ -33,6 +34,9 @@ const REVISION_BYTES: usize = 17;
 const DELETED: u8 = b't';
 /// Revisions of the last compaction, when it began and when it had ended.
 const COMPACTED: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
+
+/// Lists the pairs of a bucket, each time that it is called.
+type BucketSource = Box<dyn Fn() -> Pairs + Send>;
 
 /// Error of an import. The keys stay unusable until another import has ended.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +74,7 @@ pub struct ImportedKeys {
 pub struct EtcdSnapshot {
     pub(crate) keys: ImportedKeys,
     pub(crate) steps: Vec<ImportStep>,
+    pub(crate) users: StoredUsers,
     warnings: Vec<String>,
 }
 
@@ -92,48 +97,51 @@ impl EtcdSnapshot {
         };
         let warnings = [
             (!has_checksum).then(|| NO_CHECKSUM.to_owned()),
-            has_authentication(file)?.then(|| AUTHENTICATION.to_owned()),
             stored.warn_of_large_value(),
         ];
         Ok(Self {
             keys,
             steps: stored.steps()?,
+            users: StoredUsers::read(file)?,
             warnings: warnings.into_iter().flatten().collect(),
         })
     }
 
     /// Ways in which the imported keyspace may differ from etcd's, as sentences for the operator.
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(self.users.warnings())
+            .collect()
+    }
+
+    /// Leaves out the users and roles, and the demand for logins. Only the cluster's own settings
+    /// then protect the keys.
+    pub fn remove_users(&mut self) {
+        self.users = StoredUsers::default();
     }
 }
 
 const NO_CHECKSUM: &str = "the file has no checksum; a copy of etcd's database lacks its last writes unless etcd was shut down first; prefer `etcdctl snapshot save`";
-const AUTHENTICATION: &str = "this etcd had authentication enabled, but users and roles are not imported, and passwords are ignored; only certificates limit access, and only with TLS";
-
-fn has_authentication(file: &[u8]) -> Result<bool, BoltError> {
-    let mut is_enabled = false;
-    BoltReader::open(file)?.visit("auth", &mut |key, value| {
-        is_enabled |= key == b"authEnabled" && value == [1];
-        Ok(())
-    })?;
-    Ok(is_enabled)
-}
 
 impl StoredKeyspace {
     /// The buckets of a database of etcd.
-    fn pages(self) -> (u64, impl Iterator<Item = Vec<u8>> + Send) {
+    fn pages(self, users: StoredUsers) -> (u64, impl Iterator<Item = Vec<u8>> + Send) {
         let stored = Arc::new(self);
         let bucket = |pairs: fn(Arc<StoredKeyspace>) -> Pairs| {
             let stored = stored.clone();
-            move || pairs(stored.clone())
+            Box::new(move || pairs(stored.clone())) as BucketSource
         };
+        let [auth, roles, users] = users.into_buckets().map(|pairs| {
+            Box::new(move || Box::new(pairs.clone().into_iter()) as Pairs) as BucketSource
+        });
         let none = |_| Box::new(std::iter::empty()) as Pairs;
         bolt::file(vec![
             ("alarm", bucket(none)),
-            ("auth", bucket(none)),
-            ("authRoles", bucket(none)),
-            ("authUsers", bucket(none)),
+            ("auth", auth),
+            ("authRoles", roles),
+            ("authUsers", users),
             ("cluster", bucket(none)),
             ("key", bucket(keys)),
             ("lease", bucket(leases)),
@@ -333,8 +341,11 @@ fn meta(stored: Arc<StoredKeyspace>) -> Pairs {
 }
 
 /// The messages of a snapshot: the file, then its checksum.
-pub(crate) fn blobs(stored: StoredKeyspace) -> impl Iterator<Item = SnapshotResponse> + Send {
-    let (bytes, mut pages) = stored.pages();
+pub(crate) fn blobs(
+    stored: StoredKeyspace,
+    users: StoredUsers,
+) -> impl Iterator<Item = SnapshotResponse> + Send {
+    let (bytes, mut pages) = stored.pages(users);
     let mut left = bytes + SHA256_OUTPUT_LEN as u64;
     let mut hash = Some(Context::new(&SHA256));
     from_fn(move || {
@@ -509,7 +520,9 @@ pub(crate) mod tests {
     /// A mapped file that changed after the checks would be imported as garbage.
     #[test]
     fn a_checked_snapshot_does_not_refer_to_its_file() {
-        let file: Bytes = blobs(copied(&filled())).flat_map(|it| it.blob).collect();
+        let file: Bytes = blobs(copied(&filled()), StoredUsers::default())
+            .flat_map(|it| it.blob)
+            .collect();
 
         let snapshot = EtcdSnapshot::read(&file).unwrap();
 
@@ -535,7 +548,9 @@ pub(crate) mod tests {
             versions: versions.collect(),
             leases: vec![LeaseGrant { id: 7, ttl: 60 }],
         };
-        let file: Bytes = blobs(stored).flat_map(|blob| blob.blob).collect();
+        let file: Bytes = blobs(stored, StoredUsers::default())
+            .flat_map(|blob| blob.blob)
+            .collect();
 
         let read = StoredKeyspace::read(&file).unwrap();
 
@@ -556,7 +571,7 @@ pub(crate) mod tests {
                 .iter()
                 .any(|(_, version)| version.content.is_none())
         );
-        let blobs: Vec<SnapshotResponse> = blobs(stored.clone()).collect();
+        let blobs: Vec<SnapshotResponse> = blobs(stored.clone(), StoredUsers::default()).collect();
         assert_eq!(blobs.last().unwrap().remaining_bytes, 0);
         let file: Bytes = blobs.iter().flat_map(|blob| blob.blob.clone()).collect();
         check_hash(&file).unwrap();
@@ -616,11 +631,11 @@ pub(crate) mod tests {
                 ("key", bucket((stored_key(2, 0), kv.encode_to_vec()))),
             ]);
             let file = Bytes::from(pages.collect::<Vec<_>>().concat());
-            EtcdSnapshot::read(&file).unwrap().warnings
+            EtcdSnapshot::read(&file).unwrap().warnings()
         };
 
         assert_eq!(warnings(0, 1), [NO_CHECKSUM]);
-        assert_eq!(warnings(1, 1), [NO_CHECKSUM, AUTHENTICATION]);
+        assert!(warnings(1, 1)[1].contains("will require logins"));
         assert!(warnings(0, REQUEST_BYTES_MAX)[1].contains("key k has over"));
     }
 }

@@ -129,6 +129,11 @@ impl Watchers {
         })
     }
 
+    /// The id and the request of each watcher.
+    pub(crate) fn requests(&self) -> impl ExactSizeIterator<Item = (i64, &WatchCreateRequest)> {
+        self.all.iter().map(|(id, it)| (*id, &it.request))
+    }
+
     /// The first revision whose events were not sent to this watcher yet.
     pub(crate) fn next_revision(&self, id: i64) -> Option<i64> {
         let synced = self.all.get(&id)?.start.max(self.synced_next);
@@ -283,7 +288,7 @@ impl Watchers {
 }
 
 /// The answer to a request that creates no watcher.
-fn refusal(why: &str) -> WatchResponse {
+pub(crate) fn refusal(why: &str) -> WatchResponse {
     WatchResponse {
         watch_id: NO_WATCHER,
         created: true,

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use milonga_client::{Log, Options};
 use milonga_etcd::{EtcdRoutes, EtcdSnapshot, Frontend, FrontendInfo, FrontendLimits};
+use milonga_frontend_server::login::{CertifiedName, Peer};
 use milonga_host::Clock;
 use milonga_wire::{Caller, Role};
 use miniature::Cluster;
@@ -182,7 +183,10 @@ impl Harness {
     }
 
     fn call(&self, caller: &Arc<Caller>, mut request: Request<Body>) -> bool {
-        request.extensions_mut().insert(Arc::clone(caller));
+        request.extensions_mut().insert(Arc::new(Peer {
+            certificate: Some(CertifiedName::Member(Arc::clone(caller))),
+            ..Peer::LOCAL
+        }));
         // In both protocols: success, or "permission denied".
         let accepts = |headers: &HeaderMap| {
             headers

@@ -35,7 +35,11 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
         ));
     }
     // First, so that an unusable file leaves no keyspace behind.
-    let snapshot = options.import.as_deref().map(read_snapshot).transpose()?;
+    let snapshot = options
+        .import
+        .as_deref()
+        .map(|path| read_snapshot(path, &options))
+        .transpose()?;
     let metrics = MetricsRegistry::install()?;
     let log = context.cluster.connect()?;
     let config = context.cluster.config()?;
@@ -93,10 +97,13 @@ pub(super) async fn run(context: &CommandContext, options: EtcdOptions) -> Outco
     assembly.run(stop).await
 }
 
-fn read_snapshot(path: &Path) -> Outcome<EtcdSnapshot> {
+fn read_snapshot(path: &Path, options: &EtcdOptions) -> Outcome<EtcdSnapshot> {
     let named = |why: String| Failure::failed(format!("{}: {why}", path.display()));
     let file = milonga_host::fs::map_closed_file(path).map_err(|why| named(why.to_string()))?;
-    let snapshot = EtcdSnapshot::read(&file).map_err(|error| named(error.to_string()))?;
+    let mut snapshot = EtcdSnapshot::read(&file).map_err(|error| named(error.to_string()))?;
+    if options.without_users {
+        snapshot.remove_users();
+    }
     for warning in snapshot.warnings() {
         notice(format_args!("warning: {warning}"));
     }

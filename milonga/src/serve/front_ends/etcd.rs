@@ -52,9 +52,14 @@ pub(crate) struct EtcdOptions {
     /// Most operations in a branch of a transaction.
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     max_txn_ops: u16,
-    /// First imports an `etcdctl` snapshot into a new keyspace.
+    /// First imports an `etcdctl` snapshot into a new keyspace. Its users and roles become those
+    /// of the cluster.
     #[arg(long, value_name = "FILE", value_parser = local_path())]
     pub(crate) import: Option<PathBuf>,
+    /// Leaves out the snapshot's users and roles. Only the cluster's own settings then protect its
+    /// keys.
+    #[arg(long, requires = "import")]
+    pub(crate) without_users: bool,
     /// First raises a lower revision to this one, and compacts all below it, like etcd's
     /// `--bump-revision --mark-compacted`. After a restore or another loss, choose one above all
     /// that clients have seen: their watches then fail, instead of missing changes.

@@ -215,6 +215,10 @@ fn sample_updates() -> Vec<KeyspaceUpdate> {
         txn(vec![delete("a")]),
         KeyspaceUpdate::Grant { lease: 8, ttl: 5 },
         KeyspaceUpdate::Renew { lease: 8 },
+        KeyspaceUpdate::Guarded {
+            writable: super::update::WritableKeys([("a".into(), Some("b".into()))].into()),
+            update: LeaseUpdate::Renew { lease: 8 },
+        },
         KeyspaceUpdate::Revoke { lease: 8 },
         KeyspaceUpdate::Expire {
             lease: 7,

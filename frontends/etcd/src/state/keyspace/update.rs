@@ -3,6 +3,8 @@
 //! All these types are stored. An enum may gain a variant at its end, and nothing else may change:
 //! see `docs/formats.md`.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use milonga_wire::Position;
 use serde::{Deserialize, Serialize};
@@ -42,7 +44,24 @@ pub(crate) enum KeyspaceUpdate {
     DropHistory { revision: i64 },
     /// Jumps to a revision and compacts all below it, unless it has been reached.
     RaiseRevision { revision: i64 },
+    /// An update that is refused if one of its leases has a key outside of `writable` (AUTH-22).
+    Guarded {
+        writable: WritableKeys,
+        update: LeaseUpdate,
+    },
 }
+
+/// The updates of a client that concern all keys of a lease.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum LeaseUpdate {
+    Txn(#[serde(with = "protobuf")] TxnRequest),
+    Renew { lease: i64 },
+    Revoke { lease: i64 },
+}
+
+/// Disjoint ranges that a client may write: the first key of each, and its end if it has one.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct WritableKeys(pub(super) BTreeMap<Bytes, Option<Bytes>>);
 
 /// True if a branch of the transaction puts a key.
 pub(crate) fn has_put(request: &TxnRequest) -> bool {
