@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds sarama.go, or franz-go's own tests, as FOLDER/CLIENT: build_go_client.sh FOLDER sarama|franz_go
+# Builds CLIENT.go, or franz-go's own tests, as FOLDER/CLIENT: build_go_client.sh FOLDER sarama|franz_go|etcd_logins
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -17,5 +17,12 @@ franz_go)
     go test -c -vet=off -o franz_go github.com/twmb/franz-go/pkg/kgo
     # Tests run in the folder of their package, and one reads the source.
     ln -sfn "$(go list -f '{{.Dir}}' github.com/twmb/franz-go/pkg/kgo)" kgo
+    ;;
+etcd_logins) # Also etcd, etcdctl and etcdutl.
+    cp "$here/etcd_logins.go" .
+    go get go.etcd.io/etcd/{client,server,etcdctl,etcdutl}/v3@v3.7.4
+    go build -o etcd_logins etcd_logins.go
+    go build -o etcd go.etcd.io/etcd/server/v3
+    for tool in etcdctl etcdutl; do go build -o "$tool" "go.etcd.io/etcd/$tool/v3"; done
     ;;
 esac

@@ -3,7 +3,7 @@
     etcd_differential.py MILONGA ETCD [--seed N] [--rounds N] [--first-port PORT]
 
 It starts both servers. A round opens a watch stream, and sends requests of all kinds. Any difference that KNOWN does not
-explain fails the run. The same seed gives the same requests.
+explain fails the run. The same seed gives the same requests. The last round manages users, and sends requests as them.
 """
 
 import argparse
@@ -29,10 +29,12 @@ KNOWN = {
     "order of leases": "etcd lists them by expiry",
     "hash": "etcd's depends on its storage",
     "hash of a compaction": "etcd answers with the hash that it stored then, and names the compaction before",
+    "invalid and forbidden": "etcd checks the form of a request first, Milonga the rights",
 }
 # Not drawn or not compared, since etcd's answer depends on chance or time: ties among more than twelve sorted keys, the
 # order of a lease's keys, the remaining time of a lease, and the division of events and keys into messages.
 # Not drawn, since docs/etcd.md lists the difference: a negative revision in a transaction.
+# Nor, in the round on users: reversed ranges, empty transactions, and two permissions of a role with one start.
 KEYS = [b"a", b"a\0", b"aa", b"b", b"b/", b"b/1", b"b/2", b"c", b"d", b"d\xff", b"\xff"]
 MARKER = b"marker"
 LEASES = [11, 12, 13]
@@ -40,10 +42,15 @@ TIMEOUT = 30
 STREAM_MESSAGE_BYTES_MAX = 3 << 19
 SERVICES = {"KV": "Range RangeStream Put DeleteRange Txn Compact", "Maintenance": "HashKV"}
 SERVICES["Lease"] = "LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases"
+SERVICES["Auth"] = """Authenticate AuthEnable AuthDisable AuthStatus UserAdd UserGet UserList UserDelete UserChangePassword
+    UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission RoleRevokePermission"""
 PATHS = {name: f"/etcdserverpb.{service}/{name}" for service, names in SERVICES.items() for name in names.split()}
 
 Refusal = collections.namedtuple("Refusal", "code message")
 DUPLICATE_KEY = Refusal("INVALID_ARGUMENT", "etcdserver: duplicate key given in txn request")
+INVALID_TOKEN = Refusal("UNAUTHENTICATED", "etcdserver: invalid auth token")
+DENIALS = ("permission denied", "user name is empty", "invalid auth token")
+MALFORMED = ("is provided", "given in txn request", "custom sort orders", "revision filters")
 
 
 class Requests:
@@ -139,6 +146,49 @@ class Requests:
         return request
 
 
+def message_type(method, suffix):
+    prefix = "Auth" if method.startswith(("User", "Role")) else ""
+    # The package is older than AuthStatus. These have fields of the same form.
+    name = {"Compact": "Compaction", "AuthStatus": "LeaseGrant"}.get(method, method)
+    return getattr(pb, prefix + name + suffix)
+
+
+class UserRequests(Requests):
+    """Also draws changes of users and roles."""
+
+    RANGES = [(b"\0", b"\0"), (b"a", b"b"), (b"aa", b""), (b"b", b"c"), (b"b/", b"b0"), (b"c", b"\0"), (b"d", b"a"), (b"", b"a")]
+
+    def span(self):
+        span = super().span()
+        return self.span() if b"\0" < span["range_end"] <= span["key"] else span
+
+    def txn(self, depth=0):
+        request = super().txn(depth)
+        request.compare.append(self.compare())
+        return request
+
+    def management(self):
+        user, role = (self.pick(["root", "", *4 * names]) for names in (["ann", "bob"], ["one", "two"]))
+        span = dict(zip(["key", "range_end"], self.pick(self.RANGES)))
+        weighted = [
+            (2, "UserAdd", {"name": user, "password": "right"}),
+            (0.5, "UserDelete", {"name": user}),
+            (0.5, "UserChangePassword", {"name": user, "password": "right"}),
+            (4, "UserGrantRole", {"user": user, "role": role}),
+            (2, "UserRevokeRole", {"name": user, "role": self.pick([role, "root"])}),
+            (2, "UserGet", {"name": user or "eve"}),
+            (2, "RoleAdd", {"name": role}),
+            (0.5, "RoleDelete", {"role": role}),
+            (3, "RoleGet", {"role": role}),
+            (6, "RoleGrantPermission", {"name": role, "perm": {"permType": self.random.randrange(3), **span}}),
+            (0.3, "RoleGrantPermission", {"name": role}),
+            (3, "RoleRevokePermission", {"role": role, **span}),
+            (1, self.pick(["UserList", "RoleList", "AuthEnable"]), {}),
+        ]
+        ((_, method, fields),) = self.random.choices(weighted, [weight for weight, *_ in weighted])
+        return method, message_type(method, "Request")(**fields)
+
+
 class Server:
     """A connection to one of the two."""
 
@@ -146,6 +196,10 @@ class Server:
         options = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0)]
         self.channel = grpc.insecure_channel(f"127.0.0.1:{port}", options)
         self.largest_part = 0
+        self.user, self.tokens = None, {}
+
+    def metadata(self):
+        return [("token", self.tokens[self.user])] if self.user in self.tokens else []
 
     def health(self):
         return self.channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=60, wait_for_ready=True)
@@ -155,9 +209,9 @@ class Server:
         path, encoded = PATHS[method], request.SerializeToString()
         try:
             if method == "RangeStream":
-                parts = list(self.channel.unary_stream(path)(encoded, timeout=TIMEOUT))
+                parts = list(self.channel.unary_stream(path)(encoded, timeout=TIMEOUT, metadata=self.metadata()))
             else:
-                parts = [self.channel.unary_unary(path)(encoded, timeout=TIMEOUT)]
+                parts = [self.channel.unary_unary(path)(encoded, timeout=TIMEOUT, metadata=self.metadata())]
         except grpc.RpcError as error:
             return Refusal(error.code().name, error.details())
         if method == "RangeStream":
@@ -165,9 +219,11 @@ class Server:
             # A ResponseOp has its range in the same field. Protobuf merges consecutive messages.
             answer = pb.ResponseOp.FromString(b"".join(parts)).response_range
         else:
-            answer = getattr(pb, method.replace("Compact", "Compaction") + "Response").FromString(*parts)
+            answer = message_type(method, "Response").FromString(*parts)
         for header in [answer.header] + [inner.header for _, inner in operations(request, answer)]:
             header.cluster_id = header.member_id = header.raft_term = 0
+        if method == "Authenticate":
+            self.tokens[request.name], answer.token = answer.token, ""
         if method == "LeaseTimeToLive":
             answer.TTL = min(answer.TTL, 1)
             answer.keys.sort()
@@ -181,7 +237,7 @@ class WatchStream:
         self.requests, self.responses = queue.Queue(), queue.Queue()
         self.seen = collections.defaultdict(list)
         method = server.channel.stream_stream("/etcdserverpb.Watch/Watch")
-        self.call = method(request.SerializeToString() for request in iter(self.requests.get, None))
+        self.call = method((it.SerializeToString() for it in iter(self.requests.get, None)), metadata=server.metadata())
         self.receiver = threading.Thread(target=self.receive, daemon=True)
         self.receiver.start()
         self.live = set()
@@ -292,19 +348,22 @@ class Comparison:
     def call(self, method, request):
         ours = self.ours.call(method, request)
         is_refused = isinstance(ours, Refusal)
+        is_denied = is_refused and ours.message.endswith(DENIALS)
         # These do not go to etcd: the first could change its keys.
         if method == "Txn" and deletes_and_puts(request) and is_refused and ours == DUPLICATE_KEY:
             return self.note("delete and put")
         if method == "RangeStream" and request.sort_target and not request.sort_order:
-            assert is_refused and ours.code == "UNIMPLEMENTED", ours
+            assert is_denied or is_refused and ours.code == "UNIMPLEMENTED", ours
             return self.note("stream with a sort target")
         if method == "HashKV" and request.revision in self.compactions:
             return self.note("hash of a compaction")
         theirs = self.theirs.call(method, request)
+        if is_denied and isinstance(theirs, Refusal) and theirs.message.endswith(MALFORMED):
+            return self.note("invalid and forbidden")
         if not is_refused and not isinstance(theirs, Refusal):
             self.remove_known(method, request, ours, theirs)
             self.draw.revision = theirs.header.revision
-        self.expect_equal(method, ours, theirs, request)
+        self.expect_equal(f"{method} of {self.ours.user or 'no user'}", ours, theirs, request)
         self.counts[method + (" refused" if is_refused else "")] += 1
         return ours
 
@@ -364,6 +423,50 @@ class Comparison:
         for stream in streams:
             stream.close()
 
+    def manage(self, method, **fields):
+        return self.call(method, message_type(method, "Request")(**fields))
+
+    def act_as(self, user):
+        self.ours.user = self.theirs.user = user
+        if user and user not in self.ours.tokens:
+            self.manage("Authenticate", name=user, password="right")
+
+    def run_users_round(self, steps):
+        draw = self.draw = UserRequests(self.draw.random.random())
+        self.manage("AuthEnable")
+        self.manage("UserAdd", name="root", password="right")
+        self.manage("Authenticate", name="root", password="right")
+        self.manage("AuthEnable")
+        self.manage("UserGrantRole", user="root", role="root")
+        self.manage("AuthEnable")
+        self.manage("Authenticate", name="root", password="wrong")
+        for user in "ann", "bob":
+            self.act_as("root")
+            self.manage("UserAdd", name=user, password="right")
+        for _ in range(steps):
+            manages = draw.percent(35)
+            self.act_as("root" if manages and draw.percent(70) else draw.pick([None, "root", *3 * ["ann", "bob"]]))
+            if draw.percent(5):
+                self.compare_new_watcher(pb.WatchCreateRequest(**draw.span()))
+            answer = self.call(*(draw.management() if manages else draw.call()))
+            if isinstance(answer, Refusal) and answer == INVALID_TOKEN:
+                for server in self.ours, self.theirs:
+                    del server.tokens[server.user]
+            if manages:
+                self.act_as(None)
+                self.manage("AuthStatus")
+        self.manage("Authenticate", name="root", password="right")
+        self.act_as("root")
+        for method in "AuthDisable", "AuthDisable", "AuthStatus", "UserList":
+            self.manage(method)
+
+    def compare_new_watcher(self, request):
+        streams = [WatchStream(self.ours), WatchStream(self.theirs)]
+        for stream in streams:
+            stream.create(request)
+            stream.close()
+        self.expect_equal(f"Watch of {self.ours.user}", *(stream.seen for stream in streams), request)
+
 
 @contextlib.contextmanager
 def running(command, log):
@@ -382,6 +485,7 @@ def main():
     parser.add_argument("etcd")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--rounds", type=int, default=60, help="each has about 50 requests")
+    parser.add_argument("--user-steps", type=int, default=1000, help="requests in the round on users")
     parser.add_argument("--first-port", type=int, help="the first of four ports; by default, free ones are chosen")
     options = parser.parse_args()
     sys.stdout.reconfigure(line_buffering=True)
@@ -404,6 +508,7 @@ def main():
         comparison.expect_equal("gRPC's health check", comparison.ours.health(), comparison.theirs.health())
         for _ in range(options.rounds):
             comparison.run_round()
+        comparison.run_users_round(options.user_steps)
     assert comparison.ours.largest_part <= STREAM_MESSAGE_BYTES_MAX, comparison.ours.largest_part
     print("equal:", ", ".join(f"{count} {name}" for name, count in sorted(comparison.counts.items())))
     for name, reason in KNOWN.items():

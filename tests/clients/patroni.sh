@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Two PostgreSQL servers under Patroni. The leader dies together with a front end, a sequencer and a
-# log unit: the replica must take over with the data.
+# log unit: the replica must take over with the data. Both log in as a user that may use only their keys.
 set -euo pipefail
 
 skip() {
@@ -40,7 +40,29 @@ stop_servers() { # Patroni stops its PostgreSQL.
     kill ${pids[*]} 2>/dev/null || true
     wait
 }
-trap stop_servers EXIT
+auth() { # path, request, token: prints the token of the answer, if it has one
+    python3 -c '
+import json, sys, urllib.request
+request = urllib.request.Request(sys.argv[1], sys.argv[2].encode(), {"Authorization": sys.argv[3]})
+print(json.load(urllib.request.urlopen(request, timeout=60)).get("token", ""), end="")' \
+        "http://127.0.0.1:$PORT_1/v3/auth/$1" "$2" "${3:-}"
+}
+root='{"name": "root", "password": "of-root"}'
+remove_users() { # Later clients use the same cluster.
+    front_end.sh start 1
+    auth disable '{}' "$(auth authenticate "$root")"
+    for user in root patroni; do auth user/delete "{\"name\": \"$user\"}"; done
+    auth role/delete '{"role": "patroni"}'
+}
+trap 'stop_servers; remove_users' EXIT
+
+keys="\"key\": \"$(printf /service/clients/ | base64)\", \"range_end\": \"$(printf /service/clients0 | base64)\""
+auth role/add '{"name": "patroni"}'
+auth role/grant "{\"name\": \"patroni\", \"perm\": {\"permType\": \"READWRITE\", $keys}}"
+auth user/add "$root"
+auth user/add '{"name": "patroni", "password": "of-patroni"}'
+for user in root patroni; do auth user/grant "{\"user\": \"$user\", \"role\": \"$user\"}"; done
+auth enable '{}'
 
 start_server() { # number
     mkdir -p "$1"
@@ -48,7 +70,7 @@ start_server() { # number
 scope: clients
 name: server-$1
 restapi: {listen: "127.0.0.1:${rest[$1]}", connect_address: "127.0.0.1:${rest[$1]}"}
-etcd3: {hosts: ["127.0.0.1:$PORT_1", "127.0.0.1:$PORT_2"]}
+etcd3: {hosts: ["127.0.0.1:$PORT_1", "127.0.0.1:$PORT_2"], username: patroni, password: of-patroni}
 bootstrap:
   dcs: {ttl: 20, loop_wait: 2, retry_timeout: 5}
   initdb: [{encoding: UTF8}, data-checksums]

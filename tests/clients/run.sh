@@ -134,6 +134,10 @@ etcd_differential_packages() {
     build_etcd.sh "$WORK/etcd" && harness_packages
 }
 
+etcd_logins_packages() {
+    build_go_client.sh "$WORK/etcd_logins" etcd_logins && harness_packages
+}
+
 kafka_streams_packages() {
     maven_package kafka-streams 4.4.0 && harness_packages
 }
@@ -255,6 +259,7 @@ done
 try_client kcat "$here/kcat.sh $WORK/debian" kcat_packages
 
 # These start clusters of their own.
+try_client etcd_logins "$python $here/etcd_logins.py $MILONGA $WORK/etcd_logins" etcd_logins_packages
 try_client etcd_differential "$python $here/etcd_differential.py $MILONGA $WORK/etcd/etcd" etcd_differential_packages
 try_client kafka_java_checks "python3 $here/kafka_java_checks.py" true
 limit_seconds=600 try_client kafka_java_history \
