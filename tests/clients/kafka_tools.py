@@ -6,14 +6,13 @@ kafka_tools.py MILONGA JAR_FOLDER
 
 import json
 import re
-import subprocess
 import sys
-from pathlib import Path
 
 from confluent_kafka import TopicPartition
 
 from harness import wait_until
 from harness.cluster import Cluster
+from harness.java_tools import Tools
 from harness.kafka import Kafka, check_delivery, flush
 from harness.outages import outages
 
@@ -24,28 +23,7 @@ SHARE_GUIDE = Path(__file__).parents[2] / "docs/share-groups.md"
 ALERTS = ["under-replicated", "under-min-isr", "at-min-isr", "unavailable"]
 
 
-class Tools:
-    def __init__(self, server):
-        self.server = server
-        java = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
-        java += ["-cp", f"{sys.argv[2]}/*", Path(__file__).parent / "KafkaTools.java"]
-        self.java = subprocess.Popen(java, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-
-    def run(self, tool, arguments, *patterns, fails=False):
-        """Returns the output of a tool, which must match all patterns. `@` stands for the flag with the address."""
-        arguments = (arguments if "@" in arguments else f"@ {arguments}").replace("@", f"--bootstrap-server {self.server}")
-        print(tool, *arguments.split(), sep="\t", file=self.java.stdin, flush=True)
-        output = ""
-        while not (line := self.java.stdout.readline()).startswith("@exit"):
-            assert line, f"Java has ended: {output}"
-            output += line
-        output = re.sub(r"(?m)^SLF4J.*\n", "", output).strip()
-        print(f"$ {tool} {arguments}\n{output[:1500]}", flush=True)
-        assert (line.split()[1] != "0") == fails, line
-        for pattern in patterns:
-            assert re.search(pattern, output), f"the output lacks {pattern}"
-        return output
-
+class AlertTools(Tools):
     def alerts(self):
         return [alert for alert in ALERTS if self.run(TOPICS, f"--describe --topic orders --{alert}-partitions")]
 
@@ -80,7 +58,7 @@ def settings(tools):
     tools.run(CONFIGS, "--describe --entity-type groups", "DYNAMIC_GROUP_CONFIG:consumer.session.timeout.ms=50000")
     for kind in "users", "clients", "client-metrics":
         assert tools.run(CONFIGS, f"--describe --entity-type {kind}") == ""
-    tools.run("AclCommand", "--list", "there are no ACLs", fails=True)
+    assert tools.run("AclCommand", "--list") == ""
 
 
 def records(tools, kafka):

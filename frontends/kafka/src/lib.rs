@@ -22,11 +22,13 @@ pub use listener::{InvalidAddress, KafkaServer, NamespaceRemoved};
 pub use protocol::batch::TopicRecord;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use protocol::fuzzing;
+pub use protocol::sasl::jwt::ExpectedClaims;
 pub use service::change_sources::{ChangeStream, OpenSource};
 pub use service::connection::ConnectionError;
 pub use service::frontend::Frontend;
 pub use service::membership::StartError;
 pub use service::namespace_admin;
-pub use service::options::{ChargeClient, FrontendOptions};
+pub use service::options::{ChargeClient, FrontendOptions, SaslOptions};
 pub use service::outbox::{SendError, Topic};
+pub use service::token_issuer::{LoadKeySet, TokenIssuer};
 pub use state::catalog::BrokerAddress;

@@ -37,8 +37,9 @@ impl KafkaServer {
     pub async fn open(
         log: &Log,
         listener: ClientListener,
-        options: FrontendOptions,
+        mut options: FrontendOptions,
     ) -> Result<Self, StartError> {
+        options.logins.requires_login |= listener.login_options().requires_login;
         Ok(Self {
             address: format_address(&options.address),
             frontend: Frontend::open(log, options).await?,
@@ -87,10 +88,7 @@ impl KafkaServer {
 async fn serve(mut listener: ClientListener, frontend: Frontend, ended: CancellationToken) -> ! {
     loop {
         let client = listener.accept().await;
-        let frontend = match client.caller {
-            Some(caller) => frontend.called_by(caller),
-            None => frontend.clone(),
-        };
+        let frontend = frontend.called_by(client.peer);
         tokio::spawn(ended.clone().run_until_cancelled_owned(async move {
             let host = client.address.ip().to_string();
             let serving = frontend.serve(client.stream, &host);

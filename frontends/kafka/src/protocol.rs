@@ -20,6 +20,7 @@ pub mod fuzzing;
 pub(crate) mod leader_epoch;
 pub(crate) mod messages;
 pub(crate) mod request;
+pub(crate) mod sasl;
 pub(crate) mod schema;
 #[cfg(test)]
 pub(crate) mod testing;

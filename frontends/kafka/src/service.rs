@@ -3,7 +3,7 @@
 //! Each service owns its state, and uses only services in rows below its own:
 //!
 //! ```text
-//! Frontend ─▶ connection ─▶ requests/
+//! Frontend ─▶ connection ─▶ rules/ ─▶ requests/
 //! Services                  builds the services, and runs their background work
 //! Topics, Cleaner           creation, settings and deletion; retention and compaction
 //! Compactor, Snapshots      rewrites of batches; index pages and snapshots of partitions
@@ -27,6 +27,7 @@ mod feeds;
 pub(crate) mod frontend;
 mod group_handle;
 mod groups;
+mod guard;
 mod log_follower;
 pub(crate) mod membership;
 mod metrics;
@@ -38,9 +39,12 @@ mod partition_handle;
 mod partitions;
 mod requests;
 mod response_budget;
+mod rules;
 mod services;
 mod share_groups;
 mod shares;
 mod snapshots;
+pub(crate) mod token_issuer;
 mod topics;
 mod transactions;
+mod user_quotas;

@@ -5,11 +5,13 @@
 //! an enum that gains variants at its end. A snapshot begins with an enum whose variant names the
 //! form of all that follows. A stored variant, and the structs within it, never change.
 
+pub(crate) mod acls;
 pub(crate) mod cache;
 pub(crate) mod catalog;
 pub(crate) mod classic_group;
 pub(crate) mod compaction;
 pub(crate) mod consumer_group;
+pub(crate) mod copied_records;
 pub(crate) mod copy_budget;
 pub(crate) mod fetch_sessions;
 pub(crate) mod group_settings;
@@ -33,3 +35,4 @@ pub(crate) mod time_marks;
 pub(crate) mod topic_rules;
 pub(crate) mod transaction_filter;
 pub(crate) mod transaction_table;
+pub(crate) mod user_traffic;

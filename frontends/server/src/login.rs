@@ -211,7 +211,10 @@ impl Logins {
     pub async fn change(&self, by: &Rights, change: PolicyChange) -> Result<(), ManageError> {
         let does = audit::describe(&change);
         let outcome = async {
-            if !by.allows(Operation::Alter, Resource::CLUSTER) {
+            // In Kafka, quotas are settings of the cluster.
+            let may_set_rates = matches!(change, PolicyChange::SetRates(..))
+                && by.allows(Operation::AlterConfigs, Resource::CLUSTER);
+            if !may_set_rates && !by.allows(Operation::Alter, Resource::CLUSTER) {
                 return Err(ManageError::Denied);
             }
             Ok(self.users.update(&UsersUpdate::Change(change)).await?.1?)

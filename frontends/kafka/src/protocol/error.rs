@@ -89,8 +89,8 @@ pub(crate) enum KafkaError {
     FetchSessionTopicId = 106,
     InvalidReplicationFactor = 38,
     InvalidReplicaAssignment = 39,
-    /// There are no ACLs: certificates decide.
-    SecurityDisabled = 54,
+    /// The name, password or token is wrong.
+    LoginFailed = 58,
     ElectionNotNeeded = 84,
     NoReassignmentInProgress = 85,
     /// The user has no password.
@@ -123,6 +123,11 @@ pub(crate) enum KafkaError {
     /// A request of the share session was lost or repeated. Clients begin another.
     InvalidShareSessionEpoch = 123,
     TooManyShareSessions = 133,
+    UnsupportedMechanism = 33,
+    /// A request of SASL is out of its order.
+    IllegalSaslState = 34,
+    DuplicateResource = 92,
+    UnacceptableCredential = 93,
 }
 
 /// A refusal with a message, which clients and admin tools show.

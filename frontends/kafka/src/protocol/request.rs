@@ -104,6 +104,8 @@ served! {
         groups::DescribeGroupsRequest => groups::DescribeGroupsResponse;
     ListGroups = 16, versions 0..=5, flexible 3..,
         groups::ListGroupsRequest => groups::ListGroupsResponse;
+    SaslHandshake = 17, versions 0..=1, flexible 2..,
+        security::SaslHandshakeRequest => security::SaslHandshakeResponse;
     ApiVersions = 18, versions 0..=5, flexible 3..,
         cluster::ApiVersionsRequest => cluster::ApiVersionsResponse;
     CreateTopics = 19, versions 0..=7, flexible 5..,
@@ -136,6 +138,8 @@ served! {
         settings::AlterConfigsRequest => settings::AlterConfigsResponse;
     DescribeLogDirs = 35, versions 1..=5, flexible 2..,
         placement::DescribeLogDirsRequest => placement::DescribeLogDirsResponse;
+    SaslAuthenticate = 36, versions 0..=2, flexible 2..,
+        security::SaslAuthenticateRequest => security::SaslAuthenticateResponse;
     CreatePartitions = 37, versions 0..=3, flexible 2..,
         topics::CreatePartitionsRequest => topics::CreatePartitionsResponse;
     DeleteGroups = 42, versions 0..=3, flexible 2..,
@@ -152,8 +156,12 @@ served! {
         offsets::OffsetDeleteRequest => offsets::OffsetDeleteResponse;
     DescribeClientQuotas = 48, versions 0..=1, flexible 1..,
         security::DescribeClientQuotasRequest => security::DescribeClientQuotasResponse;
+    AlterClientQuotas = 49, versions 0..=1, flexible 1..,
+        security::AlterClientQuotasRequest => security::AlterClientQuotasResponse;
     DescribeUserScramCredentials = 50, versions 0..=0, flexible 0..,
         security::DescribeUserScramCredentialsRequest => security::DescribeUserScramCredentialsResponse;
+    AlterUserScramCredentials = 51, versions 0..=0, flexible 0..,
+        security::AlterUserScramCredentialsRequest => security::AlterUserScramCredentialsResponse;
     DescribeCluster = 60, versions 0..=2, flexible 0..,
         cluster::DescribeClusterRequest => cluster::DescribeClusterResponse;
     DescribeProducers = 61, versions 0..=0, flexible 0..,

@@ -41,6 +41,7 @@ shapes! {
     i16 => Shape::Number { bytes: 2 },
     i32 => Shape::Number { bytes: 4 },
     i64 => Shape::Number { bytes: 8 },
+    f64 => Shape::Number { bytes: 8 },
     String => Shape::Text,
     Option<String> => Shape::Text,
     Bytes => Shape::Bytes,

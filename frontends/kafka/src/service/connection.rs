@@ -1,16 +1,22 @@
 //! Connections: frames in, answers out, in the order of the requests.
 
+mod login;
+mod sasl;
+
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use milonga_frontend_server::roles::{RefusedClient, check_caller};
+use milonga_frontend_server::login::Peer;
+use milonga_frontend_server::roles::RefusedClient;
+use milonga_host::Clock;
 use milonga_host::clock::DeadlineElapsed;
-use milonga_wire::Role;
+use milonga_objects::PlayError;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Decoder, FramedRead};
 
+use self::login::ConnectionLogin;
 use crate::protocol::codec::Malformed;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
@@ -21,11 +27,16 @@ use crate::service::requests::context::RequestContext;
 use crate::service::requests::produce::{WriteAnswer, produce};
 use crate::service::services::Services;
 use crate::state::retries::ConnectionSequences;
+use crate::state::user_traffic::Direction;
 
 /// Bytes of the largest request.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The same for a write, as in Kafka: some clients fill that by default.
 const WRITE_BYTES_MAX: usize = 100 << 20;
+/// The same during a login. Bearer tokens have a few kilobytes.
+const LOGIN_BYTES_MAX: usize = 64 << 10;
+/// Longest wait of a request for the quota of its user. Clients give up after 30 seconds.
+const QUOTA_WAIT_MAX: Duration = Duration::from_secs(25);
 /// Requests of one connection, and their bytes, that are written at the same time.
 const WRITES_MAX: usize = 64;
 const WRITING_BYTES_MAX: usize = 32 << 20;
@@ -53,6 +64,15 @@ pub enum ConnectionError {
     /// A write without acknowledgement failed, with this error code of Kafka.
     #[error("a write with acks=0 failed with error {0}")]
     Refused(i16),
+    /// A login is missing, has failed or has expired, or its user was removed.
+    #[error("the client is not logged in")]
+    NotLoggedIn,
+    /// The client's login or rights cannot be checked now. Clients connect again.
+    #[error("the client cannot be checked: {0}")]
+    Unchecked(String),
+    /// The user is so far beyond its quota that the request would time out.
+    #[error("the user has exceeded its quota")]
+    OverQuota,
     /// The client does not follow the protocol.
     #[error("{0}")]
     Malformed(String),
@@ -64,21 +84,37 @@ impl From<Malformed> for ConnectionError {
     }
 }
 
-/// Serves the client at the address `host` until it ends the connection.
+impl From<PlayError> for ConnectionError {
+    fn from(error: PlayError) -> Self {
+        Self::Unchecked(error.to_string())
+    }
+}
+
+/// Serves the client at the address `host` until it ends the connection, or is locked out.
 pub(super) async fn serve_requests(
     services: &Services,
-    access: &Access,
+    peer: &Peer,
+    reader: Box<dyn AsyncRead + Send + Unpin + '_>,
+    writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
+    host: &str,
+) -> Result<(), ConnectionError> {
+    let login = ConnectionLogin::begin(services, peer).await?;
+    let ended = login.until_ended();
+    tokio::select! {
+        biased;
+        why = ended => Err(why),
+        served = Box::pin(serve_frames(services, login, reader, writer, host)) => served,
+    }
+}
+
+async fn serve_frames(
+    services: &Services,
+    mut login: ConnectionLogin<'_>,
     reader: Box<dyn AsyncRead + Send + Unpin + '_>,
     mut writer: Box<dyn AsyncWrite + Send + Unpin + '_>,
     host: &str,
 ) -> Result<(), ConnectionError> {
-    check_caller(access.caller())?;
-    let bytes_max = if access.may(Role::Writer) {
-        WRITE_BYTES_MAX
-    } else {
-        REQUEST_BYTES_MAX
-    };
-    let mut frames = FramedRead::new(reader, FrameDecoder { bytes_max }).peekable();
+    let mut frames = FramedRead::new(reader, FrameDecoder::of(&login)).peekable();
     let clock = services.namespace.clock();
     let mut is_librdkafka = false;
     let period = services.follower.online_period();
@@ -88,13 +124,13 @@ pub(super) async fn serve_requests(
     let mut writing_bytes = 0;
     let mut quota = ClientQuota {
         charge: services.quota.as_ref(),
-        client: access.caller().map_or(host, |caller| caller.name.as_str()),
         uncharged_bytes: 0,
     };
     let mut sequences = ConnectionSequences::default();
     let connection = services.shares.connect();
     loop {
-        let wait = quota.charge();
+        *frames.get_mut().decoder_mut() = FrameDecoder::of(&login);
+        let wait = quota.charge(login.client.principal.name().unwrap_or(host));
         let frame = tokio::select! {
             biased;
             Some((bytes, answer)) = writes.next() => {
@@ -114,29 +150,39 @@ pub(super) async fn serve_requests(
             return Ok(());
         };
         services.follower.note_request();
-        // The request may have waited in the socket while this process was suspended. Without
-        // the log, answers would name this front end as a leader.
-        if period.is_none() || services.follower.online_period() != period {
-            while let Some((_, answer)) = writes.next().await {
-                clock.within(SEND_MAX, send(&mut writer, answer)).await??;
-            }
-            return Err(ConnectionError::Outage);
-        }
         let frame = frame?.freeze();
+        if login.expects_bare_message() {
+            Box::pin(answer_bare_message(&mut login, &frame, &mut writer)).await?;
+            continue;
+        }
         let bytes = frame.len();
         let request = RequestFrame::parse(frame, host)?;
         let header = request.header;
+        if matches!(header.api, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
+            writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
+            Box::pin(answer_login(clock, &mut login, &request, &mut writer)).await?;
+            continue;
+        }
+        let mut access = login.admit(header.api).await?;
+        if let Some(pause) = pause_for_quota(services, &access, header.api) {
+            writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
+            access = Box::pin(await_quota(services, &login, pause)).await?;
+        }
+        // The request may have waited in the socket while this process was suspended. Without
+        // the log, answers would name this front end as a leader.
+        if period.is_none() || services.follower.online_period() != period {
+            finish_writes(clock, &mut writes, &mut writer).await?;
+            return Err(ConnectionError::Outage);
+        }
         if header.api != ApiKey::Produce && bytes > REQUEST_BYTES_MAX {
             return Err(Malformed("it has more than 16 MiB").into());
         }
-        if header.api == ApiKey::ApiVersions
-            && let Ok(hello) = request.decode::<ApiVersionsRequest>()
-        {
-            is_librdkafka |= hello.names_librdkafka();
-        }
+        is_librdkafka |= names_librdkafka(&request);
         let context = RequestContext {
             services,
-            access,
+            access: &access,
+            client: &login.client,
+            may_send_secrets: login.may_send_secrets,
             client_id: &request.client_id,
             host,
             connection: connection.id,
@@ -145,16 +191,17 @@ pub(super) async fn serve_requests(
         if header.api == ApiKey::Produce {
             // All its batches are queued behind those of earlier requests when this returns.
             quota.uncharged_bytes += bytes as u64;
-            let wait = quota.charge().unwrap_or_default();
+            let wait = quota.charge(login.client.principal.name().unwrap_or(host));
+            let pause = services
+                .user_quotas
+                .charge(&access, Direction::Write, bytes);
+            let wait = pause.max(wait.unwrap_or_default());
             let answer = produce(context, header, request.decode()?, &mut sequences, wait).await;
             writing_bytes += bytes;
             writes.push_back(async move { (bytes, answer.await) });
             continue;
         }
-        while let Some((bytes, answer)) = writes.next().await {
-            writing_bytes -= bytes;
-            clock.within(SEND_MAX, send(&mut writer, answer)).await??;
-        }
+        writing_bytes -= finish_writes(clock, &mut writes, &mut writer).await?;
         let answer = tokio::select! {
             biased;
             answer = requests::answer(context, &request) => answer?,
@@ -162,22 +209,125 @@ pub(super) async fn serve_requests(
             None | Some(Err(_)) = std::pin::Pin::new(&mut frames).peek(),
                 if header.api == ApiKey::ShareFetch => return Ok(()),
         };
-        // Some requests fall back on this front end's copy if the log cannot be read.
-        services
-            .namespace
-            .log()
-            .check_current()
-            .map_err(|_| ConnectionError::Outage)?;
-        clock
-            .within(SEND_MAX, send(&mut writer, Ok(Some(answer.response))))
-            .await??;
+        send_if_current(services, &login, &mut writer, answer.response).await?;
     }
+}
+
+fn names_librdkafka(request: &RequestFrame) -> bool {
+    request.header.api == ApiKey::ApiVersions
+        && request
+            .decode::<ApiVersionsRequest>()
+            .is_ok_and(|it| it.names_librdkafka())
+}
+
+/// Sends a response, unless the client was locked out or the log was lost meanwhile.
+async fn send_if_current(
+    services: &Services,
+    login: &ConnectionLogin<'_>,
+    writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
+    response: ResponseFrame,
+) -> Result<(), ConnectionError> {
+    login.check_still_admitted()?;
+    let namespace = &services.namespace;
+    // Some requests fall back on this front end's copy if the log cannot be read.
+    namespace
+        .log()
+        .check_current()
+        .map_err(|_| ConnectionError::Outage)?;
+    namespace
+        .clock()
+        .within(SEND_MAX, send(writer, Ok(Some(response))))
+        .await?
+}
+
+/// Sends the answers to all pending writes. Returns the bytes of their requests.
+async fn finish_writes(
+    clock: &Clock,
+    writes: &mut FuturesOrdered<impl Future<Output = (usize, WriteAnswer)>>,
+    writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
+) -> Result<usize, ConnectionError> {
+    let mut finished = 0;
+    while let Some((bytes, answer)) = writes.next().await {
+        finished += bytes;
+        clock.within(SEND_MAX, send(writer, answer)).await??;
+    }
+    Ok(finished)
+}
+
+async fn answer_login(
+    clock: &Clock,
+    login: &mut ConnectionLogin<'_>,
+    request: &RequestFrame,
+    writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
+) -> Result<(), ConnectionError> {
+    let (response, may_go_on) = login.answer(request).await?;
+    clock
+        .within(SEND_MAX, send(writer, Ok(Some(response))))
+        .await??;
+    may_go_on.then_some(()).ok_or(ConnectionError::NotLoggedIn)
+}
+
+/// Answers a message of SASL in its oldest form, which has no place for an error.
+async fn answer_bare_message(
+    login: &mut ConnectionLogin<'_>,
+    message: &[u8],
+    writer: &mut Box<dyn AsyncWrite + Send + Unpin + '_>,
+) -> Result<(), ConnectionError> {
+    let response = login.authenticate(message).await?;
+    if response.error_code != 0 {
+        return Err(ConnectionError::NotLoggedIn);
+    }
+    let length = (response.auth_bytes.len() as u32).to_be_bytes();
+    writer
+        .write_all(&[&length[..], &response.auth_bytes].concat())
+        .await?;
+    Ok(writer.flush().await?)
+}
+
+/// The time until the earlier requests of a user are within its quota, if they are not (AUTH-19).
+fn pause_for_quota(services: &Services, access: &Access, api: ApiKey) -> Option<Duration> {
+    let direction = match api {
+        ApiKey::Produce => Direction::Write,
+        ApiKey::Fetch | ApiKey::ShareFetch => Direction::Read,
+        _ => return None,
+    };
+    Some(services.user_quotas.charge(access, direction, 0)).filter(|it| !it.is_zero())
+}
+
+/// Returns the permissions after the pause.
+async fn await_quota(
+    services: &Services,
+    login: &ConnectionLogin<'_>,
+    pause: Duration,
+) -> Result<Access, ConnectionError> {
+    services
+        .namespace
+        .clock()
+        .sleep(pause.min(QUOTA_WAIT_MAX))
+        .await;
+    if pause > QUOTA_WAIT_MAX {
+        return Err(ConnectionError::OverQuota);
+    }
+    Ok(services.logins.rights(&login.client).await?.into())
 }
 
 /// Splits off requests behind their lengths. Tokio's own decoder would reserve all that a length
 /// announces (KAFKA-1).
 struct FrameDecoder {
     bytes_max: usize,
+}
+
+impl FrameDecoder {
+    fn of(login: &ConnectionLogin<'_>) -> Self {
+        let bytes_max = if login.is_due() {
+            LOGIN_BYTES_MAX
+        } else if login.is_producer {
+            WRITE_BYTES_MAX
+        } else {
+            REQUEST_BYTES_MAX
+        };
+        Self { bytes_max }
+    }
 }
 
 impl Decoder for FrameDecoder {
@@ -211,19 +361,17 @@ impl Decoder for FrameDecoder {
 /// The write quota of the client of a connection.
 struct ClientQuota<'a> {
     charge: Option<&'a ChargeClient>,
-    /// The name in the client's certificate, or else its address.
-    client: &'a str,
     uncharged_bytes: u64,
 }
 
 impl ClientQuota<'_> {
     /// Charges the client for the bytes that it has written. Returns the time that it has to wait
     /// if it cannot be charged yet.
-    fn charge(&mut self) -> Option<Duration> {
+    fn charge(&mut self, client: &str) -> Option<Duration> {
         let wait = self
             .charge
             .filter(|_| self.uncharged_bytes > 0)
-            .and_then(|charge| charge(self.client, self.uncharged_bytes));
+            .and_then(|charge| charge(client, self.uncharged_bytes));
         if wait.is_none() {
             self.uncharged_bytes = 0;
         }

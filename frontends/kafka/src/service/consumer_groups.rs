@@ -12,6 +12,7 @@ use milonga_host::sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::protocol::error::KafkaError;
+use crate::service::access::Access;
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::state::catalog::{Catalog, CatalogUpdate, SavedGeneration};
@@ -64,6 +65,7 @@ impl ConsumerGroups {
 
     pub(crate) async fn heartbeat(
         &self,
+        access: &Access,
         name: &str,
         beat: &Heartbeat,
     ) -> Result<HeartbeatAnswer, KafkaError> {
@@ -75,7 +77,8 @@ impl ConsumerGroups {
                 turn.group
                     .identify(&beat.member, beat.instance.as_deref())?;
             }
-            self.match_patterns(&turn, beat.pattern.as_ref()).await?
+            self.match_patterns(&turn, beat.pattern.as_ref(), |it| access.may_describe(it))
+                .await?
         };
         let (answer, change) = self.with_topics(&matches, |known| match &turn.generation {
             Some(generation) if beat.epoch == JOINING => {
@@ -231,11 +234,13 @@ impl ConsumerGroups {
         }
     }
 
-    /// The matches of a group's patterns, and of that in a heartbeat.
+    /// The matches of a group's patterns, and of that in a heartbeat. As in Kafka, the member
+    /// whose request renews them decides which topics are visible.
     async fn match_patterns(
         &self,
         turn: &Turn,
         added: Option<&String>,
+        is_visible: impl Fn(&str) -> bool,
     ) -> Result<Arc<PatternMatches>, KafkaError> {
         let clock = self.namespace.clock();
         let (cached, matched_at) = turn.local.matches.lock().clone();
@@ -246,9 +251,10 @@ impl ConsumerGroups {
         if patterns.iter().all(|it| cached.contains_key(*it)) {
             return Ok(cached);
         }
-        let names: Vec<_> = self
+        let mut names: Vec<String> = self
             .namespace
             .read_stale(|it| it.topics.keys().cloned().collect());
+        names.retain(|it| is_visible(it));
         let mut matches = PatternMatches::new();
         for pattern in patterns {
             let found = match cached.get(pattern) {

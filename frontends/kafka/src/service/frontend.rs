@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use milonga_client::Log;
+use milonga_frontend_server::login::Peer;
 use milonga_host::BoxFuture;
 use milonga_objects::Objects;
 use milonga_objects::retention::RetentionTask;
-use milonga_wire::Caller;
+use milonga_objects::users::UsersState;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::service::access::Access;
 use crate::service::connection::{ConnectionError, serve_requests};
 use crate::service::membership::StartError;
 use crate::service::metrics;
@@ -25,7 +25,7 @@ use crate::state::transaction_table::TransactionTable;
 #[derive(Clone)]
 pub struct Frontend {
     services: Arc<Services>,
-    access: Access,
+    peer: Arc<Peer>,
 }
 
 impl Frontend {
@@ -39,17 +39,16 @@ impl Frontend {
         metrics::describe();
         Ok(Self {
             services,
-            access: Access::Unrestricted,
+            peer: Arc::new(Peer::LOCAL),
         })
     }
 
-    /// The front end for a client with this certificate.
+    /// The front end for the client of a connection. Without this, clients count as local.
     #[must_use]
-    pub fn called_by(&self, caller: Arc<Caller>) -> Self {
-        let namespace = self.services.namespace.name.clone();
+    pub fn called_by(&self, peer: Arc<Peer>) -> Self {
         Self {
             services: self.services.clone(),
-            access: Access::Certified { caller, namespace },
+            peer,
         }
     }
 
@@ -69,7 +68,7 @@ impl Frontend {
         let (reader, writer) = tokio::io::split(stream);
         Box::pin(serve_requests(
             &self.services,
-            &self.access,
+            &self.peer,
             Box::new(reader),
             Box::new(writer),
             host,
@@ -83,6 +82,7 @@ impl Frontend {
         RetentionTask::new(self.objects())
             .memory(u64::MAX)
             .only::<Catalog>()
+            .only::<UsersState>()
             .only::<TransactionTable>()
             .only::<SharePartition>()
             .run()

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::sync::Mutex;
+use milonga_objects::users::Operation;
 
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
@@ -201,6 +202,7 @@ impl Groups {
     /// Handles a heartbeat of the `consumer` protocol.
     pub(crate) async fn consumer_heartbeat(
         &self,
+        access: &Access,
         name: &str,
         beat: &Heartbeat,
     ) -> Result<HeartbeatAnswer, KafkaError> {
@@ -214,7 +216,7 @@ impl Groups {
                 return Err(KafkaError::GroupNotFound);
             }
         }
-        let answer = self.consumers.heartbeat(name, beat).await;
+        let answer = self.consumers.heartbeat(access, name, beat).await;
         let classic = self.handles.lock().get(name).cloned();
         if let Some(classic) = classic {
             self.close_if_upgraded(name, &classic).await;
@@ -386,9 +388,7 @@ impl Groups {
 
     /// Deletes a group without members, and its offsets.
     pub(crate) async fn delete(&self, access: &Access, name: &str) -> Result<(), KafkaError> {
-        if !access.may_manage() {
-            return Err(KafkaError::GroupForbidden);
-        }
+        access.check_group(Operation::Delete, name)?;
         self.flush(name).await;
         if self.has_classic_members(name) {
             return Err(KafkaError::NonEmptyGroup);

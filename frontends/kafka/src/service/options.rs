@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use milonga_frontend_server::login::LoginOptions;
+
 use crate::service::change_sources::OpenSource;
+use crate::service::token_issuer::TokenIssuer;
 use crate::state::catalog::BrokerAddress;
 
 /// Time after which a connection without requests ends, as in Kafka.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Charges a client, by the name in its certificate or its address, for bytes that it has written.
+/// Charges a client, by the name that it has proved or its address, for bytes that it has written.
 /// If it has to wait, returns for how long, and charges nothing.
 pub type ChargeClient = Arc<dyn Fn(&str, u64) -> Option<Duration> + Send + Sync>;
 
@@ -28,4 +31,17 @@ pub struct FrontendOptions {
     pub sources: Vec<(&'static str, OpenSource)>,
     /// Write quota of each client.
     pub quota: Option<ChargeClient>,
+    /// The settings of the port that concern logins.
+    pub logins: LoginOptions,
+    /// The settings of SASL.
+    pub sasl: SaslOptions,
+}
+
+/// Settings of logins by SASL. Passwords work without any.
+#[derive(Clone, Default)]
+pub struct SaslOptions {
+    /// The issuer of bearer tokens. Without one, OAUTHBEARER is not offered.
+    pub issuer: Option<Arc<TokenIssuer>>,
+    /// Time after which a client must log in again.
+    pub session_max: Option<Duration>,
 }

@@ -1,6 +1,7 @@
 //! The handlers of requests. Each takes a decoded request, calls the services, and returns the
 //! response. None reads or writes bytes, or knows a version.
 
+mod acls;
 mod by_topic;
 mod cluster;
 mod consumer_groups;
@@ -11,11 +12,12 @@ mod list_offsets;
 mod metadata;
 mod offset_fetch;
 mod offsets;
+mod passwords;
 mod placement;
 pub(crate) mod produce;
 mod producers;
+mod quotas;
 mod records;
-mod security;
 mod settings;
 mod share_fetch;
 mod share_groups;
@@ -25,15 +27,21 @@ pub(super) mod topic_keys;
 mod topics;
 mod transaction_offsets;
 mod transactions;
+mod users;
 mod versions;
+
+use std::sync::OnceLock;
 
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::codec::Malformed;
 use crate::protocol::messages::cluster::ApiVersionsRequest;
-use crate::protocol::request::{ApiKey, Request, RequestFrame, ResponseFrame};
+use crate::protocol::request::{ApiKey, RequestFrame, ResponseFrame};
+use crate::service::access::Access;
+use crate::service::guard::AccessGuard;
 use crate::service::metrics::count_request;
 use crate::service::requests::context::RequestContext;
+use crate::service::rules::{AccessRule, Verdict};
 
 /// A response that is ready to be sent.
 pub(crate) struct Answer {
@@ -42,17 +50,24 @@ pub(crate) struct Answer {
     _memory: Option<OwnedSemaphorePermit>,
 }
 
-/// Answers every request except `Produce`, whose answer a connection does not wait for.
+/// Answers every request except logins, and `Produce`, whose answer is not waited for.
 pub(crate) async fn answer(
     context: RequestContext<'_>,
     frame: &RequestFrame,
 ) -> Result<Answer, Malformed> {
     let clock = context.services.namespace.clock();
     let began = clock.now();
-    let call = Call { context, frame };
+    let access = &OnceLock::new();
+    let call = Call {
+        context,
+        frame,
+        access,
+    };
     let mut memory = None;
     let response = match frame.header.api {
-        ApiKey::Produce => unreachable!("the connection handles it"),
+        ApiKey::Produce | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+            unreachable!("the connection handles it")
+        }
         ApiKey::Fetch => {
             let fetch = call.serve(|context, request| fetch::fetch(context, request, &mut memory));
             Box::pin(fetch).await?
@@ -78,12 +93,15 @@ pub(crate) async fn answer(
         ApiKey::DescribeLogDirs => Box::pin(call.serve(placement::describe_sizes)).await?,
         ApiKey::ElectLeaders => call.serve(placement::elect_leaders).await?,
         ApiKey::AlterPartitionReassignments => call.serve(placement::reassign).await?,
-        ApiKey::ListPartitionReassignments => call.reply(placement::list_reassignments)?,
-        ApiKey::DescribeAcls => call.reply(security::describe_acls)?,
-        ApiKey::CreateAcls => call.reply(security::create_acls)?,
-        ApiKey::DeleteAcls => call.reply(security::delete_acls)?,
-        ApiKey::DescribeClientQuotas => call.reply(security::describe_quotas)?,
-        ApiKey::DescribeUserScramCredentials => call.reply(security::describe_passwords)?,
+        ApiKey::ListPartitionReassignments => call.serve(placement::list_reassignments).await?,
+
+        ApiKey::DescribeAcls => call.serve(acls::describe).await?,
+        ApiKey::CreateAcls => call.serve(acls::create).await?,
+        ApiKey::DeleteAcls => call.serve(acls::delete).await?,
+        ApiKey::DescribeClientQuotas => call.serve(quotas::describe).await?,
+        ApiKey::AlterClientQuotas => call.serve(quotas::alter).await?,
+        ApiKey::DescribeUserScramCredentials => call.serve(passwords::describe).await?,
+        ApiKey::AlterUserScramCredentials => call.serve(passwords::alter).await?,
         ApiKey::InitProducerId => call.serve(transactions::init_producer).await?,
         ApiKey::AddPartitionsToTxn => call.serve(transactions::add_partitions).await?,
         ApiKey::AddOffsetsToTxn => call.serve(transactions::add_group).await?,
@@ -126,21 +144,40 @@ pub(crate) async fn answer(
 struct Call<'a> {
     context: RequestContext<'a>,
     frame: &'a RequestFrame,
+    /// Keeps the permissions under which the rule has let it pass.
+    access: &'a OnceLock<Access>,
 }
 
 impl<'a> Call<'a> {
-    /// Like [`Call::serve`], for a response that follows from the request alone.
-    fn reply<R: Request>(self, handler: fn(&R) -> R::Response) -> Result<ResponseFrame, Malformed> {
-        let response = handler(&self.frame.decode()?);
-        Ok(self.frame.header.respond::<R>(&response))
-    }
-
-    /// Decodes the request that `handler` takes, and encodes its response.
-    async fn serve<R: Request, F: Future<Output = R::Response>>(
+    /// Decodes the request that `handler` takes, applies its rule, and encodes its response.
+    async fn serve<R: AccessRule, F: Future<Output = R::Response>>(
         self,
         handler: impl FnOnce(RequestContext<'a>, R) -> F,
     ) -> Result<ResponseFrame, Malformed> {
-        let response = handler(self.context, self.frame.decode()?).await;
+        let screen = |guard: &AccessGuard<'_>| {
+            let mut request: R = self.frame.decode()?;
+            let verdict = match guard.access {
+                Access::Unrestricted => Verdict::Allowed,
+                Access::Limited(_) => request.screen(guard),
+            };
+            Ok::<_, Malformed>((request, verdict))
+        };
+        let (screened, access) = self.context.decide(screen).await;
+        let (request, verdict) = screened?;
+        if let Verdict::Refused(response) = &verdict {
+            return Ok(self.frame.header.respond::<R>(response));
+        }
+        let context = RequestContext {
+            access: self.access.get_or_init(|| access),
+            ..self.context
+        };
+        let mut response = handler(context, request).await;
+        if let Verdict::Amended(amend) = verdict {
+            amend(
+                &mut response,
+                &AccessGuard::new(&context.latest_access(), &context.services.namespace),
+            );
+        }
         Ok(self.frame.header.respond::<R>(&response))
     }
 }

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use milonga_client::Log;
+use milonga_frontend_server::login::{Logins, ServedData};
 use milonga_host::pause_while_quiet;
 use milonga_host::sync::Mutex;
-use milonga_objects::Objects;
+use milonga_objects::{Objects, OpenError};
 
 use crate::service::change_sources::open_map;
 use crate::service::cleaner::Cleaner;
@@ -16,13 +17,14 @@ use crate::service::log_follower::{LogFollower, QUIET_PAUSE};
 use crate::service::membership::{Membership, StartError};
 use crate::service::namespace::Namespace;
 use crate::service::namespace_admin;
-use crate::service::options::{ChargeClient, FrontendOptions};
+use crate::service::options::{ChargeClient, FrontendOptions, SaslOptions};
 use crate::service::partitions::Partitions;
 use crate::service::response_budget::ResponseBudget;
 use crate::service::shares::Shares;
 use crate::service::snapshots::Snapshots;
 use crate::service::topics::Topics;
 use crate::service::transactions::Transactions;
+use crate::service::user_quotas::UserQuotas;
 use crate::state::fetch_sessions::FetchSessions;
 
 /// Pause between two rounds of frequent background work.
@@ -52,6 +54,9 @@ pub(crate) struct Services {
     pub(crate) response_budget: ResponseBudget,
     pub(crate) fetch_sessions: Mutex<FetchSessions>,
     pub(crate) quota: Option<ChargeClient>,
+    pub(crate) user_quotas: UserQuotas,
+    pub(crate) logins: Logins,
+    pub(crate) sasl: SaslOptions,
 }
 
 impl Services {
@@ -66,6 +71,12 @@ impl Services {
         objects.hold(value_bytes);
         namespace_admin::register(&objects);
         let namespace = Arc::new(Namespace::open(&objects, options.name).await?);
+        let logins = Logins::new(
+            &objects,
+            ServedData::Topics(namespace.name.clone()),
+            options.logins,
+        );
+        logins.policy().await.map_err(OpenError::from)?;
         let follower = Arc::new(LogFollower::new(namespace.clone(), options.address.clone()));
         let membership =
             Arc::new(Membership::join(namespace.clone(), follower.clone(), options.address).await?);
@@ -117,6 +128,9 @@ impl Services {
             response_budget: ResponseBudget::new(),
             fetch_sessions: Mutex::default(),
             quota: options.quota,
+            user_quotas: UserQuotas::new(&log.host().clock),
+            logins,
+            sasl: options.sasl,
         });
         services.start_background_work();
         Ok(services)

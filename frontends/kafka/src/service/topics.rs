@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use milonga_objects::Object;
 use milonga_objects::map::MapState;
+use milonga_objects::users::Operation;
 
 use crate::protocol::error::{AdminError, KafkaError};
 use crate::protocol::topic_id::TopicKey;
@@ -122,7 +123,7 @@ impl Topics {
         refusal: AdminError,
     ) -> AdminError {
         // A client that cannot create it on first use must not prevent that for others.
-        let could_create = access.may_write(name) && check_new_name(name).is_ok();
+        let could_create = access.may_create_on_use(name) && check_new_name(name).is_ok();
         if refusal.error == KafkaError::TopicExists || !could_create {
             return refusal;
         }
@@ -151,9 +152,7 @@ impl Topics {
         partitions: i32,
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        if !access.may_manage() {
-            return Err(KafkaError::TopicForbidden.into());
-        }
+        access.check_topic(Operation::Alter, &name)?;
         let topic = self.namespace.current_topic(&name).await?;
         check_count(partitions, PARTITIONS_MAX)?;
         topic.check_growth(partitions).map_err(|error| {
@@ -217,10 +216,8 @@ impl Topics {
         access: &Access,
         key: impl Into<TopicKey>,
     ) -> Result<(), KafkaError> {
-        if !access.may_manage() {
-            return Err(KafkaError::TopicForbidden);
-        }
         let (name, topic) = self.find(&key.into()).await?;
+        access.check_topic(Operation::Delete, &name)?;
         let delete = CatalogUpdate::DeleteTopic {
             name: name.clone(),
             created: topic.created,

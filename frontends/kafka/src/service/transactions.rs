@@ -11,9 +11,10 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use milonga_host::Moment;
 use milonga_host::sync::Mutex;
+use milonga_objects::users::Operation;
 use milonga_objects::{DecideError, TransactError, View, Writes};
 use milonga_wire::limits::STREAMS_PER_ENTRY_MAX;
-use milonga_wire::{Position, Role, StreamId};
+use milonga_wire::{Position, StreamId};
 
 use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
@@ -123,9 +124,6 @@ impl Transactions {
         timeout_ms: i32,
         expected: Option<ProducerName>,
     ) -> Result<ProducerName, KafkaError> {
-        if !access.may(Role::Writer) {
-            return Err(KafkaError::ClusterForbidden);
-        }
         if id.is_empty() {
             return Err(KafkaError::InvalidRequest);
         }
@@ -423,13 +421,6 @@ impl Transactions {
         known: ProducerTransaction,
         update: &TransactionUpdate,
     ) -> Result<bool, KafkaError> {
-        if !known
-            .partitions
-            .iter()
-            .all(|(topic, _)| access.may_write(topic))
-        {
-            return Err(KafkaError::TopicForbidden);
-        }
         let committed = matches!(
             update,
             TransactionUpdate::End {
@@ -437,6 +428,15 @@ impl Transactions {
                 ..
             }
         );
+        // A user may abort all that its transactional id has. A certificate names only topics.
+        if committed || access.user().is_none() {
+            for (topic, _) in &known.partitions {
+                access.check_topic(Operation::Write, topic)?;
+            }
+            for group in known.offsets.keys() {
+                access.check_group(Operation::Read, group)?;
+            }
+        }
         let mut markers = known.markers_after(update);
         let with_decision = match markers.take_if(|it| it.partitions.len() <= MARKERS_WITH_DECISION)
         {

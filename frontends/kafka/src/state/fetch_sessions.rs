@@ -7,6 +7,7 @@
 //!   session's last answer for it had the same offsets and no error.
 //! - KAFKA-33 Sessions and their partitions are limited. Beyond the limits, clients are served
 //!   without a session.
+//! - AUTH-16 To other users a session does not exist: they can neither use nor close it.
 //!
 //! Source: KIP-227.
 
@@ -47,6 +48,8 @@ pub(crate) struct SessionTurn {
 
 #[derive(Debug)]
 struct FetchSession {
+    /// The name of the client that began it.
+    owner: Option<String>,
     next_epoch: i32,
     has_topic_ids: bool,
     used: Moment,
@@ -75,16 +78,24 @@ impl FetchSessions {
     pub(crate) fn begin(
         &mut self,
         request: &mut FetchRequest,
+        owner: Option<&str>,
         now: Moment,
         random: u64,
     ) -> Result<Option<SessionTurn>, KafkaError> {
         let id = request.session_id;
+        let known = self
+            .sessions
+            .get(&id)
+            .filter(|it| it.owner.as_deref() == owner);
         if matches!(request.session_epoch, OPENING_EPOCH | CLOSING_EPOCH) {
-            self.remove(id);
+            if known.is_some() {
+                self.remove(id);
+            }
             let opens = request.session_epoch == OPENING_EPOCH;
-            return Ok(opens.then(|| self.open(request, now, random)).flatten());
+            return Ok(opens
+                .then(|| self.open(request, owner, now, random))
+                .flatten());
         }
-        let known = self.sessions.get(&id);
         known
             .ok_or(KafkaError::UnknownFetchSession)?
             .check(request)?;
@@ -126,13 +137,20 @@ impl FetchSessions {
         Ok(())
     }
 
-    fn open(&mut self, request: &FetchRequest, now: Moment, random: u64) -> Option<SessionTurn> {
+    fn open(
+        &mut self,
+        request: &FetchRequest,
+        owner: Option<&str>,
+        now: Moment,
+        random: u64,
+    ) -> Option<SessionTurn> {
         let id = i32::try_from(random >> 33).ok()?;
         let count = request.topics.iter().map(|it| it.partitions.len()).sum();
         if id == 0 || count == 0 || self.sessions.contains_key(&id) || !self.make_room(count, now) {
             return None;
         }
         let mut session = FetchSession {
+            owner: owner.map(str::to_owned),
             next_epoch: OPENING_EPOCH,
             has_topic_ids: request.has_topic_ids.holds(),
             used: now,
@@ -262,7 +280,7 @@ mod tests {
             }],
             ..FetchRequest::default()
         };
-        let turn = sessions.begin(&mut request, now, u64::try_from(id).unwrap() << 33)?;
+        let turn = sessions.begin(&mut request, None, now, u64::try_from(id).unwrap() << 33)?;
         Ok(turn.map(|it| it.id))
     }
 

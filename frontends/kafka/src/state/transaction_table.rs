@@ -275,15 +275,35 @@ enum TransactionsSnapshot {
 
 /// All transactions, by transactional id.
 #[derive(Debug, Default, Eq, PartialEq)]
-pub(crate) struct TransactionTable(BTreeMap<String, ProducerTransaction>);
+pub(crate) struct TransactionTable {
+    entries: BTreeMap<String, ProducerTransaction>,
+    /// The transactional id of each entry, by its producer id.
+    ids: BTreeMap<i64, String>,
+}
 
 impl TransactionTable {
+    /// The transactional id to which a producer id belongs.
+    pub(crate) fn id_of(&self, producer: i64) -> Option<&String> {
+        self.ids.get(&producer)
+    }
+
+    /// Replaces or removes an entry.
+    fn replace(&mut self, id: String, entry: Option<ProducerTransaction>) {
+        if let Some(before) = self.entries.remove(&id) {
+            self.ids.remove(&before.producer.id);
+        }
+        if let Some(entry) = entry {
+            self.ids.insert(entry.producer.id, id.clone());
+            self.entries.insert(id, entry);
+        }
+    }
+
     pub(crate) fn get(&self, id: &str) -> Option<&ProducerTransaction> {
-        self.0.get(id)
+        self.entries.get(id)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (&String, &ProducerTransaction)> {
-        self.0.iter()
+        self.entries.iter()
     }
 
     /// The entry of a producer that was not replaced.
@@ -292,7 +312,7 @@ impl TransactionTable {
         id: &str,
         producer: ProducerName,
     ) -> Result<&ProducerTransaction, KafkaError> {
-        let found = self.0.get(id).ok_or(KafkaError::UnknownProducer)?;
+        let found = self.entries.get(id).ok_or(KafkaError::UnknownProducer)?;
         found.check_producer(producer).map(|()| found)
     }
 }
@@ -321,7 +341,7 @@ impl Object for TransactionTable {
                     changed: at,
                     ..ProducerTransaction::default()
                 };
-                self.0.insert(id, begun);
+                self.replace(id, Some(begun));
             }
             TransactionUpdate::Extend {
                 id,
@@ -335,7 +355,7 @@ impl Object for TransactionTable {
                 if ending.is_some() {
                     return Err(KafkaError::NotWritten);
                 }
-                let extended = self.0.entry(id).or_default();
+                let extended = self.entries.entry(id).or_default();
                 extended.changed = at;
                 extended.before = None;
                 if extended.began.is_none() {
@@ -363,8 +383,8 @@ impl Object for TransactionTable {
                 committed,
                 next,
             } => {
-                if let Some(ended) = self.0.get_mut(&id) {
-                    *ended = ProducerTransaction {
+                if let Some(ended) = self.entries.get(&id) {
+                    let ended = ProducerTransaction {
                         producer: next.unwrap_or(ended.producer),
                         before: next.and(Some(ended.producer)),
                         began_ms: ended.began.and(ended.began_ms),
@@ -374,12 +394,13 @@ impl Object for TransactionTable {
                         changed: at,
                         ..ProducerTransaction::default()
                     };
+                    self.replace(id, Some(ended));
                 }
             }
             // It is no change of the entry: a copy of the log finishes the original's transactions,
             // but still fences their producers (KAFKA-9).
             TransactionUpdate::Finish { id, transaction } => {
-                if let Some(entry) = self.0.get_mut(&id) {
+                if let Some(entry) = self.entries.get_mut(&id) {
                     entry.ending.take_if(|it| it.transaction == transaction);
                 }
             }
@@ -387,9 +408,9 @@ impl Object for TransactionTable {
                 id,
                 unchanged_since,
             } => {
-                let found = self.0.get(&id);
+                let found = self.entries.get(&id);
                 if found.is_some_and(|found| found.is_idle(unchanged_since)) {
-                    self.0.remove(&id);
+                    self.replace(id, None);
                 }
             }
         }
@@ -398,12 +419,16 @@ impl Object for TransactionTable {
 
     fn snapshot(&self, to: &mut ImageWriter) {
         to.write(&TransactionsSnapshot::V1);
-        self.0.iter().for_each(|entry| to.write(&entry));
+        self.entries.iter().for_each(|entry| to.write(&entry));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
         let TransactionsSnapshot::V1 = from.read_required()?;
-        from.read_rest().map(Self)
+        let mut table = Self::default();
+        while let Some((id, entry)) = from.read()? {
+            table.replace(id, Some(entry));
+        }
+        Ok(table)
     }
 
     fn space(_: &TransactionUpdate) -> SpaceClass {
@@ -417,12 +442,14 @@ impl Object for TransactionTable {
     fn seen(&self, part: &ObjectPart) -> Option<PartVersion> {
         match part {
             ObjectPart::Key(id) => {
-                let entry = std::str::from_utf8(id).ok().and_then(|id| self.0.get(id));
+                let entry = std::str::from_utf8(id)
+                    .ok()
+                    .and_then(|id| self.entries.get(id));
                 Some(PartVersion::one(entry.map(|entry| entry.changed)))
             }
-            ObjectPart::Keys(_) => {
-                Some(PartVersion::all(self.0.values().map(|entry| entry.changed)))
-            }
+            ObjectPart::Keys(_) => Some(PartVersion::all(
+                self.entries.values().map(|entry| entry.changed),
+            )),
             ObjectPart::Whole | ObjectPart::Lease(_) => None,
         }
     }

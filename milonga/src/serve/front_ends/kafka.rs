@@ -10,6 +10,7 @@ use milonga_frontend_server::quota::ByteQuota;
 use milonga_kafka::{ChargeClient, FrontendOptions, KafkaServer, StartError};
 
 use super::port::{PortOptions, listen};
+use super::sasl::SaslFlags;
 use super::topics::TOPICS;
 use crate::failure::{Failure, Outcome};
 use crate::serve::size::parse_size;
@@ -43,6 +44,8 @@ pub(crate) struct KafkaOptions {
     pub(crate) admin: Option<SocketAddr>,
     #[command(flatten)]
     port: PortOptions,
+    #[command(flatten)]
+    sasl: SaslFlags,
 }
 
 impl KafkaOptions {
@@ -62,6 +65,8 @@ impl KafkaOptions {
             address: address.parse().map_err(Failure::usage)?,
             partitions: self.partitions,
             cache_bytes: self.cache_size,
+            logins: listener.login_options().clone(),
+            sasl: self.sasl.open(&log.host().clock).await,
             sources: vec![
                 #[cfg(feature = "etcd")]
                 ("etcd", super::key_feed::open_keys),

@@ -13,6 +13,8 @@ mod key_feed;
 mod port;
 mod port_files;
 pub(crate) mod restore;
+#[cfg(feature = "kafka")]
+mod sasl;
 #[cfg_attr(not(feature = "kafka"), path = "without_topics.rs")]
 pub(crate) mod topics;
 

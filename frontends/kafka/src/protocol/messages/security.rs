@@ -1,6 +1,8 @@
-//! Messages about ACLs, quotas and passwords. Pure.
+//! Messages about logins, ACLs, quotas and passwords. Pure.
 
-use crate::protocol::schema::messages;
+use bytes::Bytes;
+
+use crate::protocol::schema::{Implied, messages};
 
 messages! {
     /// An ACL, or a filter for ACLs, in which null matches all.
@@ -145,5 +147,86 @@ messages! {
     struct ScramCredential {
         mechanism: i8,
         iterations: i32,
+    }
+
+    struct AlterUserScramCredentialsRequest {
+        deletions: Vec<ScramDeletion>,
+        upsertions: Vec<ScramUpsertion>,
+    }
+
+    struct ScramDeletion {
+        name: String,
+        mechanism: i8,
+    }
+
+    struct ScramUpsertion {
+        name: String,
+        mechanism: i8,
+        iterations: i32,
+        salt: Bytes,
+        salted_password: Bytes,
+    }
+
+    struct AlterUserScramCredentialsResponse {
+        throttle_time_ms: i32,
+        results: Vec<AlteredCredentials>,
+    }
+
+    struct AlteredCredentials {
+        user: String,
+        error_code: i16,
+        error_message: Option<String>,
+    }
+
+    struct AlterClientQuotasRequest {
+        entries: Vec<QuotaAlteration>,
+        validate_only: bool,
+    }
+
+    struct QuotaAlteration {
+        entity: Vec<QuotaEntity>,
+        changes: Vec<QuotaChange>,
+    }
+
+    struct QuotaChange {
+        key: String,
+        value: f64,
+        remove: bool,
+    }
+
+    struct AlterClientQuotasResponse {
+        throttle_time_ms: i32,
+        entries: Vec<AlteredQuota>,
+    }
+
+    struct AlteredQuota {
+        error_code: i16,
+        error_message: Option<String>,
+        entity: Vec<QuotaEntity>,
+    }
+
+    struct SaslHandshakeRequest {
+        /// The messages of SASL follow as frames, not within `SaslAuthenticate`.
+        #[versions(0)]
+        sends_bare_messages: Implied,
+        mechanism: String,
+    }
+
+    struct SaslHandshakeResponse {
+        error_code: i16,
+        mechanisms: Vec<String>,
+    }
+
+    struct SaslAuthenticateRequest {
+        auth_bytes: Bytes,
+    }
+
+    struct SaslAuthenticateResponse {
+        error_code: i16,
+        error_message: Option<String>,
+        auth_bytes: Bytes,
+        /// The client must log in again within this time, unless it is 0.
+        #[versions(1..)]
+        session_lifetime_ms: i64,
     }
 }

@@ -23,7 +23,8 @@ impl ConsumerGroups {
         };
         turn.group
             .admit_classic((joins, protocol_type), fresh, requires_id)?;
-        let matches = self.match_patterns(&turn, None).await?;
+        let is_known = |name: &str| turn.group.topics.by_name.contains_key(name);
+        let matches = self.match_patterns(&turn, None, is_known).await?;
         let (answer, change) =
             self.with_topics(&matches, |known| turn.group.join_classic(joins, known))?;
         self.note_heartbeat(&turn, &joins.id);

@@ -7,11 +7,12 @@ use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use milonga_client::control::{ChangeRequest, MirrorCopier, apply_request, promote};
 use milonga_client::{Log, Options};
+use milonga_frontend_server::login::{CertifiedName, LoginOptions};
 use milonga_frontend_server::roles::RefusedClient;
 use milonga_host::sync::Mutex;
 use milonga_objects::map::KEY_BYTES_MAX;
 use milonga_objects::{Cursors, Map, Object, Objects};
-use milonga_wire::{Position, Role, Span};
+use milonga_wire::{Caller, Position, Role, Span};
 use miniature::{Cluster, Fault};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
@@ -22,7 +23,9 @@ use crate::protocol::batch::{BatchHeader, TopicRecord, of_records};
 use crate::protocol::codec::Malformed;
 use crate::protocol::codec::{Reader, Writer};
 use crate::protocol::error::KafkaError;
+use crate::protocol::messages::groups::DeleteGroupsRequest;
 use crate::protocol::request::{ApiKey, RequestFrame};
+use crate::service::access::Access;
 use crate::service::change_sources::open_map;
 use crate::service::cleaner::Cleaner;
 use crate::service::groups::Groups;
@@ -32,7 +35,7 @@ use crate::service::log_follower::{LogFollower, OFFLINE_AFTER};
 use crate::service::membership::Membership;
 use crate::service::namespace::Namespace;
 use crate::service::namespace_admin;
-use crate::service::options::ChargeClient;
+use crate::service::options::{ChargeClient, SaslOptions};
 use crate::service::outbox::Topic;
 use crate::service::partitions::Partitions;
 use crate::service::requests::{self, context::RequestContext};
@@ -55,6 +58,7 @@ mod group_settings;
 mod histories;
 mod inspection;
 mod interrupted;
+mod logins;
 mod malformed;
 mod metadata;
 mod migration;
@@ -90,6 +94,13 @@ services! {
 impl Frontend {
     fn log(&self) -> &Log {
         self.namespace().log()
+    }
+
+    fn certified(&self, caller: Caller) -> Self {
+        self.called_by(Arc::new(Peer {
+            certificate: Some(CertifiedName::Member(caller.into())),
+            ..Peer::LOCAL
+        }))
     }
 }
 
@@ -153,6 +164,8 @@ fn options(port: u16, quota: Option<ChargeClient>) -> FrontendOptions {
         cache_bytes: 1 << 20,
         sources: vec![],
         quota,
+        logins: LoginOptions::default(),
+        sasl: SaslOptions::default(),
     }
 }
 
@@ -1173,13 +1186,12 @@ async fn a_certificate_decides_what_its_client_may_do() {
             streams: streams.into_iter().map(str::to_owned).collect(),
             ..cluster.connect(role).1
         };
-        let served = front.called_by(Arc::new(caller));
-        let deleted = served
-            .services
-            .topics
-            .delete(&served.access, "absent".to_owned())
-            .await;
-        assert_eq!(deleted == Err(KafkaError::UnknownTopic), may_manage);
+        let served = front.certified(caller);
+        let deletion = DeleteGroupsRequest {
+            groups: vec!["absent".to_owned()],
+        };
+        let code = ask(&served, deletion).await.results[0].error_code;
+        assert_eq!(code != KafkaError::GroupForbidden.code(), may_manage);
         let (mut client, server) = duplex(1 << 20);
         let serving = tokio::spawn(async move { served.serve(server, "h").await });
         client.write_all(&produce(0)).await.unwrap();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use milonga_objects::users::Operation;
 use milonga_wire::Position;
 
 use super::{Groups, MemberName};
@@ -21,9 +22,7 @@ impl Groups {
         name: &str,
         mut partitions: Vec<PartitionName>,
     ) -> Result<BTreeSet<String>, KafkaError> {
-        if !access.may_manage() {
-            return Err(KafkaError::GroupForbidden);
-        }
+        access.check_group(Operation::Delete, name)?;
         let topics: BTreeSet<_> = partitions.iter().map(|it| it.0.clone()).collect();
         let find =
             |catalog: &Catalog| Some(catalog.groups.get(name)?.subscribed_among(topics.clone()));

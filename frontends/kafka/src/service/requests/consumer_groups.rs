@@ -11,7 +11,6 @@ use crate::protocol::messages::consumer_groups::{
 use crate::protocol::topic_id::{TopicId, TopicKey};
 use crate::service::requests::by_topic::by_topic_id;
 use crate::service::requests::context::RequestContext;
-use crate::service::requests::groups::group_operations;
 use crate::state::catalog::Catalog;
 use crate::state::consumer_group::assignors::Assignor;
 use crate::state::consumer_group::heartbeat::Heartbeat;
@@ -36,7 +35,7 @@ pub(super) async fn heartbeat(
     let answer = match context
         .services
         .groups
-        .consumer_heartbeat(&group, &beat)
+        .consumer_heartbeat(context.access, &group, &beat)
         .await
     {
         Ok(answer) => answer,
@@ -151,7 +150,7 @@ pub(super) async fn describe(
             described.error_message = Some(format!("there is no consumer group {group_id}"));
         }
         if request.include_authorized_operations {
-            described.authorized_operations = group_operations(context.access);
+            described.authorized_operations = context.access.group_operations(&group_id);
         }
         described.group_id = group_id;
         response.groups.push(described);

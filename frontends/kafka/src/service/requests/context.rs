@@ -1,13 +1,25 @@
 //! The surroundings of a request: the services that carry it out, and the client that sent it.
 
+use std::time::Duration;
+
+use milonga_frontend_server::login::Client;
+
+use crate::protocol::error::KafkaError;
 use crate::service::access::Access;
+use crate::service::guard::AccessGuard;
 use crate::service::services::Services;
+
+/// Time for which a refusal waits for current copies.
+const SYNC_MAX: Duration = Duration::from_secs(5);
 
 /// The first argument of every handler.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestContext<'a> {
     pub(crate) services: &'a Services,
     pub(crate) access: &'a Access,
+    pub(crate) client: &'a Client,
+    /// False if others could read a password on its way.
+    pub(crate) may_send_secrets: bool,
     /// The client's `client.id`.
     pub(crate) client_id: &'a str,
     /// The client's address.
@@ -17,4 +29,43 @@ pub(crate) struct RequestContext<'a> {
     /// True for clients built on librdkafka. They may wait forever for a group coordinator that is
     /// no longer listed.
     pub(crate) is_librdkafka: bool,
+}
+
+impl RequestContext<'_> {
+    /// Runs checks, and again on current copies if one fails. Also returns the permissions that
+    /// have decided.
+    pub(crate) async fn decide<T>(self, check: impl Fn(&AccessGuard<'_>) -> T) -> (T, Access) {
+        let namespace = &self.services.namespace;
+        {
+            let guard = AccessGuard::new(self.access, namespace);
+            let outcome = check(&guard);
+            if !guard.needs_sync() {
+                return (outcome, self.access.clone());
+            }
+        }
+        let _ = Box::pin(
+            namespace
+                .clock()
+                .within(SYNC_MAX, self.services.logins.policy()),
+        )
+        .await;
+        let access = self.latest_access();
+        let outcome = check(&AccessGuard::new(&access, namespace));
+        (outcome, access)
+    }
+
+    /// The permissions with every revocation that precedes the data which was read so far.
+    pub(crate) fn known_access(self) -> Result<Access, KafkaError> {
+        if self.access.rights().is_none() {
+            // The connection ends before the response if logins have become required.
+            return Ok(Access::Unrestricted);
+        }
+        let known = self.services.logins.known_rights(self.client);
+        known.map(Access::from).ok_or(KafkaError::NotReadable)
+    }
+
+    /// The same, or those with which the request began while the users are being loaded again.
+    pub(crate) fn latest_access(self) -> Access {
+        self.known_access().unwrap_or_else(|_| self.access.clone())
+    }
 }

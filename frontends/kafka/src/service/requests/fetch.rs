@@ -1,10 +1,14 @@
 //! Reads of batches.
+//!
+//! - AUTH-12 No fetch returns a record that was written after its client lost the right to it. One
+//!   that waits ends with that right.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use milonga_objects::users::Operation;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::batch;
@@ -15,11 +19,15 @@ use crate::protocol::messages::records::{
     FetchedPartition, READ_COMMITTED,
 };
 use crate::protocol::schema::{ByTopic, ByteParts, TopicPartitions};
+use crate::service::guard::AccessGuard;
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::requests::by_topic::{answer_together, entries_in};
 use crate::service::requests::context::RequestContext;
-use crate::service::requests::topic_keys::{TopicTarget, named_entries, with_keys, with_names};
+use crate::service::requests::topic_keys::{
+    TopicTarget, mark_forbidden, named_entries, with_keys, with_names,
+};
 use crate::service::services::Services;
+use crate::service::user_quotas::limit_fetch;
 use crate::state::index::{LoadedPages, Lookup};
 use crate::state::page::{BatchEntry, IndexPage};
 use crate::state::partition::Partition;
@@ -80,11 +88,14 @@ pub(super) async fn fetch(
     let services = context.services;
     let host = services.namespace.log().host();
     let sessions = &services.fetch_sessions;
+    request.max_bytes = limit_fetch(context.access, request.max_bytes);
+    let owner = context.client.principal.name();
     let serve = async {
-        let turn = sessions
-            .lock()
-            .begin(&mut request, host.clock.now(), host.random.next())?;
-        let mut topics = read_partitions(services, request, memory).await;
+        let turn =
+            sessions
+                .lock()
+                .begin(&mut request, owner, host.clock.now(), host.random.next())?;
+        let mut topics = read_partitions(context, request, memory).await;
         if let Some(turn) = turn {
             sessions.lock().finish(turn, &mut topics)?;
         }
@@ -93,7 +104,13 @@ pub(super) async fn fetch(
     let served = serve.await;
     let error_code = KafkaError::code_of(&served);
     let (session_id, topics) = served.unwrap_or_default();
+    let parts = topics
+        .iter()
+        .flat_map(|it| &it.partitions)
+        .flat_map(|it| &it.records.0);
+    let bytes = parts.map(bytes::Bytes::len).sum();
     FetchResponse {
+        throttle_time_ms: services.user_quotas.charge_fetch(context.access, bytes),
         error_code,
         session_id,
         topics,
@@ -103,7 +120,7 @@ pub(super) async fn fetch(
 
 /// Answers for all partitions of a request.
 async fn read_partitions(
-    services: &Services,
+    context: RequestContext<'_>,
     mut request: FetchRequest,
     memory: &mut Option<OwnedSemaphorePermit>,
 ) -> FetchTopics<FetchedPartition> {
@@ -111,13 +128,18 @@ async fn read_partitions(
     if request.topics.is_empty() {
         return vec![];
     }
+    let services = context.services;
     let membership = &services.membership;
     let catalog = &services.namespace.catalog;
     let clock = services.namespace.clock();
     if !membership.is_offline() && catalog.objects().age().is_none_or(|age| age > STALE_MAX) {
         let _ = clock.within(CHECK_INTERVAL, catalog.sync()).await;
     }
-    let (keys, topics) = with_names(services, std::mem::take(&mut request.topics)).await;
+    let (keys, mut topics) = with_names(services, std::mem::take(&mut request.topics)).await;
+    mark_forbidden(context, &mut topics, |guard, it| {
+        guard.topic(Operation::Read, &it.name)
+    })
+    .await;
     let names = named_entries(&topics).map(|(topic, it)| (topic, it.partition));
     services.partitions.open_all(names).await;
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or_default());
@@ -126,7 +148,8 @@ async fn read_partitions(
     let _following = services.follower.follow_closely();
     let found = loop {
         let share = services.response_budget.share();
-        let found = find_batches(services, &request, &topics, share).await;
+        let mut found = find_batches(services, &request, &topics, share).await;
+        withhold_forbidden(context, &mut found);
         let partitions = || entries_in(&found).map(|(_, (_, found))| found);
         let bytes: usize = partitions().map(FoundPartition::bytes).sum();
         let is_failed =
@@ -145,6 +168,28 @@ async fn read_partitions(
     let read_committed = request.isolation_level == READ_COMMITTED;
     let read = |_: &str, (number, found)| read_batches(number, found, read_committed);
     with_keys(keys, answer_together(found, read).await)
+}
+
+/// Checks the client's rights again, now that the batches are known (AUTH-12, AUTH-14).
+fn withhold_forbidden(context: RequestContext<'_>, found: &mut ByTopic<(i32, FoundPartition)>) {
+    if context.access.rights().is_none() {
+        return;
+    }
+    let access = context.known_access();
+    for TopicPartitions { name, partitions } in found {
+        // If the oldest handle is of the current topic, all are.
+        let handles = partitions.iter().filter_map(|(_, it)| it.handle.as_ref());
+        let Some(created) = handles.map(|it| it.created).min() else {
+            continue;
+        };
+        let check =
+            |access| AccessGuard::new(access, &context.services.namespace).records(name, created);
+        if let Err(error) = access.as_ref().map_err(|it| *it).and_then(check) {
+            for (_, partition) in partitions {
+                *partition = FoundPartition::failed(error);
+            }
+        }
+    }
 }
 
 /// Reads the batches that were found in a partition.
@@ -218,6 +263,7 @@ async fn find_batches(
             let mut found = found.await.unwrap_or_else(|error| match error {
                 KafkaError::UnknownTopic
                 | KafkaError::UnknownTopicId
+                | KafkaError::TopicForbidden
                 | KafkaError::UnknownLeaderEpoch
                 | KafkaError::FencedLeaderEpoch => FoundPartition::failed(error),
                 // The client gets a code that makes it look for another front end.

@@ -12,7 +12,6 @@ use crate::protocol::messages::groups::{
     LeaveResult, ListGroupsRequest, ListGroupsResponse, ListedGroup, SyncGroupRequest,
     SyncGroupResponse,
 };
-use crate::service::access::Access;
 use crate::service::groups::{GroupSummary, MemberName};
 use crate::service::requests::context::RequestContext;
 use crate::state::catalog::{SavedGeneration, SavedMember};
@@ -215,22 +214,11 @@ pub(super) async fn describe(
             ..Default::default()
         };
         if request.include_authorized_operations {
-            described.authorized_operations = group_operations(context.access);
+            described.authorized_operations = context.access.group_operations(&described.group_id);
         }
         response.groups.push(described);
     }
     response
-}
-
-/// The operations on a group that a client is permitted, as a bit for each of Kafka's codes.
-pub(super) fn group_operations(access: &Access) -> i32 {
-    const READ_AND_DESCRIBE: i32 = (1 << 3) | (1 << 8) | (1 << 10);
-    const DELETE_AND_CONFIGURE: i32 = (1 << 6) | (1 << 11);
-    if access.may_manage() {
-        READ_AND_DESCRIBE | DELETE_AND_CONFIGURE
-    } else {
-        READ_AND_DESCRIBE
-    }
 }
 
 /// Lists the groups that this front end coordinates: tools ask all of them.

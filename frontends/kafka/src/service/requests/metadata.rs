@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use milonga_wire::Role;
-
 use crate::protocol::error::KafkaError;
 use crate::protocol::leader_epoch::LEADER_EPOCH;
 use crate::protocol::messages::cluster::{
@@ -23,17 +21,6 @@ use crate::state::topic_rules::missing_topic;
 
 /// Partitions in one answer to `DescribeTopicPartitions`, as in Kafka.
 pub(super) const PAGE_PARTITIONS_MAX: i32 = 2_000;
-
-/// Kafka's operations, as bits of the sets that a client is authorized for.
-const READ: i32 = 1 << 3;
-const WRITE: i32 = 1 << 4;
-const CREATE: i32 = 1 << 5;
-const DELETE: i32 = 1 << 6;
-const ALTER: i32 = 1 << 7;
-const DESCRIBE: i32 = 1 << 8;
-const DESCRIBE_CONFIGS: i32 = 1 << 10;
-const ALTER_CONFIGS: i32 = 1 << 11;
-const IDEMPOTENT_WRITE: i32 = 1 << 12;
 
 /// The facts about a topic that responses have.
 struct TopicOutline {
@@ -67,6 +54,9 @@ pub(super) async fn list(
         .map(|asked| asked.into_iter().map(key_of).collect());
     let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
     let (brokers, mut found) = services.membership.list_brokers(find).await;
+    let access = &context.latest_access();
+    let context = RequestContext { access, ..context };
+    hide_topics(access, keys.as_ref(), &mut found);
     if request.allow_auto_topic_creation {
         for lookup in &mut found {
             if let Err((TopicKey::Name(name), KafkaError::UnknownTopic)) = lookup {
@@ -82,7 +72,7 @@ pub(super) async fn list(
         ..Default::default()
     };
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = cluster_operations(context.access);
+        response.cluster_authorized_operations = context.access.cluster_operations();
     }
     for lookup in found {
         let mut listed = MetadataTopic::default();
@@ -91,8 +81,7 @@ pub(super) async fn list(
                 let describe = |number| placement.describe(&topic.name, number);
                 listed.partitions = (0..topic.partitions).map(describe).collect();
                 if request.include_topic_authorized_operations {
-                    listed.topic_authorized_operations =
-                        topic_operations(context.access, &topic.name);
+                    listed.topic_authorized_operations = access.topic_operations(&topic.name);
                 }
                 listed.topic_id = topic.id;
                 listed.name = Some(topic.name);
@@ -137,7 +126,7 @@ fn look_up(catalog: &Catalog, keys: Option<&BTreeSet<TopicKey>>) -> Vec<TopicLoo
 }
 
 async fn create_on_use(context: RequestContext<'_>, name: String) -> TopicLookup {
-    let created = if context.access.may_write(&name) {
+    let created = if context.access.may_create_on_use(&name) {
         context.services.topics.create_on_use(&name).await
     } else {
         Err(KafkaError::TopicForbidden)
@@ -183,7 +172,10 @@ pub(super) async fn describe_page(
         names.map(TopicKey::Name).collect()
     });
     let find = |catalog: &Catalog| look_up(catalog, keys.as_ref());
-    let (brokers, found) = context.services.membership.list_brokers(find).await;
+    let (brokers, mut found) = context.services.membership.list_brokers(find).await;
+    let access = &context.latest_access();
+    let context = RequestContext { access, ..context };
+    hide_topics(access, keys.as_ref(), &mut found);
     let placement = PartitionPlacement::new(context.services, &brokers).await;
     let mut room = request
         .response_partition_limit
@@ -219,7 +211,7 @@ pub(super) async fn describe_page(
                 name: Some(topic.name.clone()),
                 topic_id: topic.id,
                 partitions: (first..end).map(describe).collect(),
-                topic_authorized_operations: topic_operations(context.access, &topic.name),
+                topic_authorized_operations: access.topic_operations(&topic.name),
                 ..Default::default()
             });
         }
@@ -307,7 +299,7 @@ pub(super) async fn describe_cluster(
         ..Default::default()
     };
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = cluster_operations(context.access);
+        response.cluster_authorized_operations = context.access.cluster_operations();
     }
     response
 }
@@ -319,24 +311,18 @@ fn controller_of(membership: &Membership, brokers: &BTreeMap<i32, BrokerAddress>
     own.or(brokers.keys().next().copied()).unwrap_or_default()
 }
 
-fn topic_operations(access: &Access, topic: &str) -> i32 {
-    let mut operations = READ | DESCRIBE | DESCRIBE_CONFIGS;
-    if access.may_write(topic) {
-        operations |= WRITE;
+/// Leaves forbidden topics out of a listing, and refuses those that were asked for (AUTH-10).
+fn hide_topics(access: &Access, keys: Option<&BTreeSet<TopicKey>>, found: &mut Vec<TopicLookup>) {
+    let is_visible = |lookup: &TopicLookup| match lookup {
+        Ok(TopicOutline { name, .. }) | Err((TopicKey::Name(name), _)) => access.may_describe(name),
+        Err((TopicKey::Id(_), _)) => true,
+    };
+    let Some(keys) = keys else {
+        return found.retain(is_visible);
+    };
+    for (key, lookup) in keys.iter().zip(found) {
+        if !is_visible(lookup) {
+            *lookup = Err((key.clone(), KafkaError::TopicForbidden));
+        }
     }
-    if access.may_manage() {
-        operations |= CREATE | DELETE | ALTER | ALTER_CONFIGS;
-    }
-    operations
-}
-
-fn cluster_operations(access: &Access) -> i32 {
-    let mut operations = DESCRIBE | DESCRIBE_CONFIGS;
-    if access.may(Role::Writer) {
-        operations |= IDEMPOTENT_WRITE;
-    }
-    if access.may_manage() {
-        operations |= CREATE;
-    }
-    operations
 }

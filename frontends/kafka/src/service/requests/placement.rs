@@ -129,9 +129,10 @@ pub(super) async fn reassign(
 }
 
 pub(super) fn list_reassignments(
-    _: &ListPartitionReassignmentsRequest,
-) -> ListPartitionReassignmentsResponse {
-    ListPartitionReassignmentsResponse::default()
+    _: RequestContext<'_>,
+    _: ListPartitionReassignmentsRequest,
+) -> impl Future<Output = ListPartitionReassignmentsResponse> {
+    std::future::ready(ListPartitionReassignmentsResponse::default())
 }
 
 /// Answers each entry with the partition and the refusal that `refuse` returns, unless there is no

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use milonga_host::BoxFuture;
+use milonga_objects::users::Operation;
 use tokio::sync::oneshot;
 
 use crate::protocol::batch::{BatchHeader, BatchRules};
@@ -14,12 +15,13 @@ use crate::protocol::messages::records::{
 };
 use crate::protocol::request::{RequestHeader, ResponseFrame};
 use crate::protocol::schema::ByTopic;
-use crate::service::access::Access;
 use crate::service::metrics::count_request;
 use crate::service::partition_handle::{AppendResult, PartitionHandle};
 use crate::service::requests::by_topic::{answer_each, entries_in, map_each};
 use crate::service::requests::context::RequestContext;
-use crate::service::requests::topic_keys::{TopicTarget, named_entries, with_keys, with_names};
+use crate::service::requests::topic_keys::{
+    TopicTarget, mark_forbidden, named_entries, with_keys, with_names,
+};
 use crate::service::services::Services;
 use crate::state::catalog::{PartitionName, TopicEntry};
 use crate::state::producers::SendOrder;
@@ -65,15 +67,23 @@ pub(crate) async fn produce(
     sequences: &mut ConnectionSequences,
     throttle: Duration,
 ) -> BoxFuture<'static, WriteAnswer> {
-    let RequestContext {
-        services, access, ..
-    } = context;
-    let (keys, topics) = with_names(services, request.topics).await;
-    let closed = services.partitions.list_to_open(
-        named_entries(&topics)
-            .filter(|(topic, _)| access.may_write(topic))
-            .map(|(topic, it)| (topic, it.partition)),
-    );
+    let services = context.services;
+    let (keys, mut topics) = with_names(services, request.topics).await;
+    let access = &mark_forbidden(context, &mut topics, |guard, topic| {
+        if let Some(id) = &request.transactional_id {
+            guard.transaction(Operation::Write, id)?;
+        }
+        guard.topic(Operation::Write, &topic.name)?;
+        topic
+            .partitions
+            .iter()
+            .try_for_each(|(_, it)| guard.producer(&it.records))
+    })
+    .await;
+    let context = RequestContext { access, ..context };
+    let closed = services
+        .partitions
+        .list_to_open(named_entries(&topics).map(|(topic, it)| (topic, it.partition)));
     services.partitions.open_all(closed.into_iter()).await;
     let added = match &request.transactional_id {
         Some(id) if request.implies_add_partition.holds() => {
@@ -93,7 +103,7 @@ pub(crate) async fn produce(
         async move {
             (
                 partition,
-                write(services, access, target, name, records, order, options).await,
+                write(services, target, name, records, order, options).await,
             )
         }
     };
@@ -183,7 +193,6 @@ async fn await_stored(
 /// Checks a batch, and queues it.
 async fn write(
     services: &Services,
-    access: &Access,
     target: TopicTarget,
     (topic, partition): PartitionName,
     batch: Bytes,
@@ -194,9 +203,6 @@ async fn write(
         return Err(KafkaError::InvalidAcks);
     }
     target.check()?;
-    if !access.may_write(&topic) {
-        return Err(KafkaError::TopicForbidden);
-    }
     if services.membership.is_offline() {
         return Err(KafkaError::NotWritten);
     }

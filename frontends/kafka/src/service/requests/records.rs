@@ -4,7 +4,6 @@ use crate::protocol::error::KafkaError;
 use crate::protocol::messages::records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeletedRecords,
 };
-use crate::service::access::Access;
 use crate::service::requests::by_topic::answer_each;
 use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
@@ -20,7 +19,7 @@ pub(super) async fn delete(
     let delete = |topic: &str, asked: DeleteRecordsPartition| {
         let name = (topic.to_owned(), asked.partition);
         async move {
-            let deleted = delete_below(context.services, context.access, name, asked.offset).await;
+            let deleted = delete_below(context.services, name, asked.offset).await;
             DeletedRecords {
                 partition: asked.partition,
                 low_watermark: deleted.map_or(-1, u64::cast_signed),
@@ -36,13 +35,9 @@ pub(super) async fn delete(
 
 async fn delete_below(
     services: &Services,
-    access: &Access,
     (topic, partition): PartitionName,
     below: i64,
 ) -> Result<u64, KafkaError> {
-    if !access.may_manage() {
-        return Err(KafkaError::TopicForbidden);
-    }
     let partition = services.partitions.open(&topic, partition).await?;
     let (start, end) = partition.view.read(Partition::bounds).await?;
     if services

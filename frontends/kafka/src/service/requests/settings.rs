@@ -12,7 +12,7 @@ use crate::protocol::messages::settings::{
 use crate::service::requests::context::RequestContext;
 use crate::service::topics::OtherSettings;
 use crate::state::catalog::CatalogUpdate;
-use crate::state::group_settings::check_changes;
+use crate::state::copied_records::check_changes_by;
 use crate::state::settings::SettingChange;
 use crate::state::topic_rules::count_each;
 
@@ -58,17 +58,12 @@ async fn alter(
     for (resource, count) in count_each(request.resources, key_of) {
         let name = resource.resource_name;
         let altered = async {
-            let forbidden = match resource.resource_type {
-                RESOURCE_TOPIC => KafkaError::TopicForbidden,
-                RESOURCE_GROUP => KafkaError::GroupForbidden,
-                other => return Err(refuse_resource(other)),
-            };
+            if !matches!(resource.resource_type, RESOURCE_TOPIC | RESOURCE_GROUP) {
+                return Err(refuse_resource(resource.resource_type));
+            }
             if count > 1 {
                 let why = "the request names this resource twice".to_owned();
                 return Err(KafkaError::InvalidRequest.because(why));
-            }
-            if !context.access.may_manage() {
-                return Err(forbidden.into());
             }
             let changes = parse_changes(resource.configs)?;
             if resource.resource_type == RESOURCE_GROUP {
@@ -105,7 +100,7 @@ async fn configure_group(
             changes.entry(name.clone()).or_insert(SettingChange::Reset);
         }
     }
-    let settings = check_changes(&given, changes)?;
+    let settings = check_changes_by(context.latest_access().user(), given, changes)?;
     let why = "the settings of all groups are too large together; delete those of unused groups";
     namespace
         .read_stale(|it| it.changed_settings(group, settings.clone()))

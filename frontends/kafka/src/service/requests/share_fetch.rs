@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
+use milonga_objects::users::Operation;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::protocol::batch;
@@ -16,13 +17,16 @@ use crate::protocol::messages::share_groups::{
     ShareFetchedPartition, ShareFetchedTopic, TopicReceipts,
 };
 use crate::protocol::schema::ByteParts;
+use crate::protocol::topic_id::TopicKey;
+use crate::service::access::Permission;
+use crate::service::guard::AccessGuard;
 use crate::service::partitions::CONCURRENT_PARTITIONS_MAX;
 use crate::service::requests::by_topic::by_topic_id;
 use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
 use crate::service::requests::fetch::{CHECK_INTERVAL, WAIT_MAX};
-use crate::service::services::Services;
 use crate::service::shares::handle::ShareHandle;
+use crate::service::user_quotas::limit_fetch;
 use crate::state::consumer_group::PartitionId;
 use crate::state::share::acknowledgements::parse_acknowledgements;
 use crate::state::share::locks::{Acquisition, FetchRoom};
@@ -54,7 +58,7 @@ pub(super) async fn fetch(
                 .collect(),
         };
         SessionTurn::begin(
-            context.services,
+            context,
             request.group_id.take(),
             request.member_id.take(),
             step,
@@ -73,12 +77,16 @@ pub(super) async fn fetch(
         }
     };
     let mut receipts = turn.acknowledge(named, request.is_renew_ack).await;
+    request.max_bytes = limit_fetch(context.access, request.max_bytes);
     let mut found = turn.acquire(&request).await;
+    for (id, taken) in found.iter_mut().filter(|(_, it)| it.is_ok()) {
+        if let Err(error) = turn.check_rights(*id) {
+            *taken = Err(error);
+        }
+    }
     let batches = found.values().flatten().flat_map(|it| &it.batches);
-    *memory = context
-        .services
-        .response_budget
-        .take(batches.map(|(_, it)| it.len()).sum());
+    let bytes = batches.map(|(_, it)| it.len()).sum();
+    *memory = context.services.response_budget.take(bytes);
     for id in receipts.keys() {
         found
             .entry(*id)
@@ -91,6 +99,10 @@ pub(super) async fn fetch(
         )
     });
     ShareFetchResponse {
+        throttle_time_ms: context
+            .services
+            .user_quotas
+            .charge_fetch(context.access, bytes),
         acquisition_lock_timeout_ms: turn.lock_duration_ms(),
         topics: by_topic_id(answers)
             .into_iter()
@@ -112,9 +124,7 @@ pub(super) async fn acknowledge(
         epoch: request.share_session_epoch,
         ..SessionStep::default()
     };
-    let turn = match SessionTurn::begin(context.services, request.group_id, request.member_id, step)
-        .await
-    {
+    let turn = match SessionTurn::begin(context, request.group_id, request.member_id, step).await {
         Ok(turn) => turn,
         Err(refusal) => {
             let (error_code, error_message) = AdminError::code_and_message(Err(refusal));
@@ -155,7 +165,7 @@ pub(super) async fn acknowledge(
 
 /// A request that its session has admitted.
 struct SessionTurn<'a> {
-    services: &'a Services,
+    context: RequestContext<'a>,
     client: ShareClient,
     /// The partitions of the session.
     partitions: Vec<PartitionId>,
@@ -166,7 +176,7 @@ struct SessionTurn<'a> {
 
 impl<'a> SessionTurn<'a> {
     async fn begin(
-        services: &'a Services,
+        context: RequestContext<'a>,
         group: Option<String>,
         member: Option<String>,
         step: SessionStep,
@@ -180,11 +190,12 @@ impl<'a> SessionTurn<'a> {
             group,
             member: member.into(),
         };
+        let services = context.services;
         let is_last = step.epoch == CLOSING;
         let partitions = services.shares.advance_session(&client, step)?;
         let synced = services.namespace.read(|_| ()).await;
         Ok(Self {
-            services,
+            context,
             client,
             partitions,
             is_last,
@@ -194,15 +205,32 @@ impl<'a> SessionTurn<'a> {
 
     fn lock_duration_ms(&self) -> i32 {
         let settings = self
+            .context
             .services
             .namespace
             .read_stale(|it| it.group_settings(&self.client.group));
         i32::try_from(settings.share.lock_duration.as_millis()).unwrap_or(i32::MAX)
     }
 
+    /// Checks the client's rights as they are now (AUTH-12, AUTH-14).
+    fn check_rights(&self, (topic, _): PartitionId) -> Permission {
+        let access = self.context.known_access()?;
+        if access.rights().is_none() {
+            return Ok(());
+        }
+        let guard = AccessGuard::new(&access, &self.context.services.namespace);
+        // Clients know no error of the group in the answer for a partition.
+        guard
+            .group(Operation::Read, &self.client.group)
+            .map_err(|_| KafkaError::TopicForbidden)?;
+        let (name, created) = guard.find_topic(&TopicKey::Id(topic))?;
+        guard.records(&name, created)
+    }
+
     async fn open(&self, id: PartitionId) -> Result<Arc<ShareHandle>, KafkaError> {
         self.synced?;
-        Box::pin(self.services.shares.open(&self.client.group, id)).await
+        self.check_rights(id)?;
+        Box::pin(self.context.services.shares.open(&self.client.group, id)).await
     }
 
     /// Carries out acknowledgements. The last request of a session then releases the other records.
@@ -230,13 +258,13 @@ impl<'a> SessionTurn<'a> {
             .collect()
             .await;
         if self.is_last {
-            self.services.shares.release(&self.client).await;
+            self.context.services.shares.release(&self.client).await;
         }
         receipts
     }
 
     async fn acquire(&self, request: &ShareFetchRequest) -> Acquisitions {
-        let services = self.services;
+        let services = self.context.services;
         let mut room = FetchRoom {
             records: u64::try_from(request.max_records).unwrap_or_default(),
             bytes: usize::try_from(request.max_bytes).unwrap_or_default(),
@@ -353,7 +381,7 @@ fn describe(
     receipt: Result<(), AdminError>,
 ) -> ShareFetchedPartition {
     let found = found.map_err(|error| match error {
-        KafkaError::UnknownTopic | KafkaError::UnknownTopicId => error,
+        KafkaError::UnknownTopic | KafkaError::TopicForbidden | KafkaError::UnknownTopicId => error,
         // The client gets a code that makes it look for another front end.
         _ => KafkaError::NotReadable,
     });

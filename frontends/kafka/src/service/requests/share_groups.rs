@@ -13,7 +13,6 @@ use crate::protocol::messages::share_groups::{
 };
 use crate::service::requests::consumer_groups::is_valid_id;
 use crate::service::requests::context::RequestContext;
-use crate::service::requests::groups::group_operations;
 use crate::state::catalog::topic_id;
 use crate::state::consumer_group::{JOINING, LEAVING};
 use crate::state::share::group::{ShareAssignment, ShareGroup, ShareHeartbeat};
@@ -117,7 +116,7 @@ pub(super) async fn describe(
             synced.and_then(|()| namespace.read_stale(|it| it.shares.find(&group_id).cloned()));
         let mut described = found.as_deref().map(describe_group).unwrap_or_default();
         if request.include_authorized_operations && found.is_ok() {
-            described.authorized_operations = group_operations(context.access);
+            described.authorized_operations = context.access.group_operations(&group_id);
         }
         described.error_code = KafkaError::group_code_of(&found);
         described.error_message = found.err().and_then(explain);

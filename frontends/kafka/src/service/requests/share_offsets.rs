@@ -157,9 +157,6 @@ pub(super) async fn delete(
     let services = context.services;
     let name = &request.group_id;
     let deleted = async {
-        if !context.access.may_manage() {
-            return Err(KafkaError::GroupForbidden);
-        }
         check_group_id(name)?;
         let group = services
             .namespace

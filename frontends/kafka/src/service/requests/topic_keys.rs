@@ -9,8 +9,11 @@ use milonga_wire::Position;
 use crate::protocol::error::KafkaError;
 use crate::protocol::schema::{ByTopic, TopicPartitions};
 use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
+use crate::service::access::{Access, Permission};
+use crate::service::guard::AccessGuard;
 use crate::service::partition_handle::PartitionHandle;
 use crate::service::requests::by_topic::entries_in;
+use crate::service::requests::context::RequestContext;
 use crate::service::services::Services;
 use crate::state::catalog::Catalog;
 
@@ -19,12 +22,12 @@ use crate::state::catalog::Catalog;
 pub(crate) enum TopicTarget {
     Current,
     CreatedAt(Position),
-    /// The id was not found, so there is no name either.
+    /// The id was not found, so there is no name either; or the client may not use the topic.
     Missing(KafkaError),
 }
 
 impl TopicTarget {
-    /// Fails if the topic has no name.
+    /// Fails if the topic has no name, or is forbidden.
     pub(super) fn check(self) -> Result<(), KafkaError> {
         match self {
             Self::Current | Self::CreatedAt(_) => Ok(()),
@@ -77,6 +80,28 @@ pub(super) async fn with_names<P, const IDS_SINCE: i16>(
         (topic, TopicPartitions { name, partitions })
     };
     topics.into_iter().map(name_topic).unzip()
+}
+
+/// Marks the topics that fail a check. Returns the permissions that have decided.
+pub(super) async fn mark_forbidden<P>(
+    context: RequestContext<'_>,
+    topics: &mut ByTopic<(TopicTarget, P)>,
+    check: impl Fn(&AccessGuard<'_>, &TopicPartitions<(TopicTarget, P)>) -> Permission,
+) -> Access {
+    if context.access.rights().is_none() {
+        return Access::Unrestricted;
+    }
+    let check_all =
+        |guard: &AccessGuard<'_>| topics.iter().map(|it| check(guard, it)).collect::<Vec<_>>();
+    let (permissions, access) = context.decide(check_all).await;
+    for (topic, permission) in topics.iter_mut().zip(permissions) {
+        for (target, _) in &mut topic.partitions {
+            if let Err(error) = target.check().and(permission) {
+                *target = TopicTarget::Missing(error);
+            }
+        }
+    }
+    access
 }
 
 /// The entries whose topics have a name, each with it.

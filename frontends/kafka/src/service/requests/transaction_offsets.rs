@@ -8,7 +8,6 @@ use crate::protocol::messages::transactions::{TxnOffsetCommitRequest, TxnOffsetC
 use crate::protocol::topic_id::{KeyedPartitions, TopicKey};
 use crate::service::groups::MemberName;
 use crate::service::requests::context::RequestContext;
-use crate::service::requests::transactions::check_writer;
 use crate::service::transactions::RequestArrival;
 use crate::state::catalog::{Catalog, CommittedOffset, PartitionName, check_metadata};
 use crate::state::transaction_table::ProducerName;
@@ -31,7 +30,6 @@ pub(super) async fn commit(
     };
     let (mut found, mut newest_topic) = namespace.read_stale(find);
     let added = async {
-        check_writer(context)?;
         let has_ids = request
             .topics
             .iter()

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use milonga_wire::Role;
-
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::offsets::PartitionResult;
 use crate::protocol::messages::transactions::{
@@ -99,12 +97,7 @@ pub(super) async fn add_group(
         epoch: request.producer_epoch,
     };
     let id = &request.transactional_id;
-    let added = async {
-        check_writer(context)?;
-        transactions
-            .add_offsets(arrival, id, producer, request.group_id, vec![], None)
-            .await
-    };
+    let added = transactions.add_offsets(arrival, id, producer, request.group_id, vec![], None);
     AddOffsetsToTxnResponse {
         error_code: code_of(added.await, request.knows_producer_fenced),
         ..Default::default()
@@ -119,7 +112,6 @@ pub(super) async fn end(context: RequestContext<'_>, request: EndTxnRequest) -> 
     let id = &request.transactional_id;
     let transactions = &context.services.transactions;
     let next = async {
-        check_writer(context)?;
         if request.raises_epoch.holds() {
             transactions
                 .end_epoch(context.access, id, producer, request.committed)
@@ -136,14 +128,6 @@ pub(super) async fn end(context: RequestContext<'_>, request: EndTxnRequest) -> 
         producer_epoch: next.map_or(-1, |it| it.epoch),
         ..Default::default()
     }
-}
-
-/// Refuses readers, which can look up the id and the epoch of every producer.
-pub(super) fn check_writer(context: RequestContext<'_>) -> Result<(), KafkaError> {
-    let is_writer = context.access.may(Role::Writer);
-    is_writer
-        .then_some(())
-        .ok_or(KafkaError::TransactionForbidden)
 }
 
 /// The code of a result for a producer, which may be too old to know the one for being fenced.

@@ -3,15 +3,18 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use milonga_objects::users::Users;
 use milonga_wire::StreamId;
 
 use super::handle::ShareHandle;
 use crate::protocol::batch::of_records;
 use crate::protocol::error::{AdminError, KafkaError};
 use crate::service::namespace::open_partition;
+use crate::state::copied_records::may_copy;
 use crate::state::group_settings::ShareSettings;
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::producers::SendOrder;
+use crate::state::settings::CHANGES;
 use crate::state::share::acknowledgements::Acknowledgements;
 use crate::state::share::dead_letters::{DeadLetters, Letterhead};
 use crate::state::share::partition::{EndedDelivery, ShareUpdate};
@@ -97,7 +100,7 @@ impl ShareHandle {
             group: &self.name.group,
             topic: &self.name.topic,
             partition: self.name.number,
-            copies_records: settings.copies_dead_records,
+            copies_records: settings.copies_dead_records && self.may_copy(settings).await?,
             time_ms: self.namespace.clock().wall_ms().cast_signed(),
         };
         let mut letters = DeadLetters::default();
@@ -116,6 +119,30 @@ impl ShareHandle {
             letters.take(&head, dead, source.as_ref());
         }
         Ok(letters)
+    }
+
+    /// Checks that the authors of the settings may have this topic's records copied (AUTH-15).
+    async fn may_copy(&self, settings: &ShareSettings) -> Result<bool, KafkaError> {
+        let (group, topic) = (&*self.name.group, &*self.name.topic);
+        let policy = Users::of(self.namespace.objects())
+            .read(|it| it.policy().clone())
+            .await?;
+        let given = self.namespace.read_stale(|it| it.given_settings(group));
+        let source = self
+            .namespace
+            .topic(topic, |it| it.settings.get(CHANGES).cloned());
+        let source = source.ok_or(KafkaError::UnknownTopic)?;
+        let is_allowed = may_copy(
+            &policy,
+            &given,
+            (topic, source.as_deref()),
+            settings.dead_letter_topic.as_ref(),
+        );
+        if !is_allowed {
+            let why = "the user who asked for copies may not read them, or not write the letters";
+            tracing::warn!(group, topic, why, "dead letters lack their records");
+        }
+        Ok(is_allowed)
     }
 
     /// Appends one record that ends the deliveries and has their letters, unless one has ended.

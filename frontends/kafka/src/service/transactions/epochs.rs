@@ -33,10 +33,7 @@ impl Transactions {
                 id: header.producer,
                 epoch: header.epoch,
             };
-            if !header.is_transactional()
-                || !access.may_write(&name.0)
-                || *producer.get_or_insert(sender) != sender
-            {
+            if !header.is_transactional() || *producer.get_or_insert(sender) != sender {
                 continue;
             }
             let partition = match self.partitions.open(&name.0, name.1).await {

@@ -112,9 +112,17 @@ fn answer_frame(front: &Frontend, frame: Bytes) -> BoxFuture<'_, Bytes> {
         if request.header.api == ApiKey::Produce {
             return send_frame(&mut connection_to(front), &frame).await.unwrap();
         }
+        let logins = &front.services.logins;
+        let client = &logins.identify(&front.peer).await.unwrap();
+        let access = &match front.peer.certificate {
+            Some(_) => logins.rights(client).await.unwrap().into(),
+            None => Access::Unrestricted,
+        };
         let context = RequestContext {
             services: &front.services,
-            access: &front.access,
+            access,
+            client,
+            may_send_secrets: front.peer.may_send_secrets,
             client_id: &request.client_id,
             host: "h",
             connection: 0,

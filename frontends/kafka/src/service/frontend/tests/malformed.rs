@@ -3,8 +3,8 @@
 //! - KAFKA-88 Any request gets a response or a closed connection in bounded time. It causes no
 //!   panic, takes memory in proportion to its size, and harms no client of other topics and groups.
 
-mod requests;
-mod targets;
+pub(super) mod requests;
+pub(super) mod targets;
 
 use std::cell::Cell;
 use std::sync::Once;
@@ -25,10 +25,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(70);
 const FIXED_BYTES: u64 = 2 << 20;
 const EXPANSION_MAX: u64 = 32;
 /// Requests that are refused even if they are valid.
-const ALWAYS_REFUSED: [ApiKey; 6] = [
-    ApiKey::DescribeAcls,
-    ApiKey::CreateAcls,
-    ApiKey::DeleteAcls,
+const ALWAYS_REFUSED: [ApiKey; 5] = [
+    ApiKey::SaslHandshake,
+    ApiKey::SaslAuthenticate,
     ApiKey::ElectLeaders,
     ApiKey::AlterPartitionReassignments,
     ApiKey::DescribeUserScramCredentials,

@@ -86,10 +86,7 @@ async fn a_reader_cannot_extend_or_end_a_transaction() {
     create(&front, "t").await;
     let producer = begin(&front, "p").await;
     let reader = connect_as(&cluster, Role::Reader);
-    front.access = Access::Certified {
-        caller: milonga_wire::Caller::clone(reader.caller()).into(),
-        namespace: "kafka".to_owned(),
-    };
+    front = front.certified(Caller::clone(reader.caller()));
     let add_group = AddOffsetsToTxnRequest {
         transactional_id: "p".into(),
         producer_id: producer.id,

@@ -13,7 +13,7 @@ const LONG: usize = i16::MAX as usize;
 
 /// An unusual value of a field.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Extreme {
+pub(crate) enum Extreme {
     Number(i64),
     Null,
     /// A text, bytes or a list of length 0.
@@ -35,7 +35,7 @@ impl Extreme {
 }
 
 /// Extreme values by the paths of their fields, such as `.topics.*.name`.
-pub(super) type Changes = Vec<(String, Extreme)>;
+pub(crate) type Changes = Vec<(String, Extreme)>;
 
 /// Each field with each of its extremes. Also each long list beside each long text, of which its
 /// elements may get copies.
@@ -82,17 +82,17 @@ fn list_extremes(shape: &Shape, path: &str, all: &mut Changes) {
 }
 
 /// The things that a request names. They exist, so that it gets past the first checks.
-pub(super) struct Targets {
+pub(crate) struct Targets {
     pub(super) topic: (String, TopicId),
     /// The name of a group, and of a transactional id.
     pub(super) name: String,
     /// The id and the epoch or generation.
     pub(super) member: (String, i32),
-    pub(super) producer: ProducerName,
+    pub(crate) producer: ProducerName,
 }
 
 /// The frame of a request, without its length.
-pub(super) fn generate(api: ApiKey, version: i16, targets: &Targets, changes: &Changes) -> Bytes {
+pub(crate) fn generate(api: ApiKey, version: i16, targets: &Targets, changes: &Changes) -> Bytes {
     let mut generator = Generator {
         api,
         targets,
@@ -174,7 +174,7 @@ impl Generator<'_> {
 
     /// The valid length of a list.
     fn length(&self, path: &str) -> i64 {
-        let is_empty = path == ".forgotten_topics"
+        let is_empty = matches!(path, ".forgotten_topics" | ".deletions")
             || (path == ".topics.*.assignments" && self.api == ApiKey::CreateTopics);
         i64::from(!is_empty || self.changes.iter().any(|it| it.0.starts_with(path)))
     }
@@ -188,7 +188,11 @@ impl Generator<'_> {
             "acks" | "replica_id" | "node_id" | "num_partitions" | "replication_factor" => -1,
             "endpoint_type" | "offset" | "share_session_epoch" | "max_records" => 1,
             "resource_type" | "resource_types" | "count" => 2,
-            "types" => 3,
+            "types" | "pattern_type" | "permission_type" => 3,
+            "operation" if self.api.name().ends_with("Acls") => 3,
+            "mechanism" => 1,
+            "iterations" => 4_096,
+            "value" => 1e6_f64.to_bits().cast_signed(),
             "max_wait_ms" => 10,
             _ if name.ends_with("timeout_ms") || name.ends_with("max_bytes") => 10_000,
             _ => 0,
@@ -204,6 +208,12 @@ impl Generator<'_> {
             "name" if path.contains("protocols") => "range",
             "name" if self.api == ApiKey::CreateTopics => &self.targets.name,
             "value" => "-1",
+            "principal" => "User:other",
+            "host" => "*",
+            "entity_type" => "user",
+            "mechanism" => "PLAIN",
+            "key" if self.api == ApiKey::AlterClientQuotas => "producer_byte_rate",
+            "key" | "keys" => &self.targets.name,
             "member_id" => &self.targets.member.0,
             "protocol_type" => "consumer",
             "protocol_name" | "server_assignor" => "range",

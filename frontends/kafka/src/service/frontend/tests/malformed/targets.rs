@@ -15,7 +15,7 @@ use crate::state::consumer_group::{JOINING, LEAVING};
 use crate::state::transaction_table::ProducerName;
 
 /// Creates what a request needs under a new name, since the last request may have spoilt its own.
-pub(super) async fn prepare(front: &Frontend, api: ApiKey, name: String) -> Targets {
+pub(crate) async fn prepare(front: &Frontend, api: ApiKey, name: String) -> Targets {
     use ApiKey as Api;
     let needs_topic = matches!(
         api,

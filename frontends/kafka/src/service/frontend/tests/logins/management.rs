@@ -1,0 +1,102 @@
+//! ACLs and quotas, as Kafka's requests set them.
+
+use super::*;
+use crate::protocol::messages::security::{
+    AclPattern, AlterClientQuotasRequest, CreateAclsRequest, DeleteAclsRequest, QuotaAlteration,
+    QuotaChange, QuotaEntity,
+};
+
+#[tokio::test(start_paused = true)]
+async fn a_denial_holds_until_a_filter_matches_it() {
+    let bench = LoginBench::new().await;
+    let mut client = bench
+        .add("ann", &[(All, Kind::Cluster, ""), (Read, Kind::Topic, "")])
+        .await;
+    let denial = |pattern_type, name: &str| AclPattern {
+        resource_type: 2,
+        resource_name: Some(name.into()),
+        pattern_type,
+        principal: Some("User:*".into()),
+        host: Some("127.0.0.1".into()),
+        operation: 3,
+        permission_type: 2,
+    };
+    let creations = vec![
+        denial(4, "t"),
+        denial(3, "*"),
+        denial(3, "u"),
+        denial(2, "t"),
+    ];
+    let filters = vec![denial(3, "t"), denial(1, "tt"), denial(2, "tt")];
+
+    let created = send(&mut client, CreateAclsRequest { creations })
+        .await
+        .results;
+    assert!(created.iter().map(|it| it.error_code).eq([0, 0, 0, 42]));
+    assert_eq!(fetch_code(&mut client, "t", 0).await, 29);
+
+    let deleted = send(&mut client, DeleteAclsRequest { filters })
+        .await
+        .results;
+    assert!(
+        deleted
+            .iter()
+            .map(|it| it.matching_acls.len())
+            .eq([0, 0, 2])
+    );
+    assert_eq!(fetch_code(&mut client, "t", 0).await, 0);
+}
+
+/// AUTH-19. The time is virtual.
+#[tokio::test(start_paused = true)]
+async fn quotas_hold_for_a_client_that_ignores_them_and_connects_again() {
+    let bench = LoginBench::new().await;
+    let mut admin = bench
+        .add(
+            "ann",
+            &[(AlterConfigs, Kind::Cluster, ""), (All, Kind::Topic, "t")],
+        )
+        .await;
+    let records = of_records(&[TopicRecord::new("k", "v".repeat(10_000))]);
+    for key in ["producer_byte_rate", "consumer_byte_rate"] {
+        let entries = vec![QuotaAlteration {
+            entity: vec![QuotaEntity {
+                entity_type: "user".into(),
+                entity_name: Some("ann".into()),
+            }],
+            changes: vec![QuotaChange {
+                key: key.into(),
+                value: 5_000.0,
+                remove: false,
+            }],
+        }];
+        send(
+            &mut admin,
+            AlterClientQuotasRequest {
+                entries,
+                validate_only: false,
+            },
+        )
+        .await;
+        let began = bench.clock().now();
+
+        for offset in 1..=6 {
+            let mut client = bench.connect("ann").await;
+            let throttle_ms = if key == "producer_byte_rate" {
+                send(&mut client, write_request(None, "t", 0, records.clone()))
+                    .await
+                    .throttle_time_ms
+            } else {
+                send(&mut client, fetch_from("t", offset))
+                    .await
+                    .throttle_time_ms
+            };
+            assert!(
+                (1_000..2_100).contains(&throttle_ms),
+                "{key}: {throttle_ms}"
+            );
+        }
+
+        assert_eq!(bench.clock().now().since(began).as_secs(), 9, "{key}");
+    }
+}

@@ -1,0 +1,145 @@
+//! The checks of which the rules for requests are made.
+//!
+//! - AUTH-13 A batch with the producer id of a transactional id is taken only from a client that
+//!   may write with that transactional id.
+
+use std::cell::Cell;
+
+use milonga_objects::users::Operation::{self, AlterConfigs, Read, Write};
+use milonga_objects::users::{Resource, ResourceKind};
+use milonga_wire::Position;
+
+use crate::protocol::batch::BatchHeader;
+use crate::protocol::error::KafkaError;
+use crate::protocol::messages::settings::{RESOURCE_GROUP, RESOURCE_TOPIC};
+use crate::protocol::topic_id::TopicKey;
+use crate::service::access::{Access, Permission};
+use crate::service::namespace::Namespace;
+use crate::state::copied_records::may_read_source;
+use crate::state::settings::CHANGES;
+
+/// Checks permissions by this front end's copies, and notes if newer copies could matter.
+pub(crate) struct AccessGuard<'a> {
+    pub(crate) access: &'a Access,
+    namespace: &'a Namespace,
+    needs_sync: Cell<bool>,
+}
+
+impl<'a> AccessGuard<'a> {
+    pub(crate) fn new(access: &'a Access, namespace: &'a Namespace) -> Self {
+        Self {
+            access,
+            namespace,
+            needs_sync: Cell::new(false),
+        }
+    }
+
+    /// True if a check has failed, or has met something that the copies do not know.
+    pub(crate) fn needs_sync(&self) -> bool {
+        self.needs_sync.get()
+    }
+
+    pub(crate) fn require(&self, is_allowed: bool, refusal: KafkaError) -> Permission {
+        self.note(is_allowed.then_some(()).ok_or(refusal))
+    }
+
+    pub(crate) fn cluster(&self, operation: Operation) -> Permission {
+        self.require(
+            self.access.allows(operation, Resource::CLUSTER),
+            KafkaError::ClusterForbidden,
+        )
+    }
+
+    pub(crate) fn group(&self, operation: Operation, name: &str) -> Permission {
+        self.note(self.access.check_group(operation, name))
+    }
+
+    pub(crate) fn transaction(&self, operation: Operation, id: &str) -> Permission {
+        let resource = Resource::named(ResourceKind::TransactionalId, id);
+        self.require(
+            self.access.allows(operation, resource),
+            KafkaError::TransactionForbidden,
+        )
+    }
+
+    pub(crate) fn topic(&self, operation: Operation, name: &str) -> Permission {
+        self.note(self.access.check_topic(operation, name))
+    }
+
+    /// An unknown id is refused here, since the handler might find it a moment later.
+    pub(crate) fn keyed_topic(&self, operation: Operation, key: &TopicKey) -> Permission {
+        match key {
+            TopicKey::Name(name) => self.topic(operation, name),
+            TopicKey::Id(_) => self.topic(operation, &self.find_topic(key)?.0),
+        }
+    }
+
+    /// The name of a topic, and the position that created it.
+    pub(crate) fn find_topic(&self, key: &TopicKey) -> Result<(String, Position), KafkaError> {
+        self.note(self.namespace.read_stale(|catalog| {
+            catalog
+                .find_topic(key)
+                .map(|(name, it)| (name.to_owned(), it.created))
+        }))
+    }
+
+    /// Checks the right to the records of the topic that was `created` at a position (AUTH-14).
+    pub(crate) fn records(&self, name: &str, created: Position) -> Permission {
+        self.topic(Read, name)?;
+        let found = self.namespace.topic(name, |it| {
+            (it.created == created).then(|| it.settings.get(CHANGES).cloned())
+        });
+        // The topic was deleted meanwhile, and may have been a change feed.
+        self.source(found.flatten().ok_or(KafkaError::NotReadable)?.as_deref())
+    }
+
+    /// Checks the right to read the source of a change feed, if the topic is one (AUTH-14).
+    pub(crate) fn source(&self, source: Option<&str>) -> Permission {
+        let allows = |operation, resource: Resource<'_>| self.access.allows(operation, resource);
+        self.require(
+            source.is_none_or(|it| may_read_source(it, allows)),
+            KafkaError::TopicForbidden,
+        )
+    }
+
+    /// Checks the right to show or change the settings of a resource.
+    pub(crate) fn settings(
+        &self,
+        operation: Operation,
+        resource_type: i8,
+        name: &str,
+    ) -> Permission {
+        match resource_type {
+            RESOURCE_TOPIC if operation == AlterConfigs => {
+                self.needs_sync.set(true);
+                self.topic(operation, name)?;
+                let source = self
+                    .namespace
+                    .topic(name, |it| it.settings.get(CHANGES).cloned());
+                self.source(source.flatten().as_deref())
+            }
+            RESOURCE_TOPIC => self.topic(operation, name),
+            RESOURCE_GROUP => self.group(operation, name),
+            _ => self.cluster(operation),
+        }
+    }
+
+    /// Checks the right to the producer id in a batch (AUTH-13).
+    pub(crate) fn producer(&self, batch: &[u8]) -> Permission {
+        let Some(header) = BatchHeader::parse(batch).filter(|it| it.producer >= 0) else {
+            return Ok(());
+        };
+        match self
+            .namespace
+            .transactions
+            .read_stale(|it| it.id_of(header.producer).cloned())
+        {
+            Some(id) => self.transaction(Write, &id),
+            None => self.require(!header.is_transactional(), KafkaError::UnknownProducer),
+        }
+    }
+
+    fn note<T>(&self, outcome: Result<T, KafkaError>) -> Result<T, KafkaError> {
+        outcome.inspect_err(|_| self.needs_sync.set(true))
+    }
+}
