@@ -430,6 +430,10 @@ class Comparison:
         self.ours.user = self.theirs.user = user
         if user and user not in self.ours.tokens:
             self.manage("Authenticate", name=user, password="right")
+        if user and user not in self.ours.tokens:
+            self.act_as("root")
+            self.manage("UserAdd", name=user, password="right")
+            self.ours.user = self.theirs.user = user
 
     def run_users_round(self, steps):
         draw = self.draw = UserRequests(self.draw.random.random())
@@ -440,9 +444,6 @@ class Comparison:
         self.manage("UserGrantRole", user="root", role="root")
         self.manage("AuthEnable")
         self.manage("Authenticate", name="root", password="wrong")
-        for user in "ann", "bob":
-            self.act_as("root")
-            self.manage("UserAdd", name=user, password="right")
         for _ in range(steps):
             manages = draw.percent(35)
             self.act_as("root" if manages and draw.percent(70) else draw.pick([None, "root", *3 * ["ann", "bob"]]))
