@@ -394,11 +394,11 @@ fn over_tls_a_client_may_do_what_its_certificate_says() {
 
     let put = r#"{"key": "Zm9v", "value": "b25l"}"#;
     let range = r#"{"key": "Zm9v"}"#;
-    // `shop` may write to its stream only.
+    // `shop` may use its stream only.
     for (who, statuses) in [
         ("writer", ["200", "200", "200", "200"]),
         ("reader", ["403", "200", "403", "403"]),
-        ("shop", ["403", "200", "200", "403"]),
+        ("shop", ["403", "403", "200", "403"]),
         ("other", ["403", "403", "403", "403"]),
     ] {
         let requests = [

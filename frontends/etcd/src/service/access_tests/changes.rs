@@ -1,6 +1,5 @@
 //! Rights and keys that change at another front end, while a client is served.
 
-use futures_util::future::join_all;
 use milonga_frontend_server::login::LoginOptions;
 
 use super::*;
@@ -159,20 +158,6 @@ async fn a_key_that_has_just_joined_a_lease_counts() {
             assert_eq!(error_of(&answer), expected, "{path} {key}");
         }
     }
-}
-
-/// AUTH-22.
-#[tokio::test(start_paused = true)]
-async fn concurrent_puts_with_one_lease_all_succeed() {
-    let it = GuardedCluster::new().await;
-    let put = |number| {
-        it.succeed(
-            "writer",
-            "kv/put",
-            json!({"key": base64(&format!("a{number}")), "lease": 7}),
-        )
-    };
-    join_all((0..50).map(put)).await;
 }
 
 #[tokio::test(start_paused = true)]

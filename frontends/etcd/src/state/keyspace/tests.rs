@@ -401,3 +401,35 @@ proptest! {
         }
     }
 }
+
+/// AUTH-22. Otherwise concurrent puts with one lease would fail each other.
+#[test]
+fn a_guard_covers_later_keys_of_the_same_grant_and_no_others() {
+    use milonga_objects::users::Resource;
+    let may_write = |keys: Resource<'_>| match keys {
+        Resource::Named(_, key) => key == b"b" || key.starts_with(b"a/"),
+        Resource::Range(_, start, _) => start.starts_with(b"a/"),
+        Resource::Any(_) => false,
+    };
+    for (key, is_covered) in [
+        ("a/", true),
+        ("a/z", true),
+        ("a", false),
+        ("a0", false),
+        ("bb", false),
+    ] {
+        let mut keyspace = Keyspace::default();
+        apply(&mut keyspace, 1, KeyspaceUpdate::Grant { lease: 7, ttl: 5 });
+        apply(
+            &mut keyspace,
+            2,
+            txn(vec![put("a/first", "", 7), put("b", "", 7)]),
+        );
+        let update = LeaseUpdate::Revoke { lease: 7 };
+        let writable = keyspace.find_writable(&update, &may_write).unwrap();
+
+        apply(&mut keyspace, 3, txn(vec![put(key, "", 7)]));
+
+        assert_eq!(keyspace.has_only(&writable, &update), is_covered, "{key}");
+    }
+}
