@@ -38,7 +38,7 @@ const DRAIN: Duration = Duration::from_secs(1);
 
 /// Serves `routes` until `stop`, and then gives the requests in flight a second to finish.
 ///
-/// The requests of a client with a certificate have its `Arc<Caller>` as an extension. `adapt` may
+/// Each request has the `Arc<Peer>` of its client's connection as an extension. `adapt` may
 /// wrap each connection before it is read. `axum::serve` would allow only 200 streams on each.
 ///
 /// Connections are not spawned. Hundreds of requests that are answered together would run before a
@@ -75,16 +75,12 @@ pub async fn serve<R, S>(
             () = &mut stop => break,
             client = listener.accept() => client,
         };
-        let caller = client.caller;
         let peer = client.peer;
         let routes = routes
             .clone()
             .map_request(move |request: http::Request<_>| {
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(peer.clone());
-                if let Some(caller) = &caller {
-                    request.extensions_mut().insert(caller.clone());
-                }
                 request
             });
         let server = server.clone();

@@ -6,7 +6,7 @@
 //! - [`listener`] accepts connections, checks certificates, and limits the number of clients.
 //! - [`http`] serves HTTP/1.1 and HTTP/2 on a listener, and drains it.
 //! - [`login`] checks passwords and tokens, and gives each request its rights.
-//! - [`roles`] decides what a client's certificate permits.
+//! - [`roles`] refuses pages in a browser, and the certificates of servers.
 //! - [`quota`] and [`request_memory`] limit the bytes that clients send.
 //! - [`registry`] lists the front ends that run.
 //! - [`entries`], [`refusal`] and [`terminal`] present the log alike over HTTP and in commands.

@@ -115,8 +115,6 @@ pub struct AcceptedClient {
     pub stream: ClientStream,
     /// The address from which the client connected.
     pub address: SocketAddr,
-    /// The identity in its certificate; `None` without TLS.
-    pub caller: Option<Arc<Caller>>,
     /// All that the connection tells of the client.
     pub peer: Arc<Peer>,
     /// The reason why that certificate is no longer accepted, once there is one. The connection
@@ -252,7 +250,7 @@ impl ClientListener {
                         may_send_secrets: self.allows_plain_secrets
                             || address.ip().to_canonical().is_loopback(),
                     }),
-                    caller: None,
+
                     distrusted: Box::pin(pending()),
                 }
             }
@@ -263,13 +261,9 @@ impl ClientListener {
                     address,
                     peer: Arc::new(Peer {
                         address: address.ip(),
-                        certificate: client.name.clone(),
+                        certificate: client.name,
                         may_send_secrets: true,
                     }),
-                    caller: match client.name {
-                        Some(CertifiedName::Member(caller)) => Some(caller),
-                        Some(CertifiedName::User(_)) | None => None,
-                    },
                     distrusted: client.distrusted,
                 }
             }

@@ -1,11 +1,11 @@
-//! The rights of a front end's clients. Pure.
-//!
-//! A front end writes with its own certificate, so the servers of the log cannot check its clients.
+//! The clients that no front end serves. Pure.
 
 use std::sync::Arc;
 
 use axum::http::{Request, header};
-use milonga_wire::{Caller, Role, StreamId};
+use milonga_wire::Role;
+
+use crate::login::{CertifiedName, Peer};
 
 /// A client that is not served at all.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum RefusedClient {
     Server,
 }
 
-/// Checks that the sender of `request` may read at least.
+/// Checks that the sender of `request` is neither a page nor a server.
 ///
 /// # Errors
 /// [`RefusedClient`].
@@ -27,24 +27,11 @@ pub fn check_client<B>(request: &Request<B>) -> Result<(), RefusedClient> {
     if request.headers().contains_key(header::ORIGIN) {
         return Err(RefusedClient::BrowserPage);
     }
-    check_caller(request.extensions().get::<Arc<Caller>>().map(Arc::as_ref))
-}
-
-/// Checks that a client's certificate, if it has one, permits reads.
-///
-/// # Errors
-/// [`RefusedClient::Server`].
-pub fn check_caller(caller: Option<&Caller>) -> Result<(), RefusedClient> {
-    match caller {
-        Some(caller) if !caller.may(Role::Reader) => Err(RefusedClient::Server),
+    let peer = request.extensions().get::<Arc<Peer>>();
+    match peer.and_then(|it| it.certificate.as_ref()) {
+        Some(CertifiedName::Member(caller)) if !caller.may(Role::Reader) => {
+            Err(RefusedClient::Server)
+        }
         Some(_) | None => Ok(()),
     }
-}
-
-/// True if `caller` may append a record of all `streams`. A writer that is limited to some streams
-/// may not append a record of none.
-pub fn may_append(caller: &Caller, streams: &[StreamId]) -> bool {
-    caller.may(Role::Writer)
-        && (!streams.is_empty() || caller.streams.is_empty())
-        && streams.iter().all(|stream| caller.may_write_to(*stream))
 }
