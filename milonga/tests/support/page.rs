@@ -373,7 +373,7 @@ pub(crate) fn check_flags(path: &str) {
         if !is_command {
             continue;
         }
-        let command = line.split(['#', '<']).next().unwrap_or_default();
+        let command = line.split(['#', '<', '\\']).next().unwrap_or_default();
         let words: Vec<&str> = command.split_whitespace().skip(1).collect();
         let words = words.iter().map(|word| word.trim_matches(['[', ']', '\'']));
         let ran = crate::support::milonga()
