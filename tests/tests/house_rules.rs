@@ -175,6 +175,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         &[
             "milonga-client",
             "milonga-etcd",
+            "milonga-frontend-server",
             "milonga-host",
             "milonga-kafka",
             "milonga-wire",
@@ -276,10 +277,11 @@ impl File {
             || matches!(name, "tests.rs" | "testing.rs" | "reference.rs")
             || name.ends_with("_tests.rs")
             || folders.any(|folder| {
-                matches!(
-                    folder,
-                    "tests" | "testing" | "benches" | "examples" | "fuzz"
-                )
+                folder.ends_with("_tests")
+                    || matches!(
+                        folder,
+                        "tests" | "testing" | "benches" | "examples" | "fuzz"
+                    )
             })
     }
 

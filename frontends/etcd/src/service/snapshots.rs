@@ -74,7 +74,7 @@ impl Snapshots {
             let clock = &self.replica.host().clock;
             let (reply, prepared) = oneshot::channel();
             milonga_host::run_blocking(clock, move || {
-                drop(reply.send(blobs(copy.finish(), users)))
+                drop(reply.send(blobs(copy.finish(), users)));
             })
             .await;
             for blob in prepared.await.or(Err(EtcdError::TimedOut))? {

@@ -239,7 +239,7 @@ fn collect_uses(request: &TxnRequest, into: &mut Vec<KeyUse>) {
             Some(Operation::Range(it)) => into.push(KeyUse::new(Read, &it.key, &it.range_end)),
             Some(Operation::Put(it)) => into.extend(change(&it.key, &Bytes::new(), it.prev_kv)),
             Some(Operation::DeleteRange(it)) => {
-                into.extend(change(&it.key, &it.range_end, it.prev_kv))
+                into.extend(change(&it.key, &it.range_end, it.prev_kv));
             }
             Some(Operation::Txn(nested)) => collect_uses(nested, into),
             None => {}

@@ -193,7 +193,7 @@ async fn every_route_serves_only_the_users_that_its_rule_names() {
         assert!(described.remove(&route), "{route}");
         let (rest, expected) = case_of(&route);
         let line = format!("{}{rest}", route.split('{').next().unwrap());
-        let stranger = if route.ends_with(".json") { 200 } else { 401 };
+        let stranger = if route.contains("openapi") { 200 } else { 401 };
         for proof in [
             None,
             Some(basic("writer", "wrong")),

@@ -1,6 +1,6 @@
 //! The entries that front ends add to an audit log. They hold no secret (AUTH-4). Pure.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 use std::sync::Arc;
 
 use milonga_objects::users::{Grant, NamePattern, PolicyChange};

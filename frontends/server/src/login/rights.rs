@@ -2,7 +2,7 @@
 //!
 //! A front end uses the log with its own certificate, so the servers cannot check its clients.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 use std::sync::Arc;
 
 use milonga_objects::users::{AccessPolicy, Operation, Resource, ResourceKind};
@@ -22,7 +22,7 @@ pub struct Peer {
 impl Peer {
     /// A client on this machine, without a certificate.
     pub const LOCAL: Self = Self {
-        address: IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
+        address: IpAddr::V4(core::net::Ipv4Addr::LOCALHOST),
         certificate: None,
         may_send_secrets: true,
     };

@@ -110,11 +110,11 @@ impl AccessPolicy {
                 self.grant_bytes -= bytes_of(user.grants.all());
             }
             PolicyChange::SetPassword(name, password) => {
-                self.user(&name)?.set_password(at, password, false)?
+                self.user(&name)?.set_password(at, password, false)?;
             }
             PolicyChange::SetScramHash(name, hash) => self.user(&name)?.set_scram(at, hash)?,
             PolicyChange::RemoveScramHash(name, mechanism) => {
-                self.user(&name)?.remove_scram(at, mechanism)?
+                self.user(&name)?.remove_scram(at, mechanism)?;
             }
             PolicyChange::AddRole(name) => {
                 require(!self.roles.contains_key(&name), UsersError::RoleExists)?;

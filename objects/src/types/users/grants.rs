@@ -3,8 +3,8 @@
 //! A name, a prefix and a range of keys are all intervals of byte strings. The index has the merged
 //! intervals for each kind of grant, so a decision takes a few binary searches.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Users, roles and their grants, and the one function that decides by them. Pure.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use milonga_wire::Position;

@@ -28,18 +28,18 @@ type ByLastUse = BTreeSet<(u64, TokenDigest)>;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct SessionTable {
-    by_token: BTreeMap<TokenDigest, LoginSession>,
+    sessions: BTreeMap<TokenDigest, LoginSession>,
     by_use: ByLastUse,
     by_user: BTreeMap<String, ByLastUse>,
 }
 
 impl SessionTable {
     pub(super) fn find(&self, token: &TokenDigest) -> Option<&LoginSession> {
-        self.by_token.get(token)
+        self.sessions.get(token)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&TokenDigest, &LoginSession)> {
-        self.by_token.iter()
+        self.sessions.iter()
     }
 
     pub(super) fn insert(&mut self, token: TokenDigest, session: LoginSession) {
@@ -58,7 +58,7 @@ impl SessionTable {
             .entry(session.user.clone())
             .or_default()
             .insert(used);
-        self.by_token.insert(token, session);
+        self.sessions.insert(token, session);
     }
 
     pub(super) fn renew(&mut self, token: TokenDigest, used_ms: u64) {
@@ -68,7 +68,7 @@ impl SessionTable {
     }
 
     fn remove(&mut self, token: TokenDigest) -> Option<LoginSession> {
-        let session = self.by_token.remove(&token)?;
+        let session = self.sessions.remove(&token)?;
         let used = (session.used_ms, token);
         self.by_use.remove(&used);
         let own = self.by_user.get_mut(&session.user)?;

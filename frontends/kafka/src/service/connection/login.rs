@@ -93,13 +93,13 @@ impl<'a> ConnectionLogin<'a> {
                 let broken = async {
                     match standing {
                         Standing::LogsInBy(deadline) => {
-                            services.namespace.clock().sleep_until(deadline).await
+                            services.namespace.clock().sleep_until(deadline).await;
                         }
                         Standing::StaysAdmitted(client) => {
                             services
                                 .logins
                                 .until_revoked(&client, Rights::is_admitted)
-                                .await
+                                .await;
                         }
                     }
                 };

@@ -114,7 +114,6 @@ pub(super) async fn fetch(
         error_code,
         session_id,
         topics,
-        ..Default::default()
     }
 }
 
