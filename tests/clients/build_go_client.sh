@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds CLIENT.go, or franz-go's own tests, as FOLDER/CLIENT: build_go_client.sh FOLDER sarama|franz_go|etcd_logins
+# Builds a client, or franz-go's own tests, as FOLDER/CLIENT:
+# build_go_client.sh FOLDER sarama|franz_go|franz_login|etcd_logins
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -24,5 +25,10 @@ etcd_logins) # Also etcd, etcdctl and etcdutl.
     go build -o etcd_logins etcd_logins.go
     go build -o etcd go.etcd.io/etcd/server/v3
     for tool in etcdctl etcdutl; do go build -o "$tool" "go.etcd.io/etcd/$tool/v3"; done
+    ;;
+franz_login)
+    cp "$here/kafka_logins/franz.go" .
+    go get github.com/twmb/franz-go/pkg/{kgo,sasl/scram}@v1.22.3
+    go build -o franz_login franz.go
     ;;
 esac

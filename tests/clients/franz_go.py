@@ -17,7 +17,7 @@ from harness.cluster import Cluster, spawn
 from harness.kafka import Kafka, NumberedTopic, flush
 from harness.outages import server_outages
 
-# They need a listener with SASL, which this cluster lacks.
+# They need a listener with their own users. kafka_logins.py tests logins.
 SKIPPED = {"TestSCRAMAuth", "TestSCRAMAuthBadCredentials", "TestOAuthAuth"}
 # They need an internal topic, and there is none (KAFKA-46). All their other checks must pass.
 FAILING = {"TestConsumeRegex", "TestConsumeRegexShareSkipsInternal", "Test848RegexBrokerResolves"}

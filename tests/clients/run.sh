@@ -165,6 +165,11 @@ kafka_tools_packages() {
     maven_package kafka-tools 4.4.0 && harness_packages
 }
 
+kafka_logins_packages() {
+    maven_package kafka-tools 4.4.0 && build_go_client.sh "$WORK/franz_login" franz_login || return
+    node_packages kafkajs@2.2.4 && harness_packages kafka-python==3.0.12 pyjwt==2.15.1 cryptography==51.0.1
+}
+
 apache_kafka_packages() {
     maven_package kafka_2.13 4.4.0 && harness_packages
 }
@@ -285,6 +290,8 @@ for naming in incrementing pooling; do
 done
 limit_seconds=1200 try_client franz_go "$python $here/franz_go.py $MILONGA $WORK/franz_go/franz_go" franz_go_packages
 try_client kafka_tools "$python $here/kafka_tools.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
+try_client kafka_logins "$python $here/kafka_logins.py $MILONGA $WORK/maven/kafka-tools $WORK/franz_login/franz_login" \
+    kafka_logins_packages
 try_client group_migration "$python $here/group_migration.py $MILONGA $WORK/maven/kafka-tools" kafka_tools_packages
 try_client full_disk "$python $here/full_disk.py $MILONGA" harness_packages
 try_client power_loss "$python $here/power_loss.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages

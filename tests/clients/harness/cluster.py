@@ -47,15 +47,16 @@ def memory_bytes(pid, field="VmRSS"):
 
 
 class FrontEnd:
-    def __init__(self, cluster, protocol, name):
-        self.cluster, self.protocol, self.name = cluster, protocol, name
+    def __init__(self, cluster, protocol, name, flags=()):
+        self.cluster, self.protocol, self.name, self.flags = cluster, protocol, name, flags
         self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
         self.start()
 
     def start(self):
         with open(self.cluster.logs / f"{self.name}.log", "a") as log:
-            self.process = spawn(self.cluster.command(self.protocol, "--listen", self.address), stdout=log, stderr=log)
+            command = self.cluster.command(self.protocol, "--listen", self.address, *self.flags)
+            self.process = spawn(command, stdout=log, stderr=log)
         wait_until(lambda: self.process.poll() is not None or is_open(self.port), 120, self.name)
         self.check_alive()
 
@@ -174,9 +175,9 @@ class Cluster:
         for name in names:
             self.run("dev", "restart", name)
 
-    def add_front_end(self, protocol):
+    def add_front_end(self, protocol, *flags):
         number = 1 + sum(other.protocol == protocol for other in self.front_ends)
-        self.front_ends.append(FrontEnd(self, protocol, f"{protocol}-{number}"))
+        self.front_ends.append(FrontEnd(self, protocol, f"{protocol}-{number}", flags))
         return self.front_ends[-1]
 
     def command(self, *arguments):
