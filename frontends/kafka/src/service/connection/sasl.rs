@@ -103,7 +103,7 @@ async fn check_token(
             );
             verified
                 .and_then(|lifetime| Ok((name.ok_or("it names no user, or another")?, lifetime)))
-                .inspect_err(|why| tracing::info!(why, %address, "a bearer token is refused"))
+                .inspect_err(|why| tracing::warn!(why, %address, "a bearer token is refused"))
                 .ok()
         });
     let (name, lifetime) = checked.await?;
