@@ -195,7 +195,7 @@ def with_kills(tools, kafka, cluster):
 with Cluster(sys.argv[1], replicas=3, layout_servers=3) as cluster:
     front_ends = [cluster.add_front_end("kafka") for _ in range(2)]
     kafka = Kafka(*front_ends)
-    tools = Tools(kafka.settings["bootstrap.servers"])
+    tools = AlertTools(sys.argv[2], kafka.settings["bootstrap.servers"])
     topics(tools)
     settings(tools)
     tools.run(CONFIGS, "--alter --topic orders --add-config retention.ms=-1")
