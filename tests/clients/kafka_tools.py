@@ -7,6 +7,7 @@ kafka_tools.py MILONGA JAR_FOLDER
 import json
 import re
 import sys
+from pathlib import Path
 
 from confluent_kafka import TopicPartition
 

@@ -12,8 +12,6 @@
 //! ```
 
 mod access;
-#[cfg(test)]
-mod access_tests;
 mod auth;
 pub(crate) mod change_feed;
 mod compaction;

@@ -4,6 +4,9 @@
 //! - AUTH-21 No answer or event has keys from a position of the log after the one that revoked the
 //!   right to read them. Streams and waits that have lost their right end within five seconds.
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use axum::extract::Request;

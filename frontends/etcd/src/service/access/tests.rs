@@ -26,8 +26,8 @@ use miniature::Cluster;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-use super::testing::frontend;
 use crate::Frontend;
+use crate::service::testing::frontend;
 
 const DENIED: &str = "etcdserver: permission denied";
 const NO_LOGIN: &str = "etcdserver: user name is empty";
