@@ -118,6 +118,10 @@ async fn needed_records_are_not_trimmed() {
     // same.
     Map::open(&late, "n").await.unwrap();
     cursors.snapshot().await.unwrap();
+    crate::users::Users::of(policy.objects())
+        .snapshot()
+        .await
+        .unwrap();
     policy.snapshot().await.unwrap();
     let end = log.end().await.unwrap().counter;
     let kept = policy.trim(end).await.unwrap();
