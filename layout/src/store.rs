@@ -33,7 +33,7 @@ use crate::stream_names::StreamNames;
 
 const MAGIC: [u8; 8] = *b"milongaL";
 /// The format version that is written and read.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 /// Magic, version, length of the body, crc.
 const HEADER: usize = 20;
 /// Largest body: a layout and its acceptances, with room to spare.

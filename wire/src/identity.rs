@@ -134,7 +134,7 @@ impl Identity {
 }
 
 /// FNV-1a of 128 bits: names are few and chosen by the operator, so no stronger hash is needed.
-pub(crate) fn fnv128<'a>(bytes: impl Iterator<Item = &'a u8>) -> [u8; 16] {
+fn fnv128<'a>(bytes: impl Iterator<Item = &'a u8>) -> [u8; 16] {
     const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
     bytes

@@ -5,10 +5,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::Position;
-use crate::identity::{InvalidName, fnv128, hex_id};
+use crate::identity::{InvalidName, hex_id};
 
 hex_id!(
     /// Id of a stream, on the wire and on disk.
@@ -21,9 +22,11 @@ impl StreamId {
     /// it, and it has no tail.
     pub const NONE: Self = Self(*b"milonga:nostream");
 
-    /// Stream of this name. The id is a hash, so no look-up is needed.
+    /// Stream of this name. The id is the first half of its SHA-256, so no look-up is needed, and a
+    /// user that may choose names cannot choose one with the id of another's stream.
     pub fn of_name(name: &str) -> Self {
-        Self(fnv128(name.as_bytes().iter()))
+        let hash = digest(&SHA256, name.as_bytes());
+        Self(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
     }
 
     /// Stream of `text`, which is an id as printed, or a name.
@@ -98,5 +101,19 @@ impl StreamUsage {
         self.trimmed = self.trimmed.max(other.trimmed);
         self.first = self.first.into_iter().chain(other.first).min();
         self.last = self.last.max(other.last);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The example of FIPS 180.
+    #[test]
+    fn the_id_of_a_stream_is_a_cryptographic_hash_of_its_name() {
+        assert_eq!(
+            StreamId::of_name("abc").to_string(),
+            "ba7816bf8f01cfea414140de5dae2223"
+        );
     }
 }

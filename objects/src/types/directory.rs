@@ -3,6 +3,7 @@
 //! A removed object stays listed apart until retention has freed and forgotten its streams.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use milonga_host::BoxFuture;
@@ -24,6 +25,8 @@ pub const INTERNAL_PREFIX: &str = "milonga/";
 const REMOVAL_AGE_MAX: Duration = Duration::from_secs(3);
 /// Its shortest pause between two syncs.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
+/// The stream of the directory. Each check for a removal needs it.
+static STREAM: LazyLock<StreamId> = LazyLock::new(|| StreamId::of_name(DirectoryState::KIND));
 
 /// An object with a name.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -114,7 +117,7 @@ pub struct DirectoryState {
 impl DirectoryState {
     pub(crate) fn id() -> ObjectId {
         ObjectId {
-            stream: StreamId::of_name(Self::KIND),
+            stream: *STREAM,
             kind: Self::KIND.to_owned(),
         }
     }
@@ -122,7 +125,7 @@ impl DirectoryState {
     /// The position at which the object of `stream` got its name, if the directory in `state` lists
     /// it.
     pub(crate) fn created(state: &ReplayState, stream: StreamId) -> Option<Position> {
-        let directory = state.typed::<Self>(StreamId::of_name(Self::KIND))?;
+        let directory = state.typed::<Self>(*STREAM)?;
         directory.state.created.get(&stream).copied()
     }
 
@@ -285,7 +288,7 @@ impl<O: Object> View<O> {
     /// overtaken learns of it later, in [`View::removed`].
     pub fn is_removed(&self) -> bool {
         let state = self.objects().replay_state();
-        let directory = state.typed::<DirectoryState>(StreamId::of_name(DirectoryState::KIND));
+        let directory = state.typed::<DirectoryState>(*STREAM);
         // A stopped copy may be empty.
         let directory = directory.filter(|directory| directory.stopped().is_none());
         self.removal.is_some()
@@ -327,7 +330,7 @@ impl<O: Object> View<O> {
 
 impl Objects {
     pub(crate) fn directory(&self) -> View<DirectoryState> {
-        let stream = StreamId::of_name(DirectoryState::KIND);
+        let stream = *STREAM;
         let view: View<DirectoryState> = self.host(stream);
         self.keep_loaded(view.named());
         view

@@ -20,7 +20,7 @@ pub enum Grantee {
     User(String),
     /// The users with this role.
     Role(String),
-    /// Each client that has proved a name, also one without a user.
+    /// Every user.
     AllUsers,
 }
 
