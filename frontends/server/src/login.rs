@@ -10,11 +10,12 @@
 //! - AUTH-5 Once a front end knows of any user, it admits no request by a copy of the users that is
 //!   older than four seconds.
 //! - AUTH-6 Failed logins are slow and audited, and take a bounded share of one processor. They
-//!   lock no user out, and tell nothing of which users exist.
+//!   lock no user out. Their errors do not tell which users exist, but SCRAM's first answer can.
 
 mod attempts;
 pub mod audit;
 pub mod passwords;
+mod queues;
 mod rights;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,8 @@ pub use self::rights::{CertifiedName, Client, Peer, Principal, Rights, ServedDat
 const POLICY_AGE_MAX: Duration = Duration::from_secs(4);
 /// Time for which a request waits for the log, if an older copy has no users at all.
 const OPEN_SYNC_MAX: Duration = Duration::from_millis(250);
+/// Time for which no request waits again after such a wait was in vain.
+const OPEN_SYNC_PAUSE: Duration = Duration::from_secs(3);
 
 /// The settings of a front end that concern logins.
 #[derive(Clone, Default)]
@@ -58,7 +61,7 @@ pub enum LoginError {
     /// The user is unknown, or the password or token is wrong. Do not tell the client which.
     #[error("the user name, password or token is not valid")]
     Invalid,
-    /// Nothing was checked, since failed logins from the same address have used up the time.
+    /// The attempt got no turn: too many others wait, or failed ones have used up the time.
     #[error("too many logins from this address have failed; try again later")]
     Throttled,
     /// The users cannot be read now. Try again.
@@ -89,6 +92,8 @@ pub struct Logins {
     served: Arc<ServedData>,
     options: LoginOptions,
     pace: LoginPace,
+    /// The last time that a request waited in vain to renew a copy without users.
+    open_sync_failed: Mutex<Option<Moment>>,
     /// The tokens whose use was lately noted in the log from here.
     renewals: Mutex<BTreeMap<TokenDigest, Moment>>,
 }
@@ -102,6 +107,7 @@ impl Logins {
             served: Arc::new(served),
             options,
             pace: LoginPace::new(objects.log().host()),
+            open_sync_failed: Mutex::default(),
             renewals: Mutex::default(),
         }
     }
@@ -116,12 +122,11 @@ impl Logins {
                 Ok(known)
             }
             // In a cluster without users, an outage must not end what is served from the copy.
-            Some(known) if known.policy().users().is_empty() => {
-                let current = self
-                    .clock()
-                    .within(OPEN_SYNC_MAX, Box::pin(self.current_rights(client)));
-                Ok(current.await.ok().and_then(Result::ok).unwrap_or(known))
-            }
+            Some(known) if known.policy().users().is_empty() => Ok(self
+                .try_current_rights(client)
+                .await
+                .or_else(|| self.known_rights(client))
+                .unwrap_or(known)),
             Some(_) | None => Box::pin(self.current_rights(client)).await,
         }
     }
@@ -190,13 +195,17 @@ impl Logins {
     }
 
     /// The principal for a name that a certificate or a bearer token has proved. Without a user of
-    /// that name it has only the grants of all users.
+    /// that name it is never admitted: see [`Principal::lacks_user`].
     ///
     /// # Errors
     /// [`PlayError`].
     pub async fn admit_name(&self, name: &str) -> Result<Principal, PlayError> {
         let find = |users: &UsersState| users.policy().users().get(name).map(|it| it.created);
-        let created = self.users.read_within(POLICY_AGE_MAX, find).await?;
+        let created = match self.users.read_within(POLICY_AGE_MAX, find).await? {
+            Some(created) => Some(created),
+            // The user may have just been added.
+            None => self.users.read(find).await?,
+        };
         Ok(Principal::User(UserLogin {
             name: name.into(),
             created,
@@ -233,6 +242,19 @@ impl Logins {
     /// The source of salts and nonces.
     pub fn random(&self) -> &Random {
         &self.users.log().host().random
+    }
+
+    /// Waits briefly for the current rights, unless that has just failed.
+    async fn try_current_rights(&self, client: &Client) -> Option<Rights> {
+        let clock = self.clock();
+        let failed = *self.open_sync_failed.lock();
+        if failed.is_some_and(|it| clock.now().since(it) < OPEN_SYNC_PAUSE) {
+            return None;
+        }
+        let current = clock.within(OPEN_SYNC_MAX, Box::pin(self.current_rights(client)));
+        let current = current.await.ok().and_then(Result::ok);
+        *self.open_sync_failed.lock() = current.is_none().then(|| clock.now());
+        current
     }
 
     fn is_fresh(&self) -> bool {

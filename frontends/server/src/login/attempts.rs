@@ -17,6 +17,7 @@ use subtle::ConstantTimeEq;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::passwords::{SCRAM_ITERATIONS, scram_hash_of_salted, verify};
+use super::queues::{AttemptQueue, AttemptQueues, QueueKey, is_free};
 use super::{LoginError, Logins, Principal, UserLogin};
 
 /// Pauses after a failure: for the same name from the same address, and for any name from there.
@@ -26,13 +27,10 @@ pub(super) const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
 const HASH_PAUSE_FACTOR: u32 = 19;
 /// Longest wait of an attempt.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Queues of each kind. Names and addresses share them by a keyed hash, which bounds the memory.
-const QUEUES: usize = 1_024;
+/// Attempts from one address that may wait. Further ones that would have to are refused.
+const WAITING_MAX: usize = 1_024;
 /// Users whose last right password is remembered.
 const REMEMBERED_MAX: usize = 20_000;
-
-/// A queue, with the time before which its next attempt must not begin.
-type AttemptQueue = Arc<tokio::sync::Mutex<Moment>>;
 
 /// The turn of an attempt in a queue. It counts as a failure until it passes, so a client gains
 /// nothing by leaving before the answer.
@@ -51,8 +49,7 @@ pub(super) struct LoginPace {
     clock: Clock,
     /// Known only to this process.
     key: hmac::Key,
-    by_name: Vec<AttemptQueue>,
-    by_address: Vec<AttemptQueue>,
+    queues: Mutex<AttemptQueues>,
     processor: AttemptQueue,
     /// A fast hash of each user's last right password. HTTP's clients send it with each request.
     remembered: Mutex<BTreeMap<String, hmac::Tag>>,
@@ -60,32 +57,43 @@ pub(super) struct LoginPace {
 
 impl LoginPace {
     pub(super) fn new(host: &Host) -> Self {
-        let queue = |_| AttemptQueue::new(host.clock.now().into());
         Self {
             clock: host.clock.clone(),
             key: hmac::Key::new(
                 hmac::HMAC_SHA256,
                 &[host.random.id(), host.random.id()].concat(),
             ),
-            by_name: (0..QUEUES).map(queue).collect(),
-            by_address: (0..QUEUES).map(queue).collect(),
-            processor: queue(0),
+            queues: Mutex::default(),
+            processor: Arc::new(host.clock.now().into()),
             remembered: Mutex::default(),
         }
     }
 
-    async fn turn_of_name(&self, name: &str, address: IpAddr) -> QueueTurn {
-        self.turn(&self.by_name[self.queue_of(name, address)], NAME_PAUSE)
-            .await
+    async fn turn_of_name(&self, name: &str, address: IpAddr) -> Result<QueueTurn, LoginError> {
+        let key = QueueKey::new(address, Some(name));
+        let queue = self.queues.lock().open(key, self.clock.now())?;
+        // A remembered password needs no place, so it passes a flood of other names.
+        let has_to_wait = !is_free(&queue, self.clock.now());
+        let _place = has_to_wait.then(|| self.take_place(address)).transpose()?;
+        Ok(self.turn(queue, NAME_PAUSE).await)
     }
 
-    async fn turn_of_address(&self, address: IpAddr) -> QueueTurn {
-        self.turn(&self.by_address[self.queue_of("", address)], ADDRESS_PAUSE)
-            .await
+    async fn turn_of_address(&self, address: IpAddr) -> Result<QueueTurn, LoginError> {
+        Ok(self.turn(self.take_place(address)?, ADDRESS_PAUSE).await)
     }
 
-    async fn turn(&self, queue: &AttemptQueue, pause: Duration) -> QueueTurn {
-        let mut next_at = queue.clone().lock_owned().await;
+    /// The queue of an address. Each reference to it, beside the table's, is a waiting attempt.
+    fn take_place(&self, address: IpAddr) -> Result<AttemptQueue, LoginError> {
+        let key = QueueKey::new(address, None);
+        let queue = self.queues.lock().open(key, self.clock.now())?;
+        let waiting = Arc::strong_count(&queue) - 1;
+        (waiting <= WAITING_MAX)
+            .then_some(queue)
+            .ok_or(LoginError::Throttled)
+    }
+
+    async fn turn(&self, queue: AttemptQueue, pause: Duration) -> QueueTurn {
+        let mut next_at = queue.lock_owned().await;
         if *next_at > self.clock.now() {
             self.clock.sleep_until(*next_at).await;
         }
@@ -94,23 +102,13 @@ impl LoginPace {
         QueueTurn { next_at, began }
     }
 
-    fn queue_of(&self, name: &str, address: IpAddr) -> usize {
-        // One machine may have all addresses of an IPv6 network.
-        let network = match address.to_canonical() {
-            IpAddr::V4(address) => address.to_bits().into(),
-            IpAddr::V6(address) => (address.to_bits() >> 64) as u64,
-        };
-        let hash = self.sign(network, name.as_bytes());
-        usize::from(u16::from_le_bytes([hash.as_ref()[0], hash.as_ref()[1]])) % QUEUES
-    }
-
     fn sign(&self, number: u64, bytes: &[u8]) -> hmac::Tag {
         hmac::sign(&self.key, &[&number.to_le_bytes(), bytes].concat())
     }
 
     /// Checks a password on another thread, which keeps its turn even if the client leaves.
     async fn verify(&self, hash: PasswordHash, password: Vec<u8>) -> bool {
-        let mut turn = self.turn(&self.processor, Duration::ZERO).await;
+        let mut turn = self.turn(self.processor.clone(), Duration::ZERO).await;
         let clock = self.clock.clone();
         let (answer, answered) = oneshot::channel();
         let work = move || {
@@ -154,7 +152,7 @@ impl Logins {
     ) -> Result<Principal, LoginError> {
         let pace = &self.pace;
         let attempt = async {
-            let of_name = pace.turn_of_name(name, address).await;
+            let of_name = pace.turn_of_name(name, address).await?;
             let known = self.users.read_within(super::POLICY_AGE_MAX, |it| {
                 it.policy().users().get(name).cloned()
             });
@@ -162,7 +160,7 @@ impl Logins {
                 of_name.pass();
                 return Ok(password_login(name, &user));
             }
-            let of_address = pace.turn_of_address(address).await;
+            let of_address = pace.turn_of_address(address).await?;
             let user = self.policy().await?.users().get(name).cloned();
             let hash = user.as_ref().and_then(|it| it.password.first().cloned());
             let hash = hash
@@ -230,8 +228,8 @@ impl Logins {
         check: impl FnOnce(&AccessPolicy) -> Option<T>,
     ) -> Result<T, LoginError> {
         let attempt = async {
-            let of_name = self.pace.turn_of_name(name, address).await;
-            let of_address = self.pace.turn_of_address(address).await;
+            let of_name = self.pace.turn_of_name(name, address).await?;
+            let of_address = self.pace.turn_of_address(address).await?;
             let policy = self
                 .users
                 .read_within(super::POLICY_AGE_MAX, |it| it.policy().clone())

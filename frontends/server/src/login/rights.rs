@@ -49,6 +49,11 @@ pub enum Principal {
 }
 
 impl Principal {
+    /// True for a name that had no user when it was proved. It is never admitted.
+    pub fn lacks_user(&self) -> bool {
+        matches!(self, Self::User(login) if login.created.is_none())
+    }
+
     /// The name of the user, or that in the certificate.
     pub fn name(&self) -> Option<&str> {
         match self {
@@ -112,7 +117,7 @@ impl Rights {
             Principal::Anonymous => !requires_login,
             Principal::Member(caller) => caller.may(Role::Reader),
             // A new password ends no connection, as in Kafka: applications get it one by one.
-            Principal::User(login) => login.created.is_none_or(|created| {
+            Principal::User(login) => login.created.is_some_and(|created| {
                 let user = policy
                     .users()
                     .get(&*login.name)
@@ -143,7 +148,7 @@ impl Rights {
             }
     }
 
-    /// False if the client has to log in first, or its user or password has been removed.
+    /// False if the client has to log in first, has no user, or has lost its password.
     pub fn is_admitted(&self) -> bool {
         self.is_admitted
     }

@@ -9,6 +9,7 @@ use miniature::{Cluster, Fault};
 
 use super::attempts::{ADDRESS_PAUSE, NAME_PAUSE};
 use super::passwords::{hash_password, scram_hash, verify};
+use super::queues::{AttemptQueues, QueueKey};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -159,6 +160,86 @@ async fn wrong_passwords_are_slow_and_audited_and_lock_no_user_out() {
         *events.lock(),
         [vec![Some("ann".to_owned()); 20], vec![None; 30]].concat()
     );
+}
+
+/// AUTH-6. Regression: its names took the queues of all others.
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_names_is_cut_short_and_delays_no_remembered_password() {
+    let logins = front_end(&Cluster::new(1, 1, 8, 1));
+    add_ann(&logins).await;
+    let guess = async |name: u32| {
+        logins
+            .check_proof(&name.to_string(), HERE, |_| None::<()>)
+            .await
+    };
+    let flood = join_all((0..5_000).map(|it| logins.clock().within(SECOND, guess(it))));
+    let others = async {
+        logins.clock().sleep(ADDRESS_PAUSE / 2).await;
+        for address in [[192, 0, 2, 1].into(), HERE] {
+            let login = logins.check_password("ann", b"right", address);
+            logins
+                .clock()
+                .within(ADDRESS_PAUSE, login)
+                .await
+                .unwrap()
+                .unwrap();
+        }
+    };
+
+    let (guesses, ()) = tokio::join!(flood, others);
+
+    let waiting = guesses.iter().filter(|it| it.is_err()).count();
+    assert!((1..=1_024).contains(&waiting), "{waiting}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_queues_without_an_attempt_or_a_pause_are_dropped() {
+    let now = front_end(&Cluster::new(1, 1, 8, 1)).clock().now();
+    let mut queues = AttemptQueues::default();
+    let mut open = |name, at| queues.open(QueueKey::new(HERE, Some(name)), at).unwrap();
+    let _used = open("used", now);
+    *open("paused", now).lock().await = now.plus(SECOND * 2);
+    open("idle", now);
+
+    let next = ["used", "paused", "idle"].map(|it| *open(it, now.plus(SECOND)).try_lock().unwrap());
+
+    assert_eq!(next, [now, now.plus(SECOND * 2), now.plus(SECOND)]);
+}
+
+/// Regression: a certificate outlived its user, and lost that user's denials.
+#[tokio::test(start_paused = true)]
+async fn a_proved_name_is_admitted_only_while_it_has_a_user() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let [one, other] = [&cluster; 2].map(front_end);
+    let is_admitted = async || {
+        let ann = client(one.admit_name("ann").await.unwrap());
+        one.rights(&ann).await.unwrap().is_admitted()
+    };
+
+    assert!(!is_admitted().await);
+    add_ann(&other).await;
+    assert!(is_admitted().await);
+    change(&one, PolicyChange::RemoveUser("ann".into())).await;
+    assert!(!is_admitted().await);
+}
+
+/// Regression: each request waited for the log.
+#[tokio::test(start_paused = true)]
+async fn without_users_an_outage_delays_one_request_in_a_few_seconds() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let logins = front_end(&cluster);
+    let anonymous = client(Principal::Anonymous);
+    logins.rights(&anonymous).await.unwrap();
+    cluster.rule(|_, _| Some(Fault::Down));
+
+    for _ in 0..2 {
+        logins.clock().sleep(SECOND * 5).await;
+        let began = logins.clock().now();
+        for _ in 0..10 {
+            assert!(logins.rights(&anonymous).await.unwrap().is_admitted());
+        }
+        assert_eq!(logins.clock().now().since(began), OPEN_SYNC_MAX);
+    }
 }
 
 /// Regression: a certificate for one topic read all of etcd's keys.

@@ -14,7 +14,7 @@ use milonga_host::Moment;
 use tokio::sync::watch;
 
 use super::ConnectionError;
-use super::sasl::{SaslFailure, SaslProgress, SaslStep};
+use super::sasl::{SaslFailure, SaslProgress, SaslStep, require_user};
 use crate::protocol::error::KafkaError;
 use crate::protocol::messages::security::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
@@ -129,6 +129,13 @@ impl<'a> ConnectionLogin<'a> {
         let logins = &self.services.logins;
         let mut rights = logins.rights(&self.client).await?;
         if api != ApiKey::ApiVersions && (self.is_due() || !rights.is_admitted()) {
+            Box::pin(require_user(
+                self.services,
+                &self.client.principal,
+                self.client.address,
+            ))
+            .await
+            .map_err(|_| ConnectionError::NotLoggedIn)?;
             rights = Box::pin(logins.current_rights(&self.client)).await?;
             if !rights.is_admitted() {
                 return Err(ConnectionError::NotLoggedIn);

@@ -112,5 +112,19 @@ async fn check_token(
         .admit_name(name)
         .await
         .map_err(LoginError::from)?;
+    require_user(services, &user, address).await?;
     Ok(SaslProgress::Proved(user, Some(lifetime)))
+}
+
+/// Makes a failed login of a certificate or a token whose name has no user.
+pub(super) async fn require_user(
+    services: &Services,
+    proved: &Principal,
+    address: IpAddr,
+) -> Result<(), LoginError> {
+    let Some(name) = proved.name().filter(|_| proved.lacks_user()) else {
+        return Ok(());
+    };
+    tracing::warn!(name, %address, "a certificate or bearer token names no user; add the user");
+    services.logins.check_proof(name, address, |_| None).await
 }

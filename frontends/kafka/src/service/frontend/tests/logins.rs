@@ -30,7 +30,9 @@ type Grants<'a> = &'a [(Operation, Kind, &'a str)];
 struct LoginBench {
     front: Frontend,
     users: Users,
-    _cluster: Cluster,
+    cluster: Cluster,
+    /// The reasons of the refusals that were audited.
+    refusals: Arc<Mutex<Vec<String>>>,
 }
 
 impl LoginBench {
@@ -43,6 +45,9 @@ impl LoginBench {
         let log = connect(&cluster);
         let mut options = options(1, None);
         options.logins.requires_login = true;
+        let refusals = Arc::new(Mutex::new(vec![]));
+        let sink = refusals.clone();
+        options.logins.audit = Some(Arc::new(move |event| sink.lock().extend(event.refused)));
         options.sasl = sasl(&log.host().clock).await;
         let front = Frontend::open(&log, options).await.unwrap();
         for topic in ["t", "dlq.t"] {
@@ -63,7 +68,8 @@ impl LoginBench {
         Self {
             front,
             users: Users::of(&Objects::new(&connect(&cluster))),
-            _cluster: cluster,
+            cluster,
+            refusals,
         }
     }
 

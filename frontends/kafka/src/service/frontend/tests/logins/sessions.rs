@@ -73,6 +73,25 @@ async fn an_idle_connection_ends_with_its_user() {
     assert!(bench.is_closed_within(5, &mut client).await);
 }
 
+/// AUTH-11.
+#[tokio::test(start_paused = true)]
+async fn a_certificate_without_a_user_needs_another_login() {
+    let bench = LoginBench::new().await;
+    bench.add("ann", READER).await;
+    let front = bench.front.called_by(Arc::new(Peer {
+        certificate: Some(CertifiedName::User("bob".into())),
+        ..Peer::LOCAL
+    }));
+
+    assert!(!is_served(&mut connection_to(&front)).await);
+    let mut client = connection_to(&front);
+    log_in(&mut client, "PLAIN", "\0ann\0pw").await;
+    assert!(is_served(&mut client).await);
+    bench.change(PolicyChange::EnsureUser("bob".into())).await;
+    assert!(is_served(&mut connection_to(&front)).await);
+    assert_eq!(bench.refusals.lock().len(), 1);
+}
+
 /// AUTH-18.
 #[tokio::test(start_paused = true)]
 async fn a_session_ends_unless_its_own_user_renews_it() {
@@ -102,7 +121,7 @@ async fn a_session_ends_unless_its_own_user_renews_it() {
 
 /// AUTH-17.
 #[tokio::test(start_paused = true)]
-async fn a_token_needs_a_published_key_and_the_expected_claims() {
+async fn a_token_needs_a_user_a_published_key_and_the_expected_claims() {
     let published = Arc::new(Mutex::new(1));
     let bench = with_issuer(published.clone()).await;
     let now = bench.clock().wall_ms() / 1_000;
@@ -117,6 +136,9 @@ async fn a_token_needs_a_published_key_and_the_expected_claims() {
         log_in(&mut connection_to(&bench.front), "OAUTHBEARER", &message).await
     };
 
+    assert_eq!(attempt(1, "sub", json!("ann")).await.error_code, 58);
+    assert_eq!(bench.refusals.lock().len(), 1);
+    bench.change(PolicyChange::EnsureUser("ann".into())).await;
     assert!((90_000..=100_000).contains(&attempt(1, "aud", json!("a")).await.session_lifetime_ms));
     assert_eq!(attempt(2, "kid", json!("1")).await.error_code, 58);
     for (field, value) in [
