@@ -3,8 +3,10 @@
 //! - AUTH-14 A change feed is created, configured and read only with the right to read all of its
 //!   source.
 //! - AUTH-15 A dead letter has the content of its record only while the users who named its topic
-//!   and asked for copies may read that record, and write to that topic.
+//!   and asked for copies may read that record, and write to that topic. No letter is written
+//!   while the user who named its topic may not write to it.
 
+use core::net::IpAddr;
 use std::collections::BTreeMap;
 
 use milonga_frontend_server::login::Rights;
@@ -16,10 +18,11 @@ use crate::state::group_settings::{GivenSettings, check_changes};
 use crate::state::setting_values::SettingChange;
 
 const LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+const TOPIC_AUTHOR: &str = "author.of.topic";
 /// Settings of a group, each with the hidden one that tells its author: the position that added
 /// the user, its address and its name. Clients that may read everything leave none.
 const AUTHORS: [(&str, &str); 2] = [
-    (LETTER_TOPIC, "author.of.topic"),
+    (LETTER_TOPIC, TOPIC_AUTHOR),
     (
         "errors.deadletterqueue.copy.record.enable",
         "author.of.copies",
@@ -94,20 +97,46 @@ pub(crate) fn may_copy(
     letter_topic: Option<&String>,
 ) -> bool {
     let permits = |author: &str| {
-        let (added, rest) = author.split_once(' ')?;
-        let (address, user) = rest.split_once(' ')?;
-        let allows = |operation, resource: Resource<'_>| {
-            policy.allows((user, address.parse().ok()), operation, resource)
-        };
+        let author = find_author(policy, author)?;
+        let allows = |operation, resource: Resource<'_>| policy.allows(author, operation, resource);
         Some(
-            added == added_at(policy, user)
-                && allows(Read, Resource::named(ResourceKind::Topic, topic))
+            allows(Read, Resource::named(ResourceKind::Topic, topic))
                 && allows(Write, Resource::named(ResourceKind::Topic, letter_topic?))
                 && source.is_none_or(|it| may_read_source(it, allows)),
         )
     };
     let mut authors = AUTHORS.iter().filter_map(|(_, hidden)| given.get(*hidden));
     given.get(LETTER_TOPIC) == letter_topic && authors.all(|it| permits(it) == Some(true))
+}
+
+/// Checks that the user who named the dead-letter `topic` may still write to it (AUTH-15).
+pub(crate) fn check_letter_author(
+    policy: &AccessPolicy,
+    given: &GivenSettings,
+    topic: &str,
+) -> Result<(), AdminError> {
+    if given.get(LETTER_TOPIC).is_none_or(|it| it != topic) {
+        // The setting has just changed, and its author with it.
+        return Err(KafkaError::NotWritten.into());
+    }
+    let may_write =
+        |author| policy.allows(author, Write, Resource::named(ResourceKind::Topic, topic));
+    if given
+        .get(TOPIC_AUTHOR)
+        .is_none_or(|it| find_author(policy, it).is_some_and(may_write))
+    {
+        return Ok(());
+    }
+    Err(KafkaError::InvalidTopic.because(format!(
+        "the user who named the dead-letter topic {topic} may no longer write to it; name it again"
+    )))
+}
+
+/// The name and the address in a hidden setting, unless that user was removed.
+fn find_author<'a>(policy: &AccessPolicy, author: &'a str) -> Option<(&'a str, Option<IpAddr>)> {
+    let (added, rest) = author.split_once(' ')?;
+    let (address, user) = rest.split_once(' ')?;
+    (added == added_at(policy, user)).then(|| (user, address.parse().ok()))
 }
 
 /// Tells a user from a later one of the same name (AUTH-2).

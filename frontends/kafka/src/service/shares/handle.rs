@@ -28,7 +28,7 @@ pub(crate) struct ShareHandle {
     /// Shared by updates, and exclusive for a transaction, which they could abort again and again.
     pub(super) writing: tokio::sync::RwLock<()>,
     /// The last reason why dead letters were refused, so that it is logged once.
-    pub(super) obstacle: Mutex<Option<AdminError>>,
+    pub(crate) obstacle: Mutex<Option<AdminError>>,
 }
 
 impl ShareHandle {

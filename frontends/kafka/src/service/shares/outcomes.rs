@@ -10,7 +10,7 @@ use super::handle::ShareHandle;
 use crate::protocol::batch::of_records;
 use crate::protocol::error::{AdminError, KafkaError};
 use crate::service::namespace::open_partition;
-use crate::state::copied_records::may_copy;
+use crate::state::copied_records::{check_letter_author, may_copy};
 use crate::state::group_settings::ShareSettings;
 use crate::state::partition::{Partition, PartitionUpdate};
 use crate::state::producers::SendOrder;
@@ -61,31 +61,43 @@ impl ShareHandle {
         }
         let mut dead = VecDeque::from(dead);
         while let Some(topic) = topic.filter(|_| !dead.is_empty()) {
-            let letterbox = Box::pin(self.open_letterbox(topic)).await?;
-            let letters = Box::pin(self.write_letters(settings, &mut dead)).await?;
-            Box::pin(self.commit(letters, letterbox)).await?;
+            let written = async {
+                let letterbox = Box::pin(self.open_letterbox(topic)).await?;
+                let letters = Box::pin(self.write_letters(settings, &mut dead)).await?;
+                Ok(Box::pin(self.commit(letters, letterbox)).await?)
+            };
+            written
+                .await
+                .inspect_err(|it: &AdminError| self.note_obstacle(it))?;
+            *self.obstacle.lock() = None;
         }
         Ok(())
+    }
+
+    /// Warns once of a refusal that lasts until an operator acts.
+    fn note_obstacle(&self, refusal: &AdminError) {
+        let full = (refusal.error == KafkaError::DiskFull).then_some("a log unit's disk is full");
+        let Some(why) = refusal.message.as_deref().or(full) else {
+            return;
+        };
+        let before = self.obstacle.lock().replace(refusal.clone());
+        if before.as_ref() != Some(refusal) {
+            let group = &*self.name.group;
+            tracing::warn!(group, why, "records wait for their dead letters");
+        }
     }
 
     /// The stream of the partition that gets the letters.
     async fn open_letterbox(&self, topic: &str) -> Result<StreamId, AdminError> {
         let namespace = &self.namespace;
-        let found = namespace.read_stale(|it| it.find_letterbox(topic, &self.name));
-        let before = std::mem::replace(&mut *self.obstacle.lock(), found.clone().err());
-        if let Some(refusal) = found
-            .as_ref()
-            .err()
-            .filter(|it| before.as_ref() != Some(it))
-        {
-            let group = &*self.name.group;
-            tracing::warn!(
-                group,
-                why = refusal.message,
-                "records wait for their dead letters"
-            );
-        }
-        let (created, number) = found?;
+        let policy = Users::of(namespace.objects())
+            .read(|it| it.policy().clone())
+            .await
+            .map_err(KafkaError::from)?;
+        let (created, number) = namespace.read_stale(|it| {
+            check_letter_author(&policy, &it.given_settings(&self.name.group), topic)?;
+            it.find_letterbox(topic, &self.name)
+        })?;
         let opened = open_partition(&namespace.catalog, &namespace.name, topic, number, created);
         Ok(opened.await.map_err(|_| KafkaError::NotWritten)?.stream())
     }

@@ -15,6 +15,7 @@ use crate::protocol::messages::topics::{CreateTopicsRequest, NewTopic};
 use crate::protocol::messages::transactions::InitProducerIdRequest;
 
 const READER: Grants<'static> = &[(Read, Kind::Topic, "t")];
+const LETTER_WRITER: Grants<'static> = &[(Write, Kind::Topic, "dlq.")];
 const MEMBER: Grants<'static> = &[(Read, Kind::Topic, "t"), (Read, Kind::Group, "g")];
 
 /// AUTH-12.
@@ -251,6 +252,63 @@ async fn dead_letters_copy_only_what_the_authors_of_their_settings_may_read() {
         .iter()
         .map(|(_, it)| String::from_utf8_lossy(it).contains("secret"));
     assert_eq!(copied.collect::<Vec<_>>(), [false, false, true]);
+}
+
+/// AUTH-15.
+#[tokio::test(start_paused = true)]
+async fn dead_letters_wait_while_their_author_may_not_write_them() {
+    let bench = with_letters_by_ann().await;
+
+    bench.regrant("ann", LETTER_WRITER, &[]).await;
+    assert_eq!(
+        reject(&bench, 1).await,
+        (17, Some(KafkaError::InvalidTopic))
+    );
+    assert!(read_all(&bench.front, "dlq.t", 0).await.0.is_empty());
+
+    bench.regrant("ann", &[], LETTER_WRITER).await;
+    assert_eq!(reject(&bench, 2).await, (0, None));
+    assert_eq!(read_all(&bench.front, "dlq.t", 0).await.0.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_is_noted_as_the_reason_why_dead_letters_wait() {
+    let bench = with_letters_by_ann().await;
+
+    bench.cluster.refuse_bulk("u-00");
+
+    assert_eq!(reject(&bench, 1).await, (6, Some(KafkaError::DiskFull)));
+}
+
+/// The group `g` has locked a record, and `ann` has named its dead-letter topic.
+async fn with_letters_by_ann() -> LoginBench {
+    let bench = LoginBench::new().await;
+    let mut ann = bench
+        .add("ann", &[LETTER_WRITER[0], (AlterConfigs, Kind::Group, "g")])
+        .await;
+    prepare(&bench.front, ApiKey::ShareFetch, "g".into()).await;
+    let name = "errors.deadletterqueue.topic.name";
+    assert_eq!(set(&mut ann, (RESOURCE_GROUP, "g"), name, "dlq.t").await, 0);
+    bench
+}
+
+/// Rejects that record. Returns the error code, and the obstacle that was last logged.
+async fn reject(bench: &LoginBench, share_session_epoch: i32) -> (i16, Option<KafkaError>) {
+    let rejection = AcknowledgementBatch {
+        types: vec![3],
+        ..Default::default()
+    };
+    let request = ShareFetchRequest {
+        share_session_epoch,
+        max_wait_ms: 0,
+        ..share_fetch(bench, "g", vec![rejection])
+    };
+    let code = ask(&bench.front, request).await.topics[0].partitions[0].acknowledge_error_code;
+    let obstacle = bench.front.services.shares.list()[0]
+        .obstacle
+        .lock()
+        .clone();
+    (code, obstacle.map(|it| it.error))
 }
 
 /// The next request in the session that [`prepare`] has opened.
