@@ -1,7 +1,8 @@
 //! The bytes that users with a quota have lately written and read at one front end. Pure.
 //!
 //! - AUTH-19 A quota holds for all connections of a user to a front end together, also for new
-//!   ones, and for clients that ignore the throttle time.
+//!   ones, and for clients that ignore the throttle time. Bytes count afterwards, so each
+//!   connection can be ahead by one request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
