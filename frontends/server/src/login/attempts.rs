@@ -71,7 +71,8 @@ impl LoginPace {
 
     async fn turn_of_name(&self, name: &str, address: IpAddr) -> Result<QueueTurn, LoginError> {
         let key = QueueKey::new(address, Some(name));
-        let queue = self.queues.lock().open(key, self.clock.now())?;
+        let queue = self.queues.lock().open(key, self.clock.now());
+        let queue = queue.ok_or(LoginError::Throttled)?;
         // A remembered password needs no place, so it passes a flood of other names.
         let has_to_wait = !is_free(&queue, self.clock.now());
         let _place = has_to_wait.then(|| self.take_place(address)).transpose()?;
@@ -85,7 +86,8 @@ impl LoginPace {
     /// The queue of an address. Each reference to it, beside the table's, is a waiting attempt.
     fn take_place(&self, address: IpAddr) -> Result<AttemptQueue, LoginError> {
         let key = QueueKey::new(address, None);
-        let queue = self.queues.lock().open(key, self.clock.now())?;
+        let queue = self.queues.lock().open(key, self.clock.now());
+        let queue = queue.ok_or(LoginError::Throttled)?;
         let waiting = Arc::strong_count(&queue) - 1;
         (waiting <= WAITING_MAX)
             .then_some(queue)

@@ -8,8 +8,6 @@ use std::time::Duration;
 use milonga_host::Moment;
 use ring::digest::{SHA256, digest};
 
-use super::LoginError;
-
 /// Queues that are in use or pause. An attempt that needs one more is refused.
 const QUEUES_MAX: usize = 200_000;
 /// Time between two searches for idle queues.
@@ -45,20 +43,22 @@ pub(super) struct AttemptQueues {
 
 impl AttemptQueues {
     /// Finds or adds a queue. It is kept while an attempt has it, and until its pause is over.
-    pub(super) fn open(&mut self, key: QueueKey, now: Moment) -> Result<AttemptQueue, LoginError> {
+    /// Returns `None` if there is no room for it.
+    pub(super) fn open(&mut self, key: QueueKey, now: Moment) -> Option<AttemptQueue> {
         if self.swept.is_none_or(|it| now.since(it) >= SWEEP_PAUSE) {
             self.swept = Some(now);
             self.queues
                 .retain(|_, it| Arc::strong_count(it) > 1 || !is_free(it, now));
         }
         if self.queues.len() >= QUEUES_MAX && !self.queues.contains_key(&key) {
-            return Err(LoginError::Throttled);
+            return None;
         }
-        Ok(self
-            .queues
-            .entry(key)
-            .or_insert_with(|| Arc::new(now.into()))
-            .clone())
+        Some(
+            self.queues
+                .entry(key)
+                .or_insert_with(|| Arc::new(now.into()))
+                .clone(),
+        )
     }
 }
 
