@@ -31,6 +31,7 @@ mod range_stream;
 mod replica;
 mod request_stream;
 pub(crate) mod routes;
+mod screening;
 mod snapshots;
 #[cfg(test)]
 mod space_tests;

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tower::{Service, ServiceExt};
 
 use crate::listener::{ClientListener, ClientStream, serve_while_trusted};
+use crate::strangers::StrangerCalls;
 
 /// Requests and streams of one connection at a time. Each watch and each waiting lock may need a
 /// stream.
@@ -38,8 +39,9 @@ const DRAIN: Duration = Duration::from_secs(1);
 
 /// Serves `routes` until `stop`, and then gives the requests in flight a second to finish.
 ///
-/// Each request has the `Arc<Peer>` of its client's connection as an extension. `adapt` may
-/// wrap each connection before it is read. `axum::serve` would allow only 200 streams on each.
+/// Each request has the `Arc<Peer>` and the [`StrangerCalls`] of its connection as extensions.
+/// `adapt` may wrap each connection before it is read. `axum::serve` would allow only 200 streams
+/// on each.
 ///
 /// Connections are not spawned. Hundreds of requests that are answered together would run before a
 /// task that writes the answers, and the client would wait for all of them. The runtime polls its
@@ -76,11 +78,13 @@ pub async fn serve<R, S>(
             client = listener.accept() => client,
         };
         let peer = client.peer;
+        let strangers = StrangerCalls::default();
         let routes = routes
             .clone()
             .map_request(move |request: http::Request<_>| {
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(peer.clone());
+                request.extensions_mut().insert(strangers.clone());
                 request
             });
         let server = server.clone();

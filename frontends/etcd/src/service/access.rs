@@ -215,18 +215,15 @@ impl CallCredentials {
             .map_err(|it| unavailable(&it))
     }
 
-    /// A token suggests that logins have just become required, even if this copy lacks that.
     async fn requires_login(&self) -> Answer<bool> {
-        let known = self.logins.known_rights(&anonymous(&self.peer));
-        Ok(known.is_some_and(|it| it.requires_login()) || self.sync().await?.requires_login())
+        let rights = self.logins.rights(&anonymous(&self.peer)).await;
+        Ok(rights.map_err(|it| unavailable(&it))?.requires_login())
     }
 
-    /// Reads the newest users. Returns the rights of an anonymous client.
-    async fn sync(&self) -> Answer<Rights> {
-        let client = anonymous(&self.peer);
-        Box::pin(self.logins.current_rights(&client))
-            .await
-            .map_err(|it| unavailable(&it))
+    /// Reads the newest users.
+    async fn sync(&self) -> Answer<()> {
+        let newest = Box::pin(self.logins.policy()).await;
+        newest.map(drop).map_err(|it| unavailable(&it))
     }
 
     fn refusal(&self, rights: &Rights) -> EtcdError {
@@ -260,12 +257,16 @@ impl Admission {
             return Ok(false);
         };
         let logins = &credentials.logins;
-        let known = match logins.known_rights(rights.client()) {
+        let mut known = match logins.known_rights(rights.client()) {
             Some(known) => known,
             None => Box::pin(logins.current_rights(rights.client()))
                 .await
                 .map_err(|it| unavailable(&it))?,
         };
+        if credentials.token.is_some() && known.requires_login() && !rights.requires_login() {
+            // The token was ignored so far.
+            known = Box::pin(credentials.rights()).await?;
+        }
         let has_changed = !std::ptr::eq(known.policy(), rights.policy());
         *rights = known;
         Ok(has_changed)

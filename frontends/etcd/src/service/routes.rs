@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::ready;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -13,9 +13,9 @@ use axum::extract::Request;
 use axum::http::{HeaderName, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use futures_util::stream::{Stream, StreamExt, TryStreamExt, iter, once};
+use futures_util::FutureExt;
+use futures_util::stream::{Stream, StreamExt, TryStreamExt, empty, iter, once};
 use metrics::Histogram;
-use milonga_frontend_server::login::Logins;
 use milonga_frontend_server::request_memory::{BodyError, MemoryShare, RequestMemory};
 use milonga_frontend_server::roles::check_client;
 use milonga_host::{BoxFuture, Clock, Moment};
@@ -23,24 +23,24 @@ use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
 use tonic::server::Grpc;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::{Service, service_fn};
 
-use super::access::Access;
+use super::access::{Access, Admission};
 use super::etcd_metrics::{CallCounters, CallKind, OpenCall};
-use super::replica::{Answer, Replica};
+use super::replica::Answer;
 use super::request_stream::read_messages;
+use super::screening::{CallContext, IncomingCall, StrangerRule};
 use super::streams::{Messages, until_handed_over, until_stopping, while_synced};
 use super::unary;
 use crate::protocol::error::EtcdError;
 use crate::protocol::json;
 use crate::protocol::large_range::LargeRange;
 use crate::protocol::limits::DecodeLimits;
-use crate::state::rules::Rule;
+use crate::state::rules::{Requirement, Rule};
 use crate::{API_VERSION, STORAGE_VERSION};
 
 /// Headers of clients that require a leader, in gRPC and JSON: their calls fail at a front end that
@@ -94,15 +94,6 @@ impl Service<Request> for EtcdRoutes {
     }
 }
 
-/// The parts of a front end that every call needs, whatever its method.
-pub(super) struct CallContext {
-    pub(super) replica: Arc<Replica>,
-    pub(super) logins: Arc<Logins>,
-    pub(super) memory: RequestMemory,
-    pub(super) limits: DecodeLimits,
-    pub(super) stopping: CancellationToken,
-}
-
 /// Collects methods for [`EtcdRoutes`].
 pub(super) struct Methods {
     context: Arc<CallContext>,
@@ -120,32 +111,116 @@ struct UnaryMethod<S> {
     counters: Arc<CallCounters>,
     /// True for locks and elections, whose refusals etcd sends as `UNKNOWN`.
     loses_codes: bool,
+    strangers: StrangerRule,
 }
 
 impl<S> UnaryMethod<S> {
+    /// Screens a call, reads its request, and answers and counts it.
+    async fn serve<Q, P, F, R>(
+        &self,
+        call: fn(Arc<S>, Access, Q) -> F,
+        rule: Rule<Q>,
+        incoming: IncomingCall,
+        read: impl FnOnce(Body, DecodeLimits) -> R,
+    ) -> Result<P, Status>
+    where
+        F: Future<Output = Answer<P>>,
+        R: Future<Output = Result<(Q, MemoryShare), Status>>,
+    {
+        let open = self.counters.start();
+        let mut begun = self.durations.clock.now();
+        let access = incoming.access.clone();
+        let loses_codes = self.loses_codes && !access.is_member();
+        let finish = |open, begun, answer: Answer<P>| {
+            let answer = answer.map_err(|error| {
+                if loses_codes && error.is_denial() {
+                    EtcdError::WithoutCode(error.to_string())
+                } else {
+                    error
+                }
+            });
+            self.durations
+                .record(open, begun, answer)
+                .map_err(Status::from)
+        };
+        let mut screened = match incoming.screen(&self.context, self.strangers).await {
+            Ok(screened) => screened,
+            Err(refusal) => return finish(open, begun, Err(refusal)),
+        };
+        let read = {
+            let mut read = pin!(read(screened.body, screened.limits));
+            if let Some(read) = read.as_mut().now_or_never() {
+                read
+            } else {
+                // The client decides how long its body takes, so its rights may be old by then.
+                screened.admission = Admission::default();
+                let read = read.await;
+                begun = self.durations.clock.now();
+                read
+            }
+        };
+        let (request, _share) = match read {
+            Ok(read) => read,
+            Err(refused) => {
+                open.end(refused.code());
+                return Err(refused);
+            }
+        };
+        let answer = self
+            .answer(call, rule, access, screened.admission, request)
+            .await;
+        finish(open, begun, answer)
+    }
+
     /// Calls the handler between the checks of its rule (AUTH-20, AUTH-21).
     async fn answer<Q, P, F: Future<Output = Answer<P>>>(
         &self,
         call: fn(Arc<S>, Access, Q) -> F,
         rule: Rule<Q>,
         access: Access,
+        mut admission: Admission,
         request: Q,
     ) -> Answer<P> {
-        let loses_codes = self.loses_codes && !access.is_member();
-        let adapt = |error: EtcdError| {
-            if loses_codes && error.is_denial() {
-                EtcdError::WithoutCode(error.to_string())
-            } else {
-                error
-            }
-        };
         let needed = rule(&request);
-        let mut admission = access.admit(&needed).await.map_err(adapt)?;
-        let answer = call(Arc::clone(&self.service), access, request)
-            .await
-            .map_err(adapt)?;
-        admission.confirm_answer(&needed).await.map_err(adapt)?;
+        if needed.is_administrative() || !admission.rights().is_some_and(|it| needed.is_met(it)) {
+            admission = access.admit(&needed).await?;
+        }
+        let answer = call(Arc::clone(&self.service), access, request).await?;
+        admission.confirm_answer(&needed).await?;
         Ok(answer)
+    }
+}
+
+type StreamHandler<Q, P> = Box<dyn Fn(Access, Messages<Q>) -> Messages<P> + Send + Sync>;
+
+/// The parts that the calls of one method with a stream of answers share.
+struct StreamMethod<Q, P> {
+    context: Arc<CallContext>,
+    counters: Arc<CallCounters>,
+    strangers: StrangerRule,
+    call: StreamHandler<Q, P>,
+}
+
+impl<Q: ApiRequest, P: ApiResponse> StreamMethod<Q, P> {
+    /// Screens a call, and starts its handler.
+    async fn open<R: Future<Output = Result<Messages<Q>, Status>>>(
+        &self,
+        incoming: IncomingCall,
+        read: impl FnOnce(Body, DecodeLimits) -> R,
+    ) -> Result<Messages<P>, Status> {
+        let (access, needs_log) = (incoming.access.clone(), incoming.needs_log);
+        let screened = incoming.screen(&self.context, self.strangers).await;
+        let screened = screened.inspect_err(|it| self.counters.start().end(it.code()))?;
+        let requests = read(screened.body, screened.limits).await?;
+        let replica = &self.context.replica;
+        let mut answers = until_handed_over(replica.clone(), (self.call)(access, requests));
+        if needs_log {
+            answers = while_synced(replica.clone(), answers);
+        }
+        if let Some(stranger) = screened.stranger {
+            answers = stranger.limit(answers);
+        }
+        Ok(self.counters.count_stream(answers))
     }
 }
 
@@ -202,53 +277,34 @@ impl Methods {
             durations: RequestDurations::new(&self.context.replica.host().clock, name),
             counters: CallCounters::new(CallKind::Unary, name),
             loses_codes: name.starts_with("v3"),
+            strangers: if matches!(rule(&Q::default()), Requirement::Nothing) {
+                StrangerRule::Serve
+            } else {
+                StrangerRule::RefuseCall
+            },
         });
         let for_grpc = Arc::clone(&method);
-        self.add_grpc(name, move |request| {
+        self.add_grpc(name, move |mut request| {
             // Hundreds of requests wait at a time, so each keeps as little as possible.
             let method = Arc::clone(&for_grpc);
-            let replica = &method.context.replica;
-            let access = Access::of(&method.context.logins, &request);
-            let is_refused = is_set(&request, REQUIRE_LEADER) && replica.is_cut_off();
-            let body = request.into_body();
+            let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER);
             Box::pin(async move {
-                let open = method.counters.start();
-                let read = unary::read_message(&method.context.memory, body, method.context.limits);
-                let (request, _share) = match read.await {
-                    Ok(read) => read,
-                    Err(refused) => {
-                        open.end(refused.code());
-                        return Ok(refused.into_http());
-                    }
-                };
-                let begun = method.durations.clock.now();
-                let answer = if is_refused {
-                    Err(EtcdError::LogLost)
-                } else {
-                    method.answer(call, rule, access, request).await
-                };
-                let answer = method.durations.record(open, begun, answer);
-                Ok(unary::response(answer.map_err(Status::from)))
+                let read = |body, limits| unary::read_message(&method.context.memory, body, limits);
+                Ok(unary::response(
+                    method.serve(call, rule, incoming, read).await,
+                ))
             })
         });
-        let json = post(move |request: Request| async move {
-            let replica = &method.context.replica;
-            let access = Access::of(&method.context.logins, &request);
-            let is_refused = is_set(&request, REQUIRE_LEADER_JSON) && replica.is_cut_off();
-            let (request, _share) = match read_json(&method.context, request.into_body()).await {
-                Ok((requests, share)) => (requests.into_iter().next().unwrap_or_default(), share),
-                Err(why) => return failure(&why),
+        let json = post(move |mut request: Request| async move {
+            let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER_JSON);
+            let memory = &method.context.memory;
+            let read = |body, limits| async move {
+                let (requests, share) = read_json::<Q>(memory, body, limits).await?;
+                Ok((requests.into_iter().next().unwrap_or_default(), share))
             };
-            let open = method.counters.start();
-            let begun = method.durations.clock.now();
-            let answer = if is_refused {
-                Err(EtcdError::LogLost)
-            } else {
-                method.answer(call, rule, access, request).await
-            };
-            match method.durations.record(open, begun, answer) {
+            match method.serve(call, rule, incoming, read).await {
                 Ok(answer) => json_response(answer),
-                Err(error) => failure(&error.into()),
+                Err(why) => failure(&why),
             }
         });
         self.add_json(name, paths, &json);
@@ -295,59 +351,56 @@ impl Methods {
         kind: CallKind,
         name: &'static str,
         paths: &[&str],
-        call: impl Fn(Access, Messages<Q>) -> Messages<P> + Clone + Send + Sync + 'static,
+        call: impl Fn(Access, Messages<Q>) -> Messages<P> + Send + Sync + 'static,
     ) {
-        let replica = Arc::clone(&self.context.replica);
-        let counters = CallCounters::new(kind, name);
-        let call = move |access, needs_log, requests| {
-            let mut answers = until_handed_over(replica.clone(), call(access, requests));
-            if needs_log {
-                answers = while_synced(replica.clone(), answers);
-            }
-            counters.count_stream(answers)
-        };
-        let context = Arc::clone(&self.context);
-        let for_grpc = call.clone();
-        self.add_grpc(name, move |request| {
-            let context = Arc::clone(&context);
-            let call = for_grpc.clone();
-            let access = Access::of(&context.logins, &request);
-            let needs_log = is_set(&request, REQUIRE_LEADER);
-            // tonic checks the headers and encodes the answers, but does not get the body.
-            let (head, mut body) = request.into_parts();
-            let request = Request::from_parts(head, Body::empty());
+        let method = Arc::new(StreamMethod {
+            context: Arc::clone(&self.context),
+            strangers: if matches!(kind, CallKind::BidiStream) {
+                StrangerRule::RefuseMessages
+            } else {
+                StrangerRule::RefuseCall
+            },
+            counters: CallCounters::new(kind, name),
+            call: Box::new(call),
+        });
+        let for_grpc = Arc::clone(&method);
+        self.add_grpc(name, move |mut request| {
+            let method = Arc::clone(&for_grpc);
+            let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER);
             Box::pin(async move {
+                let context = &method.context;
+                let tasks = &context.replica.host().tasks;
+                let read =
+                    |body, limits| ready(Ok(read_messages(tasks, &context.memory, body, limits)));
+                let mut answers = match method.open(incoming, read).await {
+                    Ok(answers) => until_stopping(&context.stopping, answers),
+                    Err(why) => return Ok(why.into_http()),
+                };
+                // tonic checks the headers and encodes the answers, but does not get the body.
                 let mut server = Grpc::new(ProstCodec::<P, Q>::default())
                     .accept_compressed(CompressionEncoding::Gzip);
-                let method = service_fn(|_: tonic::Request<Streaming<Q>>| {
-                    let tasks = &context.replica.host().tasks;
-                    let body = std::mem::take(&mut body);
-                    let requests = read_messages(tasks, &context.memory, body, context.limits);
-                    let answers = call(access.clone(), needs_log, requests);
-                    ready(Ok(tonic::Response::new(until_stopping(
-                        &context.stopping,
-                        answers,
-                    ))))
+                let answer = service_fn(|_: tonic::Request<Streaming<Q>>| {
+                    let answers = std::mem::replace(&mut answers, empty().boxed());
+                    ready(Ok(tonic::Response::new(answers)))
                 });
-                Ok(server.streaming(method, request).await.map(Body::new))
+                Ok(server.streaming(answer, request).await.map(Body::new))
             })
         });
-        let context = Arc::clone(&self.context);
-        let json = post(move |request: Request| async move {
-            let access = Access::of(&context.logins, &request);
-            let needs_log = is_set(&request, REQUIRE_LEADER_JSON);
-            let (requests, _share) = match read_json::<Q>(&context, request.into_body()).await {
-                Ok(read) => read,
+        let json = post(move |mut request: Request| async move {
+            let incoming = IncomingCall::new(&method.context, &mut request, REQUIRE_LEADER_JSON);
+            let mut share = MemoryShare::default();
+            let (memory, share) = (&method.context.memory, &mut share);
+            let read = move |body, limits| async move {
+                let requests;
+                (requests, *share) = read_json::<Q>(memory, body, limits).await?;
+                Ok(iter(requests.into_iter().map(Ok)).boxed())
+            };
+            let mut answers = match method.open(incoming, read).await {
+                Ok(answers) => answers.peekable(),
                 Err(why) => return failure(&why),
             };
             // The status waits for the first answer, as in etcd. Clients take a success for a watch
             // that exists, and only a failure sends them to another front end.
-            let mut answers = call(
-                access,
-                needs_log,
-                iter(requests.into_iter().map(Ok)).boxed(),
-            )
-            .peekable();
             if let Some(Err(why)) = Pin::new(&mut answers).peek().await {
                 return failure(why);
             }
@@ -374,10 +427,6 @@ impl Methods {
             }
         }
     }
-}
-
-fn is_set(request: &Request, flag: HeaderName) -> bool {
-    request.headers().get(flag).is_some_and(|it| it == "true")
 }
 
 /// Durations of the requests of one method.
@@ -432,14 +481,11 @@ fn refuse(request: &Request, status: &Status) -> Response {
 
 /// Reads a sequence of JSON objects.
 async fn read_json<M: ApiRequest>(
-    context: &CallContext,
+    memory: &RequestMemory,
     body: Body,
+    limits: DecodeLimits,
 ) -> Result<(Vec<M>, MemoryShare), Status> {
-    let limits = context.limits;
-    let body = context
-        .memory
-        .read(body, 2 * limits.message_bytes_max)
-        .await;
+    let body = memory.read(body, 2 * limits.message_bytes_max).await;
     let (body, share) = body.map_err(|why| match why {
         BodyError::Busy => EtcdError::TooManyLargeRequests.into(),
         BodyError::TooLarge(_) | BodyError::Incomplete => Status::invalid_argument(why.to_string()),

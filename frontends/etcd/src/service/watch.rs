@@ -159,6 +159,9 @@ impl WatchSession {
                 }
             }
             Some(WatchCommand::Progress(_)) => {
+                if self.admission.rights().is_none() {
+                    self.admission = self.access.admit(&Requirement::Login).await?;
+                }
                 let revision = self.revision();
                 self.progress_wanted.get_or_insert((revision, revision)).1 = revision;
                 Ok(())
@@ -180,8 +183,9 @@ impl WatchSession {
                 Ok(true)
             }
             Err(error) if error.is_denial() => {
-                self.send(refusal(&error.cancel_reason()), self.revision())
-                    .await?;
+                // A stranger learns nothing of how much is written.
+                let revision = self.admission.rights().map_or(0, |_| self.revision());
+                self.send(refusal(&error.cancel_reason()), revision).await?;
                 Ok(false)
             }
             Err(error) => Err(error.into()),
