@@ -46,6 +46,8 @@ pub(crate) enum ApiError {
         "passwords and tokens from other machines need TLS, or a front end with --plaintext-passwords"
     )]
     PlainSecret,
+    #[error("too many passwords of this connection are being checked; try again, or use a token")]
+    TooManyLogins,
     #[error(transparent)]
     Login(#[from] Box<LoginError>),
     #[error(transparent)]
@@ -84,6 +86,7 @@ impl ApiError {
             Self::Request(_) | Self::Body(BodyError::Incomplete) => StatusCode::BAD_REQUEST,
             Self::Http(status, _) => *status,
             Self::LoginRequired => StatusCode::UNAUTHORIZED,
+            Self::TooManyLogins => StatusCode::TOO_MANY_REQUESTS,
             Self::Login(error) => match &**error {
                 LoginError::Invalid => StatusCode::UNAUTHORIZED,
                 LoginError::Throttled => StatusCode::TOO_MANY_REQUESTS,

@@ -1,7 +1,7 @@
 //! The streams and cursors that the client of one request may use.
 //!
-//! Grants have names, and records have ids, which are hashes that can be made to collide. So a user
-//! reaches an id only under the name that is registered for it, if there is one.
+//! Grants have names, and records have ids. So a user reaches an id only if its name is in the
+//! request, or is registered.
 //!
 //! - AUTH-33 A record is sent only to a client that may read all its streams.
 //! - AUTH-34 A grant on streams reaches no stream of a named object, and none of Milonga's own.
@@ -87,13 +87,8 @@ impl ClientAccess {
         }
         let streams: Vec<_> = texts.iter().map(|it| StreamId::of_text(it)).collect();
         for (stream, text) in streams.iter().zip(texts) {
-            if *stream == StreamId::of_name(text)
-                && self
-                    .given
-                    .insert(*stream, text.clone())
-                    .is_some_and(|other| other != *text)
-            {
-                return Err(ApiError::Denied);
+            if *stream == StreamId::of_name(text) {
+                self.given.insert(*stream, text.clone());
             }
         }
         self.look_up(streams.clone()).await?;
@@ -114,37 +109,60 @@ impl ClientAccess {
             .await
     }
 
-    /// Requires the right to a cursor. For a user that is a group, and the stream that it keeps
-    /// must be readable. Returns false if the user would create the cursor.
+    /// Requires the right to a cursor. For a user that is a group. The stream that it keeps must be
+    /// readable; `named` may be its name. Returns false if the user would create the cursor.
     pub(super) async fn require_cursor(
         &mut self,
         operation: Operation,
         name: &str,
+        named: Option<&String>,
     ) -> Result<bool, ApiError> {
         // The body of a move has arrived meanwhile.
         self.rights = self.api.logins.rights(self.rights.client()).await?;
-        if !matches!(self.rights.client().principal, Principal::User(_)) {
-            let cursors = self.api.cursors.stream();
-            self.require(|it| {
-                operation == Operation::Describe || it.allows(&it.rights, Operation::Write, cursors)
-            })
-            .await?;
+        let cursors = self.api.cursors.stream();
+        if matches!(self.rights.client().principal, Principal::User(_)) {
+            let group = Resource::named(ResourceKind::Group, name);
+            self.require(|it| it.rights.allows(operation, group))
+                .await?;
+        } else if operation != Operation::Describe {
+            self.require(|it| it.may_append(cursors)).await?;
+            return Ok(true);
+        } else if self.allows(&self.rights, Operation::Read, cursors) {
             return Ok(true);
         }
-        let group = Resource::named(ResourceKind::Group, name);
-        self.require(|it| it.rights.allows(operation, group))
-            .await?;
         let found = self
             .api
             .cursors
             .read(|all| all.get(name).map(|_| all.stream_of(name)))
             .await?;
-        if let Some(kept) = found {
-            let kept = kept.map(|it| it.to_string());
-            self.require_streams(Operation::Read, kept.as_slice())
-                .await?;
+        let Some(kept) = found else {
+            return Ok(false);
+        };
+        let named = named.filter(|it| Some(StreamId::of_text(it)) == kept);
+        let text = named.cloned().or_else(|| kept.map(|it| it.to_string()));
+        match self.require_streams(Operation::Read, text.as_slice()).await {
+            // A consumer may start before its producer has registered the name.
+            Err(ApiError::Denied)
+                if operation == Operation::Describe
+                    && kept.is_some_and(|it| self.is_unnamed(it)) =>
+            {
+                Ok(true)
+            }
+            checked => checked.map(|()| true),
         }
-        Ok(found.is_some())
+    }
+
+    pub(super) fn may_append(&self, stream: StreamId) -> bool {
+        self.allows(&self.rights, Operation::Write, stream)
+    }
+
+    /// True for a stream that has no registered name, and belongs to no object.
+    fn is_unnamed(&self, stream: StreamId) -> bool {
+        !self.api.names.has(stream)
+            && self
+                .reserved
+                .as_ref()
+                .is_some_and(|it| !it.contains(&stream))
     }
 
     /// Drops the entries that the client may not read now (AUTH-33). `asked` is the stream of the
@@ -210,7 +228,9 @@ impl ClientAccess {
             !api.names.has(*it) && !reserved.contains(it) && !self.looked_up.contains(it)
         });
         if !streams.is_empty() {
-            api.names.refresh().await?;
+            if streams.iter().any(|it| !self.given.contains_key(it)) {
+                api.names.refresh().await?;
+            }
             reserved = api.objects.current().await?;
             if self.looked_up.len() >= UNNAMED_MAX {
                 self.looked_up.clear();
@@ -250,10 +270,7 @@ impl ClientAccess {
             return rights.allows(operation, ALL_STREAMS) || allows_text(&stream.to_string());
         }
         let registered = self.api.names.name_of(stream);
-        let name = match (registered.as_ref(), self.given.get(&stream)) {
-            (Some(registered), Some(given)) if registered != given => None,
-            (registered, given) => registered.or(given),
-        };
+        let name = registered.as_ref().or(self.given.get(&stream));
         self.reserved
             .as_ref()
             .is_some_and(|it| !it.contains(&stream))

@@ -14,6 +14,7 @@ use milonga_frontend_server::entries::streams_of_object;
 use milonga_frontend_server::login::passwords::scram_hash;
 use milonga_frontend_server::login::{CertifiedName, LoginOptions, Peer};
 use milonga_frontend_server::request_memory::RequestMemory;
+use milonga_frontend_server::strangers::StrangerCalls;
 use milonga_objects::users::Operation::{All, Read};
 use milonga_objects::users::{
     Grant, Grantee, NamePattern, Operation, PasswordHash, PolicyChange, ROOT, ResourceKind,
@@ -31,7 +32,7 @@ use crate::protocol::DESCRIPTION;
 
 /// A front end that requires logins. Each password is `right`.
 struct Fixture {
-    _cluster: Cluster,
+    cluster: Cluster,
     log: Log,
     users: Users,
     api: LogApi,
@@ -69,7 +70,7 @@ impl Fixture {
         let api = Arc::new(ApiState::new(&log, &memory, options));
         let users = Users::of(&milonga_objects::Objects::new(&log));
         let fixture = Self {
-            _cluster: cluster,
+            cluster,
             routes: router(api.clone()),
             log,
             users,
@@ -296,19 +297,17 @@ async fn a_record_is_shown_only_with_a_right_to_all_its_streams() {
     }
 }
 
-/// AUTH-32, AUTH-34. Names are entered under other ids, in place of real collisions.
+/// AUTH-32, AUTH-34.
 #[tokio::test(start_paused = true)]
-async fn no_grant_reaches_an_object_or_a_stream_of_another_name() {
+async fn no_grant_reaches_an_object_by_name_or_by_id() {
     let fixture = Fixture::new().await;
     let map = Map::open(fixture.users.objects(), "m").await.unwrap();
-    let mut refused = vec![("writer", "a-twin".to_owned())];
-    fixture
-        .api
-        .names
-        .insert([(StreamId::of_name("a-twin"), "b".to_owned())]);
+    let mut refused = vec![];
     for stream in streams_of_object("map", map.stream()) {
-        fixture.api.names.insert([(stream, "a".to_owned())]);
         refused.push(("wide", stream.to_string()));
+    }
+    for prefix in ["snapshots", "snapshot-parts"] {
+        refused.push(("wide", format!("{prefix}/map/{}", map.stream())));
     }
     refused.extend(["directory", "cursors", "map/removed/7"].map(|it| ("wide", it.to_owned())));
     refused.extend(
@@ -356,4 +355,76 @@ async fn a_follower_gets_only_its_records_and_ends_within_five_seconds_of_a_revo
         assert_eq!(events.matches("data: ").count(), 1, "{events}");
         assert!(events.contains("a-new"), "{events}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_keeps_a_cursor_without_registering_a_name() {
+    let fixture = Fixture::new().await;
+    let put = r#"PUT /v1/log/cursors/a {"position":0,"stream":"a-new"}"#;
+    for line in [put, put, "GET /v1/log/cursors/a"] {
+        json_of(fixture.ask("reader", line).await).await;
+    }
+
+    let names = control::stream_names(&fixture.log).await;
+    assert!(!names.contains_key(&StreamId::of_name("a-new")));
+    assert_eq!(
+        fixture
+            .ask("reader", &put.replace("new", "other"))
+            .await
+            .status(),
+        403
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_of_names_is_bounded() {
+    let fixture = Fixture::new().await;
+    let id = |number: u128| StreamId(number.to_be_bytes());
+
+    fixture
+        .api
+        .names
+        .insert((0..=100_000).map(|it| (id(it), String::new())));
+    json_of(fixture.ask("writer", "POST /v1/log?stream=a x").await).await;
+
+    assert!(!fixture.api.names.has(id(100_000)));
+    assert!(!fixture.api.names.has(StreamId::of_name("a")));
+    assert_eq!(fixture.read("reader", "stream=a").await, ["x"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limited_certificate_sees_only_the_cursors_of_its_streams() {
+    let fixture = Fixture::new().await;
+    let (_, mut caller) = fixture.cluster.connect(Role::Writer);
+    caller.streams = vec!["a".to_owned()];
+    let peer = Peer {
+        certificate: Some(CertifiedName::Member(caller.into())),
+        ..Peer::LOCAL
+    };
+    for (name, body, expected) in [
+        ("own", r#"{"position":0,"stream":"a"}"#, 200),
+        ("other", r#"{"position":0,"stream":"b"}"#, 403),
+        ("all", r#"{"position":0}"#, 403),
+    ] {
+        let path = format!("/v1/log/cursors/{name}");
+        json_of(fixture.ask("root", &format!("PUT {path} {body}")).await).await;
+
+        let response = fixture
+            .send(peer.clone(), None, &format!("GET {path}"))
+            .await;
+
+        assert_eq!(response.status(), expected, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_has_few_passwords_checked_at_a_time() {
+    let mut fixture = Fixture::new().await;
+    let calls = StrangerCalls::default();
+    let mut held: Vec<_> = std::iter::from_fn(|| calls.clone().enter()).collect();
+    fixture.routes = fixture.routes.layer(axum::Extension(calls));
+
+    assert_eq!(fixture.ask("reader", "POST /v1/login").await.status(), 429);
+    held.pop();
+    assert_eq!(fixture.ask("reader", "POST /v1/login").await.status(), 200);
 }

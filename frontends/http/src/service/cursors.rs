@@ -21,7 +21,9 @@ pub(super) async fn show_cursor(
     Path(name): Path<String>,
 ) -> Answer {
     check_cursor_name(&name)?;
-    access.require_cursor(Operation::Describe, &name).await?;
+    access
+        .require_cursor(Operation::Describe, &name, None)
+        .await?;
     let found = api.cursors.get(&name).await?.ok_or(ApiError::NoCursor)?;
     Ok(Json(cursor_json(found)))
 }
@@ -36,15 +38,22 @@ pub(super) async fn move_cursor(
     check_no_parameters(query.as_deref())?;
     check_cursor_name(&name)?;
     let (position, expect, stream) = decode_cursor_move(&body)?;
-    let has_checked_stream = access.require_cursor(Operation::Read, &name).await?;
+    let has_checked_stream = access
+        .require_cursor(Operation::Read, &name, stream.as_ref())
+        .await?;
     if stream.is_some() || !has_checked_stream {
         access
             .require_streams(Operation::Read, stream.as_slice())
             .await?;
     }
     check_start(&api.log, position).await?;
-    // Later requests are checked by the name of the cursor's stream.
-    api.names.register(stream.as_slice()).await;
+    // Later requests are checked by the name of the stream. Readers must not fill the table.
+    if stream
+        .as_deref()
+        .is_some_and(|it| access.may_append(StreamId::of_text(it)))
+    {
+        api.names.register(stream.as_slice()).await;
+    }
     let stream = stream.as_deref().map(StreamId::of_text);
     let moved = match stream {
         Some(_) => api.cursors.move_in(&name, stream, position, expect).await,
@@ -66,7 +75,9 @@ pub(super) async fn remove_cursor(
 ) -> Result<StatusCode, ApiError> {
     check_no_parameters(query.as_deref())?;
     check_cursor_name(&name)?;
-    access.require_cursor(Operation::Delete, &name).await?;
+    access
+        .require_cursor(Operation::Delete, &name, None)
+        .await?;
     api.cursors
         .remove(&name, CursorCondition::Always)
         .await

@@ -1,23 +1,28 @@
 //! The identity of a request's client, and tokens.
 
 use axum::Json;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
-use milonga_frontend_server::login::{Client, Logins, Peer};
+use milonga_frontend_server::login::{Client, Logins, Peer, Principal};
+use milonga_frontend_server::strangers::StrangerCalls;
 use serde_json::json;
 
 use super::access::ClientAccess;
 use crate::protocol::authorization::Authorization;
 use crate::protocol::error::ApiError;
 
+pub(super) const LOGIN_PATH: &str = "/v1/login";
+
 /// The client that the headers prove, or else the one of the connection.
 pub(super) async fn identify(
     logins: &Logins,
     peer: &Peer,
-    headers: &HeaderMap,
+    head: &mut Parts,
 ) -> Result<Client, ApiError> {
-    let Some(value) = headers.get(header::AUTHORIZATION) else {
-        return Ok(logins.identify(peer).await?);
+    let value = match head.headers.get(header::AUTHORIZATION) {
+        Some(value) if has_logins(logins, peer, head.uri.path()).await? => value,
+        Some(_) | None => return Ok(logins.identify(peer).await?),
     };
     if !peer.may_send_secrets {
         return Err(ApiError::PlainSecret);
@@ -25,6 +30,8 @@ pub(super) async fn identify(
     let address = peer.address;
     let principal = match Authorization::decode(value.as_bytes()).ok_or(ApiError::LoginRequired)? {
         Authorization::Basic(name, password) => {
+            let strangers = StrangerCalls::take_from(&mut head.extensions);
+            let _place = strangers.enter().ok_or(ApiError::TooManyLogins)?;
             logins
                 .check_password(&name, password.as_bytes(), address)
                 .await
@@ -35,6 +42,20 @@ pub(super) async fn identify(
         principal: principal.map_err(Box::new)?,
         address,
     })
+}
+
+/// False at an open port of a cluster without users, where `Authorization` is meant for a proxy.
+async fn has_logins(logins: &Logins, peer: &Peer, path: &str) -> Result<bool, ApiError> {
+    // The first user may have just been added.
+    if path == LOGIN_PATH {
+        return Ok(true);
+    }
+    let anonymous = Client {
+        principal: Principal::Anonymous,
+        address: peer.address,
+    };
+    let rights = logins.rights(&anonymous).await?;
+    Ok(rights.requires_login() || !rights.policy().users().is_empty())
 }
 
 /// Gives a token for a password.

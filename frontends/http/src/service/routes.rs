@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use axum::body::to_bytes;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::handler::Handler;
 use axum::http::{Method, header};
@@ -23,7 +23,7 @@ use super::append::{append, outcome};
 use super::context::{ApiState, LogApi};
 use super::cursors::{move_cursor, remove_cursor, show_cursor};
 use super::follow::follow;
-use super::login::{identify, log_in};
+use super::login::{LOGIN_PATH, identify, log_in};
 use super::read::{end, read, streams};
 use crate::protocol::DESCRIPTION;
 use crate::protocol::error::ApiError;
@@ -76,7 +76,7 @@ pub(super) fn route_table() -> Vec<ApiRoute> {
     let cursor = "/v1/log/cursors/{name}";
     vec![
         route(Method::GET, "/v1/openapi.json", Public, describe),
-        route(Method::POST, "/v1/login", Admitted, log_in),
+        route(Method::POST, LOGIN_PATH, Admitted, log_in),
         route(Method::GET, "/v1/log", SomeStream(Read), read),
         route(Method::POST, "/v1/log", SomeStream(Write), append),
         route(Method::GET, "/v1/log/end", SomeStream(Describe), end),
@@ -130,9 +130,13 @@ async fn check_rule(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let (mut head, body) = request.into_parts();
+    let (mut head, mut body) = request.into_parts();
+    if head.uri.path() == LOGIN_PATH {
+        // It would pile up unread while the password is checked.
+        body = Body::empty();
+    }
     if !matches!(rule, RouteRule::Public) {
-        let client = identify(&api.logins, &peer, &head.headers).await?;
+        let client = identify(&api.logins, &peer, &mut head).await?;
         let rights = api.logins.rights(&client).await?;
         let mut access = ClientAccess::new(api, rights);
         access.require(|it| rule.admits(it.rights())).await?;
@@ -168,7 +172,6 @@ async fn with_reason(response: Response) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
     use axum::http::request::Builder;
     use milonga_client::Options;
     use milonga_frontend_server::login::CertifiedName;
@@ -240,6 +243,21 @@ mod tests {
         }
         let page = Request::post("/v1/log").header(header::ORIGIN, "https://example.com");
         assert_eq!(status_of(&cluster, page).await, 403);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_open_port_ignores_the_authorization_of_a_proxy_while_there_are_no_users() {
+        let cluster = Cluster::new(1, 1, 1, 1);
+        for proof in ["Bearer x", "Basic YTpi", "Negotiate x"] {
+            for may_send_secrets in [true, false] {
+                let peer = Arc::new(Peer {
+                    may_send_secrets,
+                    ..Peer::LOCAL
+                });
+                let request = Request::get("/v1/log").header(header::AUTHORIZATION, proof);
+                assert_eq!(status_of(&cluster, request.extension(peer)).await, 200);
+            }
+        }
     }
 
     /// A client repeats an append after 503, so that status must mean that nothing was written.

@@ -11,6 +11,10 @@ use milonga_wire::StreamId;
 
 /// Minimum interval between requests for the names of streams.
 const NAMES_EVERY: Duration = Duration::from_secs(10);
+/// The names that a layout server keeps. It confirms further ones, and drops them.
+const REGISTERED_MAX: usize = 16_384;
+/// Layout servers whose tables are full may have different names.
+const CACHED_MAX: usize = 4 * REGISTERED_MAX;
 
 pub(super) struct StreamNames {
     log: Log,
@@ -43,11 +47,13 @@ impl StreamNames {
         self.known.lock().names.get(&stream).cloned()
     }
 
-    /// Adds names to the cache. An id keeps its first one, since grants go by it.
+    /// Adds names to the cache while it has room. None is evicted, since grants go by them.
     pub(super) fn insert(&self, names: impl IntoIterator<Item = (StreamId, String)>) {
         let mut known = self.known.lock();
         for (stream, name) in names {
-            known.names.entry(stream).or_insert(name);
+            if known.names.len() < CACHED_MAX {
+                known.names.insert(stream, name);
+            }
         }
     }
 
@@ -76,7 +82,9 @@ impl StreamNames {
             let is_new = |(id, name): &(StreamId, &str)| {
                 *id == StreamId::of_name(name) && !known.names.contains_key(id)
             };
-            let new = given.filter(is_new);
+            let new = given
+                .filter(is_new)
+                .take(REGISTERED_MAX.saturating_sub(known.names.len()));
             new.map(|(id, name)| (id, name.to_owned())).collect()
         };
         let names: Vec<String> = new.values().cloned().collect();
