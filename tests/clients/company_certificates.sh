@@ -55,7 +55,7 @@ for case in pkcs1,common,shop pkcs8,dns,shop.example.com sec1,spiffe,spiffe://ex
     echo "$case"
     IFS=, read -r own field user <<<"$case"
     serve http --tls-cert "$own.pem" --tls-key "$own.key" --client-ca root.pem --client-name "$field"
-    answers 403 shop # AUTH-30: the role in its URI counts for nothing.
+    answers 401 shop # AUTH-30: the role in its URI counts for nothing.
     add_reader "$user"
     answers 200 shop
     answers 200 shop --tls-max 1.2
@@ -82,7 +82,7 @@ kill -HUP "$front_end"
 wait_for.sh 30 "the end of the follower" grep -q ended followed
 wait_for.sh 30 "a warning" grep -q 'the key does not fit' "$port.log"
 answers 000 shop
-answers 403 stranger
+answers 401 stranger
 answers 200 $member
 
 echo a new certificate of the port
