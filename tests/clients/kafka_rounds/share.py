@@ -144,8 +144,10 @@ class ShareRound(Round):
         del self.comparison.facts["is not held"]
 
     def close(self, worker=None):
+        """Names the records to release: Kafka would release them only some time after its response."""
         worker = worker or self.pick(self.workers)
-        self.call("ShareAcknowledge", ShareSessionEpoch=CLOSING, **self.names(worker))
+        releases = [{"FirstOffset": it, "LastOffset": it, "AcknowledgeTypes": [RELEASE]} for it in sorted(worker.held)]
+        self.send("ShareAcknowledge", None, worker, releases, ShareSessionEpoch=CLOSING, **({} if releases else {"Topics": []}))
         self.has_split |= bool(worker.held)
         worker.session_epoch, worker.held = OPENING, set()
 
