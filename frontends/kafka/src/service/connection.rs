@@ -44,6 +44,9 @@ const WRITING_BYTES_MAX: usize = 32 << 20;
 const BUFFER_GROWTH: usize = 16;
 /// Timeout for a client to read a response.
 const SEND_MAX: Duration = Duration::from_secs(60);
+/// Time between the refusal of a login and the end of its connection. kafka-python 3.0.12 drops a
+/// response that it reads together with that end (`kafka/net/transport.py`).
+const REFUSAL_LINGER: Duration = Duration::from_millis(500);
 
 /// Reason why a connection was closed.
 #[derive(Debug, thiserror::Error)]
@@ -264,7 +267,11 @@ async fn answer_login(
     clock
         .within(SEND_MAX, send(writer, Ok(Some(response))))
         .await??;
-    may_go_on.then_some(()).ok_or(ConnectionError::NotLoggedIn)
+    if may_go_on {
+        return Ok(());
+    }
+    clock.sleep(REFUSAL_LINGER).await;
+    Err(ConnectionError::NotLoggedIn)
 }
 
 /// Answers a message of SASL in its oldest form, which has no place for an error.

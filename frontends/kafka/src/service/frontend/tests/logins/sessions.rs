@@ -191,3 +191,24 @@ async fn is_served(client: &mut DuplexStream) -> bool {
         .await
         .is_ok()
 }
+
+/// Regression: kafka-python 3.0.12 reported a lost connection, and not the wrong password.
+#[tokio::test(start_paused = true)]
+async fn a_refused_login_is_answered_some_time_before_its_connection_ends() {
+    let bench = LoginBench::new().await;
+    let mut client = connection_to(&bench.front);
+
+    assert_eq!(
+        log_in(&mut client, "PLAIN", "\0ann\0wrong")
+            .await
+            .error_code,
+        58
+    );
+
+    bench
+        .clock()
+        .within(SECOND / 4, client.read_u8())
+        .await
+        .unwrap_err();
+    assert!(bench.is_closed_within(1, &mut client).await);
+}
