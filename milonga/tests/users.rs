@@ -145,7 +145,7 @@ fn a_certificate_of_an_authority_for_users_has_no_role() {
     for (flags, expected) in [
         (&[][..], [0, 200]),
         (&["--require-login"], [401, 200]),
-        (&["--client-ca", &ca], [0, 403]),
+        (&["--client-ca", &ca], [0, 401]),
     ] {
         let flags = [&["--tls-cert", &cert, "--tls-key", &key], flags].concat();
         let front = Frontend::start_command("http", &dev.file("milonga.toml"), &flags);
