@@ -53,14 +53,16 @@ impl UntypedView {
     /// Replays the object up to an end that is confirmed after this call.
     pub(crate) async fn sync(&self) -> Result<(), PlayError> {
         self.objects.sync_for(&self.object).await?;
-        match self.stopped() {
-            None => Ok(()),
-            Some(stopped) if stopped.may_catch_up() => {
-                self.objects.reload_stopped(Some(&self.object)).await?;
-                self.stopped().map_or(Ok(()), Err)
+        let mut overtaken_at = None;
+        while self.stopped().is_some_and(|it| it.may_catch_up()) {
+            self.objects.reload_stopped(Some(&self.object)).await?;
+            match self.stopped() {
+                // A newer snapshot and its trim may have overtaken a slow load, too.
+                Some(PlayError::Trimmed(at)) if overtaken_at < Some(at) => overtaken_at = Some(at),
+                Some(_) | None => break,
             }
-            Some(stopped) => Err(stopped),
         }
+        self.stopped().map_or(Ok(()), Err)
     }
 
     fn stopped(&self) -> Option<PlayError> {
