@@ -218,6 +218,28 @@ pub enum Guard {
     VotesNeedBegin,
     /// 10.3 A replica that finds the home trimmed looks for its share again.
     ShareIsSoughtAgain,
+    /// VOUCH-1 A unit stores an untrusted client's slice only with a voucher.
+    WriteNeedsVoucher,
+    /// VOUCH-1 A voucher is valid only in its term.
+    VoucherInOwnTerm,
+    /// VOUCH-1 A voucher covers the time.
+    VoucherCoversTime,
+    /// VOUCH-1 A repeated request for a token (PAR-14) gets no voucher for other records.
+    OneVoucherPerSlice,
+    /// VOUCH-1 A request with another client's stamp gets no voucher for that client's token.
+    StampBelongsToCaller,
+    /// VOUCH-2 A voucher covers the digests of the records.
+    VoucherCoversDigests,
+    /// VOUCH-3 Only the units that a voucher names accept it.
+    VoucherNamesUnits,
+    /// VOUCH-3 In a parallel chain a voucher allows only a deciding write.
+    ParallelVoucherDecides,
+    /// VOUCH-4 In a head-to-tail chain the sequencer's voucher is valid only at the head.
+    VoucherStartsAtHead,
+    /// VOUCH-4 A unit returns the voucher for the next only if it holds the slice.
+    NextVoucherNeedsStore,
+    /// VOUCH-5 Untrusted clients do not fence, fill or complete.
+    OnlyTrustedResolve,
 }
 
 impl Guard {
@@ -324,6 +346,17 @@ impl Guard {
         Guard::SharesPrecedeTrim,
         Guard::VotesNeedBegin,
         Guard::ShareIsSoughtAgain,
+        Guard::WriteNeedsVoucher,
+        Guard::VoucherInOwnTerm,
+        Guard::VoucherCoversTime,
+        Guard::OneVoucherPerSlice,
+        Guard::StampBelongsToCaller,
+        Guard::VoucherCoversDigests,
+        Guard::VoucherNamesUnits,
+        Guard::ParallelVoucherDecides,
+        Guard::VoucherStartsAtHead,
+        Guard::NextVoucherNeedsStore,
+        Guard::OnlyTrustedResolve,
     ];
 }
 

@@ -9,7 +9,8 @@
 //!
 //! Coarser models cover what takes too many terms or servers for this one: [`membership`] has
 //! liveness, [`rollback`] has layout servers that forget, [`collection`] has trims of single
-//! streams, and [`replay`] has objects and mirrors under such trims.
+//! streams, [`replay`] has objects and mirrors under such trims, and [`vouchers`] has untrusted
+//! writers.
 //!
 //! The model shares no code with the services, so its results are only as good as the likeness. It
 //! leaves out Paxos (a layout is decided in one step), more than one chain, leases, and
@@ -50,6 +51,7 @@ pub mod snapshots;
 pub mod state;
 pub mod traffic;
 pub mod unit;
+pub mod vouchers;
 pub mod wide;
 pub mod witness;
 

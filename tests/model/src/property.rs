@@ -29,6 +29,8 @@
 //! - M23 The same holds on a mirror or backup that calls itself consistent. Its trim points explain
 //!   all its tombstones, and none lies above its end.
 //! - M24 A wide transaction has one outcome, for its writer and in all its groups.
+//! - M25 No listed unit holds another's record at a position that an honest writer was issued.
+//! - M26 No stored time exceeds the sequencer's clock.
 //!
 //! M4 and M5 are about answers that were confirmed after a unit or a sequencer gave them. Terms
 //! only rise, so an answer confirmed in its term was given while that term was the newest. The
@@ -93,6 +95,10 @@ pub const OBJECTS_LOAD: &str = "M22 objects can be loaded";
 pub const COPY_IS_USABLE: &str = "M23 a consistent copy is usable";
 /// M24.
 pub const ONE_OUTCOME: &str = "M24 one outcome";
+/// M25.
+pub const POSITION_IS_OWNED: &str = "M25 a position belongs to its writer";
+/// M26.
+pub const NO_FUTURE_TIME: &str = "M26 no time from the future";
 
 /// The properties of the main model. The coarser models check the others.
 pub fn all() -> Vec<Property<Milonga>> {

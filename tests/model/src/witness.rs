@@ -105,6 +105,12 @@ pub enum Event {
     ManifestWasVoid,
     /// A hold came after its transaction was aborted and trimmed.
     LateHoldAborted,
+    /// A write with a valid voucher met a fence or junk.
+    VouchedWriteLost,
+    /// The counter stepped back below a position that was issued.
+    VoucherOutlivedPosition,
+    /// An untrusted writer's record was read, and copied to a unit of another chain.
+    VouchedRecordHealed,
     /// All units refused a write for want of room.
     NoRoomAnywhere,
 }
