@@ -1,0 +1,106 @@
+"""Compares a cluster without users and one with logins and 10,000 grants, the latter also under a flood of wrong passwords.
+
+Both have three replicas, and take turns. Figures are medians of the turns, and ratios are medians of each turn's ratio.
+The exit code is 1 if a target is missed.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import statistics
+import subprocess
+import sys
+from pathlib import Path
+
+from harness.cluster import Cluster
+
+WORKLOADS = {"produce-100": "kafka", "put-256": "etcd", "get-256": "etcd", "produce-one": "kafka", "put-one": "etcd"}
+RATE_RATIO_MIN, P99_RATIO_MAX = 0.95, 2
+GRANTS, USERS, PASSWORD = 10_000, 10, "correct-horse"
+
+
+def add_users(cluster):
+    """The measured user has all grants, on names around those that it uses. The flood tries these users, and unknown ones."""
+    for number in range(USERS):
+        cluster.attempt("user", "add", f"user-{number}", "--password-stdin", stdin=PASSWORD).check_returncode()
+    cluster.run("user", "grant", "user-0", "write", "--topic", "produce-*")
+    for flag, name in ("--topic", "produce{}"), ("--key", "key-{}"):
+        cluster.run("user", "grant", "user-0", "write", *(f"{flag}={name.format(number)}" for number in range(GRANTS // 2)))
+
+
+def cpu_seconds(cluster):
+    pids = {it["pid"] for it in cluster.servers().values()} | {it.process.pid for it in cluster.front_ends}
+    fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids]
+    return sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK")
+
+
+@contextlib.contextmanager
+def load(program, workload, front_end, seconds, login=""):
+    """The block begins once the clients are at work. The yielded dict has their result after it."""
+    command, result = ["timeout", str(seconds + 120), program, workload, front_end.address, str(seconds)], {}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | {"LOAD_LOGIN": login}) as process:
+        assert process.stdout.readline(), f"{workload} did not begin"
+        yield result
+        process.stdin.close()
+        output = process.stdout.read()
+    assert process.returncode == 0, f"{workload} failed"
+    result |= json.loads(output)
+
+
+def measure(options, workload, cluster, login="", is_flooded=False):
+    (front_end,) = (it for it in cluster.front_ends if it.protocol == WORKLOADS[workload])
+    flood = load(options.load, f"flood-{front_end.protocol}", front_end, options.seconds + 120)
+    with flood if is_flooded else contextlib.nullcontext({"rate": 0}) as refusals:
+        with load(options.load, workload, front_end, options.seconds, login) as result:
+            before = cpu_seconds(cluster)
+        result["cpu"] = (cpu_seconds(cluster) - before) * 1e6 / result["count"]
+    return result | {"refusals": refusals["rate"]}
+
+
+def compare(options, workload, cases):
+    """Prints a row for each case. Returns true if both targets are met."""
+    for name in "no logins", "logins":
+        measure(options, workload, *cases[name])
+    orders = [list(cases)[:: (-1) ** turn] for turn in range(options.turns)]
+    turns = [{name: measure(options, workload, *cases[name]) for name in order} for order in orders]
+    rates = [it["logins"]["rate"] / it["no logins"]["rate"] for it in turns]
+    delays = [it["flood"]["p99"] / it["logins"]["p99"] for it in turns]
+    for name, ratio in zip(cases, ["", f"rate {spread(rates)}", f"p99 {spread(delays)}"]):
+        row = {key: statistics.median(it[name][key] for it in turns) for key in turns[0][name]}
+        figures = "{rate:,.0f} | {cpu:,.1f} | {p99:.2f} | {refusals:.0f}".format(**row)
+        print(f"| {workload} | {name} | {figures} | {ratio} |", flush=True)
+    return statistics.median(rates) >= RATE_RATIO_MIN and statistics.median(delays) <= P99_RATIO_MAX
+
+
+def spread(ratios):
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="logins.sh", description=__doc__)
+    parser.add_argument("milonga")
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS)[:3], help="default: the first three")
+    parser.add_argument("--seconds", type=float, default=1.5, help="of one measurement")
+    parser.add_argument("--turns", type=int, default=7)
+    parser.add_argument("--load", help="the program that clients/build.sh has made; default: build it now")
+    options = parser.parse_args()
+    with Cluster(options.milonga, replicas=3) as plain, Cluster(options.milonga, replicas=3) as guarded:
+        if not options.load:
+            subprocess.run([Path(__file__).with_name("build.sh"), plain.home / "go"], check=True)
+            options.load = plain.home / "go/load"
+        add_users(guarded)
+        for protocol in "kafka", "etcd":
+            plain.add_front_end(protocol)
+            guarded.add_front_end(protocol, "--require-login")
+        login = f"user-0:{PASSWORD}"
+        cases = {"no logins": [plain], "logins": [guarded, login], "flood": [guarded, login, True]}
+        print("| workload | case | per second | server CPU µs | p99 ms | wrong passwords per second | ratio to the row above |")
+        print("|---|---|--:|--:|--:|--:|---|")
+        missed = [it for it in options.workloads if not compare(options, it, cases)]
+    if missed:
+        sys.exit(f"below {RATE_RATIO_MIN} of the rate, or above {P99_RATIO_MAX} times the p99: {', '.join(missed)}")
+
+
+if __name__ == "__main__":
+    main()
