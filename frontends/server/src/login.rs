@@ -10,7 +10,7 @@
 //! - AUTH-5 Once a front end knows of any user, it admits no request by a copy of the users that is
 //!   older than four seconds.
 //! - AUTH-6 Failed logins are slow and audited, and take a bounded share of one processor. They
-//!   lock no user out. Their errors do not tell which users exist, but SCRAM's first answer can.
+//!   lock no user out. Their errors do not tell which users exist.
 
 mod attempts;
 pub mod audit;
@@ -67,7 +67,7 @@ pub enum LoginError {
     /// The users cannot be read now. Try again.
     #[error(transparent)]
     Unreadable(#[from] PlayError),
-    /// The session could not be saved. Try again.
+    /// A session or the key of decoys could not be saved. Try again.
     #[error(transparent)]
     Unsaved(#[from] DecideError),
 }

@@ -48,6 +48,8 @@ pub enum UsersUpdate {
     BeginSession(TokenDigest, LoginSession),
     /// Notes that a session was used, at a time in milliseconds since 1970.
     RenewSession(TokenDigest, u64),
+    /// Sets [`UsersState::decoy_key`], unless there is one.
+    EnsureDecoyKey(HashBytes),
 }
 
 /// State of the users.
@@ -55,13 +57,14 @@ pub enum UsersUpdate {
 pub struct UsersState {
     policy: Arc<AccessPolicy>,
     sessions: SessionTable,
+    decoy_key: Option<HashBytes>,
 }
 
 /// First item of a snapshot.
 #[derive(Serialize, Deserialize)]
 enum SnapshotHead {
-    /// The sessions follow.
-    V1(Arc<AccessPolicy>),
+    /// The policy and the key of decoys. The sessions follow.
+    V1(Arc<AccessPolicy>, Option<HashBytes>),
 }
 
 impl UsersState {
@@ -80,6 +83,11 @@ impl UsersState {
         self.sessions
             .find(token)
             .filter(|it| self.has_password_of(it))
+    }
+
+    /// The secret from which all front ends derive the salts that they show for unknown names.
+    pub fn decoy_key(&self) -> Option<&HashBytes> {
+        self.decoy_key.as_ref()
     }
 
     fn has_password_of(&self, session: &LoginSession) -> bool {
@@ -110,6 +118,9 @@ impl Object for UsersState {
                 self.sessions.insert(token, session);
             }
             UsersUpdate::RenewSession(token, time_ms) => self.sessions.renew(token, time_ms),
+            UsersUpdate::EnsureDecoyKey(key) => {
+                self.decoy_key.get_or_insert(key);
+            }
         }
         Ok(())
     }
@@ -120,16 +131,23 @@ impl Object for UsersState {
     }
 
     fn snapshot(&self, to: &mut ImageWriter) {
-        to.write(&SnapshotHead::V1(self.policy.clone()));
+        to.write(&SnapshotHead::V1(
+            self.policy.clone(),
+            self.decoy_key.clone(),
+        ));
         self.sessions.all().for_each(|session| to.write(&session));
     }
 
     fn restore(from: &mut ImageReader) -> Result<Self, ImageError> {
-        let SnapshotHead::V1(policy) = from.read_required()?;
+        let SnapshotHead::V1(policy, decoy_key) = from.read_required()?;
         let mut sessions = SessionTable::default();
         while let Some((token, session)) = from.read()? {
             sessions.insert(token, session);
         }
-        Ok(Self { policy, sessions })
+        Ok(Self {
+            policy,
+            sessions,
+            decoy_key,
+        })
     }
 }

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use milonga_host::sync::Mutex;
 use milonga_host::{Clock, Host, Moment, run_blocking};
-use milonga_objects::users::{AccessPolicy, PasswordHash, ScramHash, ScramMechanism, User};
+use milonga_objects::users::{
+    AccessPolicy, HashBytes, PasswordHash, ScramHash, ScramMechanism, User, UsersState, UsersUpdate,
+};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 use tokio::sync::{OwnedMutexGuard, oneshot};
@@ -166,7 +168,7 @@ impl Logins {
             let user = self.policy().await?.users().get(name).cloned();
             let hash = user.as_ref().and_then(|it| it.password.first().cloned());
             let hash = hash
-                .unwrap_or_else(|| PasswordHash::Scram(self.decoy(name, ScramMechanism::Sha256)));
+                .unwrap_or_else(|| PasswordHash::Scram(self.decoy(vec![], ScramMechanism::Sha256)));
             let is_right = pace.verify(hash, password.to_vec()).await && !password.is_empty();
             let user = user.filter(|_| is_right).ok_or(LoginError::Invalid)?;
             pace.remember(name, &user, password);
@@ -180,7 +182,7 @@ impl Logins {
     /// The hash with which a login by SCRAM begins. A name without one gets a decoy.
     ///
     /// # Errors
-    /// [`LoginError::Unreadable`].
+    /// [`LoginError`], if the log cannot be read, or at the first such login cannot be written.
     pub async fn scram_hash(
         &self,
         name: &str,
@@ -193,7 +195,9 @@ impl Logins {
             .into_iter()
             .flat_map(|it| &it.password);
         let found = hashes.find_map(|it| it.as_scram(mechanism).cloned());
-        Ok(found.unwrap_or_else(|| self.decoy(name, mechanism)))
+        // It is made for users, too, so that neither time nor failures tell them apart.
+        let decoy = self.decoy(Box::pin(self.decoy_salt(name, mechanism)).await?, mechanism);
+        Ok(found.unwrap_or(decoy))
     }
 
     /// Ends a login by SCRAM. `is_proved` checks the client's proof against `hash`, which must
@@ -272,15 +276,28 @@ impl Logins {
         outcome
     }
 
-    /// A hash that no password has, with the same salt each time.
-    fn decoy(&self, name: &str, mechanism: ScramMechanism) -> ScramHash {
-        let salt = self.pace.sign(u64::MAX - mechanism as u64, name.as_bytes());
-        scram_hash_of_salted(
-            mechanism,
-            &self.random().id(),
-            salt.as_ref()[..16].into(),
-            SCRAM_ITERATIONS,
-        )
+    /// The salt for a name without a hash. It is the same at all front ends, and at all times.
+    async fn decoy_salt(
+        &self,
+        name: &str,
+        mechanism: ScramMechanism,
+    ) -> Result<Vec<u8>, LoginError> {
+        let find = |users: &UsersState| users.decoy_key().cloned();
+        let mut key = self.users.read_local(find)?;
+        if key.is_none() {
+            let new = HashBytes([self.random().id(), self.random().id()].concat());
+            let _ = self.users.update(&UsersUpdate::EnsureDecoyKey(new)).await?;
+            key = self.users.read(find).await?;
+        }
+        // It is missing only if all users were lost just now.
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &key.ok_or(LoginError::Invalid)?.0);
+        let salt = hmac::sign(&key, &[&[mechanism as u8], name.as_bytes()].concat());
+        Ok(salt.as_ref()[..16].into())
+    }
+
+    /// A hash that no password has.
+    fn decoy(&self, salt: Vec<u8>, mechanism: ScramMechanism) -> ScramHash {
+        scram_hash_of_salted(mechanism, &self.random().id(), salt, SCRAM_ITERATIONS)
     }
 }
 

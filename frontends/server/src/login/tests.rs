@@ -279,3 +279,26 @@ fn a_certificate_for_one_topic_reaches_nothing_else() {
     ));
     assert!(!reads(ServedData::Streams, ResourceKind::Stream, "keys"));
 }
+
+/// AUTH-6. A salt that varied would show that its name has no user.
+#[tokio::test(start_paused = true)]
+async fn all_front_ends_show_the_same_salt_for_an_unknown_name() {
+    use ScramMechanism::{Sha256, Sha512};
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let salt = async |name, mechanism| {
+        front_end(&cluster)
+            .scram_hash(name, mechanism)
+            .await
+            .unwrap()
+            .salt
+    };
+
+    let racing = join_all([salt("bob", Sha256), salt("bob", Sha256)]).await;
+    add_ann(&front_end(&cluster)).await;
+    front_end(&cluster).users.snapshot().await.unwrap();
+
+    assert_eq!(racing[0], racing[1]);
+    assert_eq!(racing[0], salt("bob", Sha256).await);
+    assert_ne!(racing[0], salt("bob", Sha512).await);
+    assert_ne!(racing[0], salt("eve", Sha256).await);
+}
