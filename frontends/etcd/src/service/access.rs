@@ -192,11 +192,15 @@ impl Access {
 impl CallCredentials {
     /// A token takes precedence over a certificate. It is ignored while no logins are required.
     async fn rights(&self) -> Answer<Rights> {
-        let client = match &self.token {
+        let token = self.token.as_ref().map(HeaderValue::as_bytes);
+        let token = token.map(|it| it.strip_prefix(b"Bearer ").unwrap_or(it));
+        let known = token.and_then(|it| self.logins.known_token_rights(it, self.peer.address));
+        if let Some(rights) = known.filter(Rights::requires_login) {
+            return check_privacy(&self.peer).map(|()| rights);
+        }
+        let client = match token {
             Some(token) if self.requires_login().await? => {
                 check_privacy(&self.peer)?;
-                let token = token.as_bytes();
-                let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
                 let principal = self.logins.check_token(token).await;
                 Client {
                     principal: principal.map_err(|it| login_error(it, EtcdError::InvalidToken))?,

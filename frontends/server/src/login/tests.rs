@@ -302,3 +302,21 @@ async fn all_front_ends_show_the_same_salt_for_an_unknown_name() {
     assert_ne!(racing[0], salt("bob", Sha512).await);
     assert_ne!(racing[0], salt("eve", Sha256).await);
 }
+
+/// AUTH-5. A token that is due for renewal must take the long way, too, or it would end in use.
+#[tokio::test(start_paused = true)]
+async fn the_rights_of_a_token_are_known_only_from_a_fresh_copy() {
+    let cluster = Cluster::new(1, 1, 8, 1);
+    let logins = front_end(&cluster);
+    let ann = add_ann(&logins).await;
+    let token = logins.issue_token(&ann.principal).await.unwrap();
+    let known = || logins.known_token_rights(token.as_bytes(), HERE);
+    assert_eq!(known().unwrap().client(), &ann);
+
+    logins.clock().sleep(SECOND * 5).await;
+    assert!(known().is_none());
+
+    logins.clock().sleep(SECOND * 60).await;
+    logins.policy().await.unwrap();
+    assert!(known().is_none());
+}

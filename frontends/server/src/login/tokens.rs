@@ -1,5 +1,6 @@
 //! Tokens, which stand for a login at every front end. The log has only their hashes.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use base64::Engine;
@@ -8,7 +9,7 @@ use milonga_objects::users::{LoginSession, TokenDigest, UsersState, UsersUpdate}
 use ring::digest::{SHA256, digest};
 
 use super::attempts::password_login;
-use super::{LoginError, Logins, Principal, UserLogin};
+use super::{Client, LoginError, Logins, Principal, Rights, UserLogin};
 
 /// A token lasts at least so long after its last use, as in etcd.
 const IDLE_MAX_MS: u64 = 300_000;
@@ -49,14 +50,7 @@ impl Logins {
     pub async fn check_token(&self, token: &[u8]) -> Result<Principal, LoginError> {
         let token = digest_of(token);
         let now_ms = self.clock().wall_ms();
-        let find = |users: &UsersState| {
-            let session = users.session(&token)?;
-            // A use that a wrong clock has dated far ahead must not keep the token until then.
-            let idle_ms = now_ms.abs_diff(session.used_ms);
-            let user = users.policy().users().get(&session.user)?;
-            (idle_ms < IDLE_MAX_MS + RENEWAL_MS)
-                .then(|| (password_login(&session.user, user), idle_ms))
-        };
+        let find = |users: &UsersState| find_login(users, &token, now_ms);
         let (principal, idle_ms) = match self.users.read_local(find) {
             Ok(Some(found)) if self.is_fresh() => found,
             // Another front end may have just issued it.
@@ -68,6 +62,19 @@ impl Logins {
             self.renew(token, now_ms);
         }
         Ok(principal)
+    }
+
+    /// The rights of a token that is in steady use. It takes the lock of the objects only once.
+    /// After `None`, ask [`Logins::check_token`].
+    pub fn known_token_rights(&self, token: &[u8], address: IpAddr) -> Option<Rights> {
+        if !self.is_fresh() {
+            return None;
+        }
+        let token = digest_of(token);
+        let now_ms = self.clock().wall_ms();
+        let find = |it: &UsersState| Some((find_login(it, &token, now_ms)?, it.policy().clone()));
+        let ((principal, idle_ms), policy) = self.users.read_local(find).ok()??;
+        (idle_ms < RENEWAL_MS).then(|| self.rights_under(policy, &Client { principal, address }))
     }
 
     /// Notes the use of a token in the background.
@@ -92,6 +99,15 @@ impl Logins {
             }
         });
     }
+}
+
+/// The user of a token that has not ended, and the milliseconds since its last noted use.
+fn find_login(users: &UsersState, token: &TokenDigest, now_ms: u64) -> Option<(Principal, u64)> {
+    let session = users.session(token)?;
+    // A use that a wrong clock has dated far ahead must not keep the token until then.
+    let idle_ms = now_ms.abs_diff(session.used_ms);
+    let user = users.policy().users().get(&session.user)?;
+    (idle_ms < IDLE_MAX_MS + RENEWAL_MS).then(|| (password_login(&session.user, user), idle_ms))
 }
 
 fn digest_of(token: &[u8]) -> TokenDigest {
