@@ -14,6 +14,8 @@ mod grants;
 mod policy;
 mod sessions;
 #[cfg(test)]
+mod stored_tests;
+#[cfg(test)]
 mod tests;
 
 use std::sync::Arc;

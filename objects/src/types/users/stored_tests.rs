@@ -1,0 +1,138 @@
+//! The bytes of the users in the log. Another order of variants would change what grants allow.
+
+use bytes::Bytes;
+
+use super::*;
+
+#[test]
+fn updates_and_snapshots_of_users_keep_their_bytes() {
+    let mut state = UsersState::default();
+    let mut lines = vec![];
+    for (position, update) in (1..).zip(updates()) {
+        let stored = encode(|to| to.write(&update));
+        lines.push(format!("{stored:x}"));
+        let read = ImageReader::new(vec![stored]).read_required().unwrap();
+        state.apply(Position(position), read).unwrap();
+    }
+    let image = encode(|to| state.snapshot(to));
+    lines.push(format!("{image:x}"));
+
+    let expected = include_str!("stored.hex");
+    assert!(
+        expected.lines().eq(&lines),
+        "the users now have:\n{}",
+        lines.join("\n")
+    );
+    assert_eq!(
+        UsersState::restore(&mut ImageReader::new(vec![image])).unwrap(),
+        state
+    );
+}
+
+fn updates() -> impl Iterator<Item = UsersUpdate> {
+    let session = LoginSession {
+        user: "ann".into(),
+        password_set: Position(1),
+        used_ms: 7,
+    };
+    changes()
+        .into_iter()
+        .chain(grants())
+        .map(UsersUpdate::Change)
+        .chain([
+            UsersUpdate::BeginSession([1; 32], session),
+            UsersUpdate::RenewSession([1; 32], 8),
+            UsersUpdate::EnsureDecoyKey(HashBytes(vec![9])),
+            UsersUpdate::EnsureDecoyKey(HashBytes(vec![10])),
+        ])
+}
+
+fn changes() -> Vec<PolicyChange> {
+    let scram = |mechanism| {
+        let [salt, stored_key, server_key] = [1, 2, 3].map(|it| HashBytes(vec![it]));
+        ScramHash {
+            mechanism,
+            iterations: 4_096,
+            salt,
+            stored_key,
+            server_key,
+        }
+    };
+    let password = vec![
+        PasswordHash::Scram(scram(ScramMechanism::Sha256)),
+        PasswordHash::Bcrypt(HashBytes(vec![4])),
+    ];
+    let rates = |write, read| ByteRates { write, read };
+    vec![
+        PolicyChange::AddUser("ann".into(), password.clone()),
+        PolicyChange::EnsureUser("bob".into()),
+        PolicyChange::SetPassword("bob".into(), password),
+        PolicyChange::SetScramHash("bob".into(), scram(ScramMechanism::Sha512)),
+        PolicyChange::RemoveScramHash("bob".into(), ScramMechanism::Sha512),
+        PolicyChange::RemoveUser("bob".into()),
+        PolicyChange::AddRole("old".into()),
+        PolicyChange::AssignRole("ann".into(), "old".into()),
+        PolicyChange::UnassignRole("ann".into(), "old".into()),
+        PolicyChange::RemoveRole("old".into()),
+        PolicyChange::AddRole("team".into()),
+        PolicyChange::AssignRole("ann".into(), ROOT.into()),
+        PolicyChange::SetRates(Some("ann".into()), rates(Some(5), None)),
+        PolicyChange::SetRates(None, rates(None, Some(6))),
+        PolicyChange::RequireLogin(true),
+    ]
+}
+
+/// Each operation, kind, pattern, effect and grantee at least once.
+fn grants() -> impl Iterator<Item = PolicyChange> {
+    use Operation::{
+        All, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
+        IdempotentWrite, Read, Write,
+    };
+    use ResourceKind::{Cluster, Group, Key, Object, Stream, Topic, TransactionalId};
+    let operations = [
+        All,
+        Read,
+        Write,
+        Create,
+        Delete,
+        Alter,
+        Describe,
+        ClusterAction,
+        DescribeConfigs,
+        AlterConfigs,
+        IdempotentWrite,
+    ];
+    let patterns = [
+        NamePattern::Name(vec![1]),
+        NamePattern::Prefix(vec![2]),
+        NamePattern::Range(vec![3], Some(vec![5])),
+    ];
+    let grantees = [
+        Grantee::User("ann".into()),
+        Grantee::Role("team".into()),
+        Grantee::AllUsers,
+    ];
+    operations
+        .into_iter()
+        .enumerate()
+        .map(move |(index, operation)| {
+            let grant = Grant {
+                kind: [Topic, Group, TransactionalId, Key, Object, Stream, Cluster][index % 7],
+                pattern: patterns[index % 3].clone(),
+                operation,
+                effect: [Effect::Allow, Effect::Deny][index % 2],
+                host: [[1_u8; 4].into(), [2_u8; 16].into()].get(index).copied(),
+            };
+            PolicyChange::ChangeGrants {
+                grantee: grantees[index % 3].clone(),
+                revoked: [].into(),
+                granted: [grant].into(),
+            }
+        })
+}
+
+fn encode(write: impl FnOnce(&mut ImageWriter)) -> Bytes {
+    let mut image = ImageWriter::default();
+    write(&mut image);
+    image.finish().0.concat().into()
+}
