@@ -318,3 +318,43 @@ async fn a_transaction_over_what_missed_a_trim_starts_again_from_a_snapshot() {
     move_one(&slow, [&late, &other], "x").await;
     assert_eq!((value(&map, "x").await, value(&other, "x").await), (1, 1));
 }
+
+/// Regression: a read reloaded only once. The second trim comes before each request in turn.
+#[tokio::test(start_paused = true)]
+async fn a_read_loads_again_if_another_trim_overtakes_its_reload() {
+    for held in 0.. {
+        let cluster = Cluster::new(1, 1, 3);
+        let [writer, reader] = [(); 2].map(|()| {
+            process(&cluster, [])
+                .0
+                .host::<CounterState>(StreamId::of_name("counted"))
+        });
+        let control = cluster.client(Role::Control);
+        let overtake = async || {
+            writer.update(&Add::Add(1)).await.unwrap();
+            control
+                .trim(writer.snapshot().await.unwrap().needs)
+                .await
+                .unwrap();
+        };
+        reader.update(&Add::Add(1)).await.unwrap();
+        overtake().await;
+        let gate = miniature::Gate::new();
+        let mut faults = (0..held)
+            .map(|_| None)
+            .chain([Some(Fault::Hold(gate.clone()))]);
+        cluster.rule(move |_, _| faults.next().flatten());
+
+        let mut read = Box::pin(reader.read(|sum| sum.value()));
+        tokio::select! {
+            biased;
+            () = gate.arrived() => {}
+            sum = &mut read => return assert_eq!(sum.unwrap(), 2),
+        }
+        overtake().await;
+        gate.open();
+
+        let sum = read.await;
+        assert!(matches!(sum, Ok(2 | 3)), "request {held}: {sum:?}");
+    }
+}
