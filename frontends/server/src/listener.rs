@@ -1,6 +1,7 @@
 //! TCP listeners for the clients of front ends.
 
 mod certificates;
+mod expiry;
 mod tls;
 
 use std::collections::BTreeMap;

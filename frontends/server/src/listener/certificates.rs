@@ -7,6 +7,7 @@
 //! - AUTH-31 A port with TLS serves no anonymous client.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use milonga_host::tls::{CredentialTexts, CredentialsError, verified_member};
@@ -24,6 +25,7 @@ use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use super::expiry::CertificateExpiry;
 use crate::login::CertifiedName;
 
 /// The part of a certificate that names its user.
@@ -68,7 +70,9 @@ pub struct PortCertificates {
 
 struct LoadedCertificates {
     /// Shown in place of the cluster's certificate.
-    own: Option<Arc<SingleCertAndKey>>,
+    own: Option<(Arc<SingleCertAndKey>, CertificateExpiry)>,
+    /// The day of the last warning about its expiry.
+    warned_day: AtomicI64,
     members: Arc<RootCertStore>,
     users: Option<(Arc<RootCertStore>, UserNameField)>,
 }
@@ -92,6 +96,7 @@ impl PortCertificates {
             clock: clock.clone(),
             current: watch::Sender::new(LoadedCertificates {
                 own: None,
+                warned_day: AtomicI64::new(0),
                 members: parse_authorities(cluster.authorities)?,
                 users: None,
             }),
@@ -131,8 +136,18 @@ impl PortCertificates {
             .and_then(|key| CertifiedKey::from_der(chain.clone(), key, &self.provider).ok())
             .ok_or(PortCertificateError::UnusableKey)?;
         self.current
-            .send_modify(|it| it.own = Some(Arc::new(own.into())));
+            .send_modify(|it| it.own = Some((Arc::new(own.into()), CertificateExpiry::of(&leaf))));
         Ok(())
+    }
+
+    /// Reports the expiry of the certificate that [`Self::set_own`] last accepted, under `name`:
+    /// in metrics, and in a daily warning once a renewal is due.
+    pub fn report_expiry(&self, name: &str) {
+        let current = self.current.borrow();
+        if let Some((_, expiry)) = current.own {
+            let now = (self.clock.wall_ms() / 1_000).cast_signed();
+            expiry.report(name, now, &current.warned_day);
+        }
     }
 
     /// Accepts the certificates of `authorities` as proofs of the user that `field` names.
@@ -169,7 +184,7 @@ impl PortCertificates {
                 .expect("there are suites of each version")
                 .with_client_cert_verifier(self.verifier(Arc::new(all), is_certificate_optional))
                 .with_cert_resolver(usual.cert_resolver);
-        if let Some(own) = &current.own {
+        if let Some((own, _)) = &current.own {
             config.cert_resolver = own.clone();
         }
         config.alpn_protocols = usual.alpn_protocols;

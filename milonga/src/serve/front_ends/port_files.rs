@@ -44,6 +44,7 @@ impl CertificateFiles {
             .map_err(Failure::failed)?;
         self.load_own(&loaded)?;
         self.load_authorities(&loaded)?;
+        self.report_expiry(&loaded);
         let mut hangups = signal(SignalKind::hangup()).map_err(Failure::failed)?;
         let files = self.clone();
         let config = config.clone();
@@ -52,6 +53,7 @@ impl CertificateFiles {
         host.tasks.spawn(async move {
             while !matches!(clock.within(READ_EVERY, hangups.recv()).await, Ok(None)) {
                 files.reload(&config, &port);
+                files.report_expiry(&port);
             }
         });
         Ok(loaded)
@@ -66,6 +68,12 @@ impl CertificateFiles {
         }
         for error in outcomes.into_iter().filter_map(Result::err) {
             tracing::warn!(%error, "reloading the certificates failed; the old ones stay in use");
+        }
+    }
+
+    fn report_expiry(&self, port: &PortCertificates) {
+        if let Some(path) = &self.tls_cert {
+            port.report_expiry(&path.to_string_lossy());
         }
     }
 
