@@ -21,7 +21,7 @@ use tokio::runtime::{Builder, Runtime};
 use tower::ServiceExt;
 
 /// A method for each type of request: its path for JSON, and its name in gRPC.
-pub(crate) const METHODS: [(&str, &str); 21] = [
+pub(crate) const METHODS: [(&str, &str); 30] = [
     ("kv/range", "etcdserverpb.KV/Range"),
     ("kv/put", "etcdserverpb.KV/Put"),
     ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
@@ -44,6 +44,15 @@ pub(crate) const METHODS: [(&str, &str); 21] = [
     ("election/observe", "v3electionpb.Election/Observe"),
     // It has no path for JSON, so this one only names it.
     ("kv/rangestream", "etcdserverpb.KV/RangeStream"),
+    ("auth/authenticate", "etcdserverpb.Auth/Authenticate"),
+    ("auth/user/add", "etcdserverpb.Auth/UserAdd"),
+    ("auth/user/changepw", "etcdserverpb.Auth/UserChangePassword"),
+    ("auth/user/get", "etcdserverpb.Auth/UserGet"),
+    ("auth/user/grant", "etcdserverpb.Auth/UserGrantRole"),
+    ("auth/user/revoke", "etcdserverpb.Auth/UserRevokeRole"),
+    ("auth/role/get", "etcdserverpb.Auth/RoleGet"),
+    ("auth/role/grant", "etcdserverpb.Auth/RoleGrantPermission"),
+    ("auth/role/revoke", "etcdserverpb.Auth/RoleRevokePermission"),
 ];
 
 /// Virtual time after which a stream counts as quiet.
@@ -87,11 +96,11 @@ impl Decoder {
     }
 }
 
-/// A front end with a few keys, a client that may only read them, and one that may write.
+/// A front end with keys and users, a client that may only read, and one that may change both.
 pub(crate) struct Harness {
     pub(crate) routes: EtcdRoutes,
     reader: Arc<Caller>,
-    writer: Arc<Caller>,
+    pub(crate) writer: Arc<Caller>,
     clock: Clock,
     _cluster: Cluster,
     pub(crate) runtime: Runtime,
@@ -125,6 +134,15 @@ impl Harness {
             ("kv/put", r#"{"key":"a2I="}"#),
             ("kv/compaction", r#"{"revision":2}"#),
             ("kv/deleterange", r#"{"key":"a2I="}"#),
+            ("auth/user/add", r#"{"name":"root"}"#),
+            ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+            ("auth/user/add", r#"{"name":"ann"}"#),
+            ("auth/role/add", r#"{"name":"team"}"#),
+            (
+                "auth/role/grant",
+                r#"{"name":"team","perm":{"key":"a2E="}}"#,
+            ),
+            ("auth/enable", "{}"),
         ] {
             let Ok(response) =
                 runtime.block_on(routes.clone().oneshot(json_request(path, body.into())));
@@ -133,7 +151,7 @@ impl Harness {
         Self {
             routes,
             reader: Arc::new(cluster.connect(Role::Reader).1),
-            writer: Arc::new(cluster.connect(Role::Writer).1),
+            writer: Arc::new(cluster.connect(Role::Control).1),
             clock: log.host().clock.clone(),
             _cluster: cluster,
             runtime,
@@ -162,7 +180,9 @@ impl Harness {
     pub(crate) fn feed_as_writer(&self, decoder: Decoder, method: usize, input: &[u8]) {
         self.send(&self.writer, decoder, method, input);
         let all = json_request("kv/range", r#"{"key":"AA==","range_end":"AA=="}"#.into());
-        let Ok(response) = self.runtime.block_on(self.routes.clone().oneshot(all));
+        let Ok(response) = self
+            .runtime
+            .block_on(self.routes.clone().oneshot(sent_by(&self.writer, all)));
         let (path, _) = METHODS[method % METHODS.len()];
         assert!(
             response.status().is_success(),
@@ -179,14 +199,10 @@ impl Harness {
             Decoder::Json => json_request(path, input.to_vec()),
             Decoder::Snapshot => return EtcdSnapshot::read(&Bytes::copy_from_slice(input)).is_ok(),
         };
-        self.call(caller, request)
+        self.call(sent_by(caller, request))
     }
 
-    fn call(&self, caller: &Arc<Caller>, mut request: Request<Body>) -> bool {
-        request.extensions_mut().insert(Arc::new(Peer {
-            certificate: Some(CertifiedName::Member(Arc::clone(caller))),
-            ..Peer::LOCAL
-        }));
+    fn call(&self, request: Request<Body>) -> bool {
         // In both protocols: success, or "permission denied".
         let accepts = |headers: &HeaderMap| {
             headers
@@ -210,6 +226,14 @@ impl Harness {
         self.runtime
             .block_on(async { self.clock.within(QUIET, call).await.unwrap_or(true) })
     }
+}
+
+pub(crate) fn sent_by(caller: &Arc<Caller>, mut request: Request<Body>) -> Request<Body> {
+    request.extensions_mut().insert(Arc::new(Peer {
+        certificate: Some(CertifiedName::Member(Arc::clone(caller))),
+        ..Peer::LOCAL
+    }));
+    request
 }
 
 /// A message behind gRPC's prefix.

@@ -18,7 +18,7 @@ use milonga_host::Random;
 use serde_json::Value;
 use tower::ServiceExt;
 
-use self::harness::{Decoder, Harness, METHODS, framed, json_request};
+use self::harness::{Decoder, Harness, METHODS, framed, json_request, sent_by};
 
 /// The index of a method, and an input for it.
 type Sample = (usize, Vec<u8>);
@@ -205,6 +205,37 @@ fn samples(harness: &Harness, decoder: Decoder) -> Vec<Sample> {
 
 /// A valid message for each method.
 fn messages() -> [(&'static str, Vec<u8>); METHODS.len()] {
+    [key_messages(), auth_messages()]
+        .concat()
+        .try_into()
+        .unwrap()
+}
+
+fn auth_messages() -> Vec<(&'static str, Vec<u8>)> {
+    let ann_and = |second: &[u8]| [field(1, b"ann"), field(2, second)].concat();
+    let hash = BASE64_STANDARD.encode(format!("$2a$04${}", ".".repeat(53)));
+    let team = field(1, b"team");
+    let keys = [field(2, b"ka"), field(3, b"kz")].concat();
+    vec![
+        ("auth/authenticate", ann_and(b"wrong")),
+        (
+            "auth/user/add",
+            [field(1, b"bob"), field(3, &[]), field(4, hash.as_bytes())].concat(),
+        ),
+        (
+            "auth/user/changepw",
+            [field(1, b"ann"), field(3, hash.as_bytes())].concat(),
+        ),
+        ("auth/user/get", field(1, b"ann")),
+        ("auth/user/grant", ann_and(b"team")),
+        ("auth/user/revoke", ann_and(b"team")),
+        ("auth/role/get", team.clone()),
+        ("auth/role/grant", [team.clone(), field(2, &keys)].concat()),
+        ("auth/role/revoke", [team, keys].concat()),
+    ]
+}
+
+fn key_messages() -> Vec<(&'static str, Vec<u8>)> {
     let number = |field: u8, value: u8| vec![field << 3, value];
     let key = field(1, b"ka");
     let keys = [key.clone(), field(2, b"kz")].concat();
@@ -225,7 +256,7 @@ fn messages() -> [(&'static str, Vec<u8>); METHODS.len()] {
     let watch = [keys.clone(), number(3, 2), field(5, &[1]), number(7, 5)].concat();
     let leader = field(1, &[keys.clone(), number(3, 2)].concat());
     let lock = [key.clone(), number(2, 11)].concat();
-    [
+    vec![
         ("kv/range", range),
         (
             "kv/rangestream",
@@ -263,7 +294,13 @@ fn json_samples() -> Vec<Sample> {
         ))
     });
     let others = br#"{"name":"aw","leader":{"key":"aw","rev":2},"action":"GET","memberID":null}"#;
+    let auth = br#"{"name":"team","user":"ann","role":"team","options":{},"perm":{"permType":"WRITE","key":"aw"}}"#;
     recorded
+        .chain(
+            auth_messages()
+                .iter()
+                .map(|(path, _)| (method(path).unwrap(), auth.to_vec())),
+        )
         .chain((0..METHODS.len()).map(|method| (method, others.to_vec())))
         .collect()
 }
@@ -271,7 +308,10 @@ fn json_samples() -> Vec<Sample> {
 /// A snapshot without its checksum, at which all damage would be refused.
 fn database(harness: &Harness) -> Vec<u8> {
     let lines = harness.runtime.block_on(async {
-        let request = json_request("maintenance/snapshot", vec![]);
+        let request = sent_by(
+            &harness.writer,
+            json_request("maintenance/snapshot", vec![]),
+        );
         let Ok(response) = harness.routes.clone().oneshot(request).await;
         to_bytes(response.into_body(), usize::MAX).await.unwrap()
     });
