@@ -1,4 +1,6 @@
-"""Five clients log in with each mechanism, and report refusals. Kafka's tools manage users, ACLs and quotas.
+"""Five clients log in with each mechanism, also over TLS without a certificate, and report refusals.
+
+Kafka's tools manage users, ACLs and quotas.
 
 kafka_logins.py MILONGA JAR_FOLDER FRANZ_PROGRAM
 """
@@ -19,7 +21,7 @@ from pathlib import Path
 import confluent_kafka
 import jwt
 import kafka as kafka_python
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from kafka.net.sasl.oauth import AbstractTokenProvider
 
 from harness import wait_until
@@ -34,13 +36,14 @@ SESSION_SECONDS = 5
 
 
 class Issuer(http.server.BaseHTTPRequestHandler):
-    """Publishes one key over HTTPS, and signs tokens with it."""
+    """Publishes a key for each algorithm over HTTPS, and signs tokens with them."""
 
-    algorithm, key = "RS256", rsa.generate_private_key(65537, 2048)
+    keys = dict.fromkeys(["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"], rsa.generate_private_key(65537, 2048))
+    keys |= {"ES384": ec.generate_private_key(ec.SECP384R1()), "EdDSA": ed25519.Ed25519PrivateKey.generate()}
 
     def do_GET(self):
-        public = jwt.get_algorithm_by_name(self.algorithm).to_jwk(self.key.public_key(), as_dict=True)
-        body = json.dumps({"keys": [public | {"kid": self.algorithm}]}).encode()
+        public = {name: jwt.get_algorithm_by_name(name).to_jwk(key.public_key(), as_dict=True) for name, key in self.keys.items()}
+        body = json.dumps({"keys": [key | {"kid": name} for name, key in public.items()]}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -61,15 +64,26 @@ class Issuer(http.server.BaseHTTPRequestHandler):
         return f"https://127.0.0.1:{server.server_port}/keys"
 
     @classmethod
-    def token(cls, user, audience="milonga"):
+    def token(cls, user, audience="milonga", algorithm="RS256"):
         now = int(time.time())
         claims = {"iss": "issuer", "aud": audience, "sub": user, "iat": now, "exp": now + 3600}
-        return jwt.encode(claims, cls.key, cls.algorithm, {"kid": cls.algorithm})
+        return jwt.encode(claims, cls.keys[algorithm], algorithm, {"kid": algorithm})
+
+
+def authority():
+    """Returns the file by which clients trust the front end, if that has TLS."""
+    return str(cluster.home / "issuer.pem") if "--tls-cert" in front_end.flags else ""
+
+
+def protocol():
+    return "SASL_SSL" if authority() else "SASL_PLAINTEXT"
 
 
 def java_login(mechanism, user, secret):
     """Returns the flag with which Kafka's tools log in."""
-    settings = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": mechanism}
+    settings = {"security.protocol": protocol(), "sasl.mechanism": mechanism}
+    if authority():
+        settings |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": authority()}
     package = "org.apache.kafka.common.security"
     if mechanism == "OAUTHBEARER":
         token_file.write_text(secret)
@@ -85,7 +99,9 @@ def java_login(mechanism, user, secret):
 
 
 def librdkafka_login(mechanism, user, secret):
-    settings = {"bootstrap.servers": front_end.address, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": mechanism}
+    settings = {"bootstrap.servers": front_end.address, "security.protocol": protocol(), "sasl.mechanism": mechanism}
+    if authority():
+        settings["ssl.ca.location"] = authority()
     if mechanism == "OAUTHBEARER":
         return settings | {"oauth_cb": lambda _: (secret, time.time() + 3600)}
     return settings | {"sasl.username": user, "sasl.password": secret}
@@ -111,13 +127,13 @@ def python(mechanism, user, secret, topic):
         def token(self):
             return secret
 
-    settings = {"bootstrap_servers": front_end.address, "security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": mechanism}
+    settings = {"bootstrap_servers": front_end.address, "security_protocol": protocol(), "sasl_mechanism": mechanism}
     settings |= {"sasl_plain_username": user, "sasl_plain_password": secret, "sasl_oauth_token_provider": Tokens()}
     # It repeats a failed login until its time is over, and only logs the reason.
     log = io.StringIO()
     logging.getLogger("kafka").handlers = [logging.StreamHandler(log)]
     try:
-        with kafka_python.KafkaProducer(bootstrap_timeout_ms=5000, **settings) as producer:
+        with kafka_python.KafkaProducer(bootstrap_timeout_ms=5000, ssl_cafile=authority() or None, **settings) as producer:
             producer.send(topic, b"kafka-python").get(60)
     except kafka_python.errors.KafkaError as error:
         return repr(error) + log.getvalue()
@@ -125,12 +141,12 @@ def python(mechanism, user, secret, topic):
 
 
 def franz_go(*arguments):
-    return subprocess.check_output([sys.argv[3], front_end.address, *arguments], text=True, timeout=90)
+    return subprocess.check_output([sys.argv[3], front_end.address, *arguments, authority()], text=True, timeout=90)
 
 
 def kafkajs(*arguments):
     script = Path(__file__).with_suffix("") / "kafkajs.js"
-    return subprocess.check_output(["node", script, front_end.address, *arguments], text=True, timeout=90)
+    return subprocess.check_output(["node", script, front_end.address, *arguments, authority()], text=True, timeout=90)
 
 
 def expect(pattern, client, mechanism, secret, topic="app.logins"):
@@ -156,22 +172,37 @@ def create_user():
     assert "app.*" in cluster.run("user", "list")
 
 
-def logins():
+def logins(earlier_runs=0):
     for client in java, librdkafka, franz_go, kafkajs, python:
         for mechanism in MECHANISMS:
             is_token = mechanism == "OAUTHBEARER"
             expect("^written", client, mechanism, Issuer.token("app") if is_token else PASSWORD)
             expect(FAILED, client, mechanism, Issuer.token("app", audience="other") if is_token else "wrong")
         expect(FORBIDDEN, client, "PLAIN", PASSWORD, topic="other")
-        print(client.__name__, "logs in", flush=True)
+        print(client.__name__, "logs in with", protocol(), flush=True)
     records = Kafka(front_end, settings=librdkafka_login("PLAIN", "app", PASSWORD)).read("app.logins", 1, {"group.id": "app.r"})
-    assert len(list(records)) == 5 * len(MECHANISMS)
+    assert len(list(records)) == 5 * len(MECHANISMS) * (earlier_runs + 1)
+
+
+def logins_over_tls():
+    """The port shows the issuer's certificate. All later steps use TLS, too."""
+    front_end.flags += ("--tls-cert", cluster.home / "issuer.pem", "--tls-key", cluster.home / "issuer.key")
+    front_end.restart()
+    logins(earlier_runs=1)
+
+
+def algorithms():
+    for algorithm in Issuer.keys:
+        token, other = (Issuer.token(user, algorithm=algorithm) for user in ("app", "other"))
+        expect("^written", franz_go, "OAUTHBEARER", token)
+        expect(FAILED, franz_go, "OAUTHBEARER", ".".join(token.split(".")[:2] + other.split(".")[2:]))
 
 
 def key_rotation():
     old = Issuer.token("app")
-    Issuer.algorithm, Issuer.key = "ES256", ec.generate_private_key(ec.SECP256R1())
-    wait_until(lambda: "written" in franz_go("OAUTHBEARER", "app", Issuer.token("app"), "app.logins"), 60, "the new key")
+    Issuer.keys = {"ES256": ec.generate_private_key(ec.SECP256R1())}
+    new = Issuer.token("app", algorithm="ES256")
+    wait_until(lambda: "written" in franz_go("OAUTHBEARER", "app", new, "app.logins"), 60, "the new key")
     expect(FAILED, franz_go, "OAUTHBEARER", old)
 
 
@@ -219,7 +250,7 @@ with Cluster(sys.argv[1]) as cluster:
     token_file = cluster.home / "token"
     allowed = [f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.{it}" for it in (f"urls={token_file.as_uri()}", f"files={token_file}")]
     tools = Tools(sys.argv[2], front_end.address, *allowed)
-    for step in create_user, logins, key_rotation, sessions, quotas, revocation:
+    for step in create_user, logins, logins_over_tls, algorithms, key_rotation, sessions, quotas, revocation:
         step()
     tools.java.stdin.close()
     log = (cluster.logs / f"{front_end.name}.log").read_text()

@@ -1,4 +1,5 @@
-// Logs in with franz-go, writes a record, and prints the outcome: franz ADDRESS MECHANISM USER SECRET TOPIC
+// Logs in with franz-go, writes a record, and prints the outcome: franz ADDRESS MECHANISM USER SECRET TOPIC AUTHORITY
+// It uses TLS unless AUTHORITY is empty.
 package main
 
 import (
@@ -24,7 +25,12 @@ func main() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	client, err := kgo.NewClient(kgo.SeedBrokers(os.Args[1]), kgo.SASL(mechanisms[os.Args[2]]))
+	options := []kgo.Opt{kgo.SeedBrokers(os.Args[1]), kgo.SASL(mechanisms[os.Args[2]])}
+	if authority := os.Args[6]; authority != "" {
+		os.Setenv("SSL_CERT_FILE", authority)
+		options = append(options, kgo.DialTLS())
+	}
+	client, err := kgo.NewClient(options...)
 	if err == nil {
 		err = client.Ping(ctx)
 	}
