@@ -279,6 +279,7 @@ mirror_jars="$WORK/maven/kafka_2.13 $WORK/maven/connect-mirror $WORK/maven/kafka
 limit_seconds=600 try_client mirror_maker "machines.sh run $python $here/mirror_maker.py $mirror_jars" mirror_maker_packages
 limit_seconds=600 try_client kafka_differential \
     "$python $here/kafka_differential.py $MILONGA $WORK/maven/kafka_2.13 --seed 3045275147" apache_kafka_packages
+limit_seconds=600 try_client kafka_refusals "$python $here/kafka_refusals.py $MILONGA $WORK/maven/kafka_2.13" apache_kafka_packages
 try_client large_messages "$python $here/large_messages.py $MILONGA" harness_packages aiokafka==0.14.0
 try_client wide_transactions "$python $here/wide_transactions.py $MILONGA" harness_packages
 limit_seconds=600 try_client kafka_streams \

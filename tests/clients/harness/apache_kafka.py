@@ -23,14 +23,14 @@ def java(jars, *arguments):
     return ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{jars}/*", *arguments]
 
 
-def format_broker(jars, folder, node, address, controllers, settings):
+def format_broker(jars, folder, node, address, controllers, settings, listeners=()):
     """Prepares the files of a broker, and returns its command. `controllers` has an address for each node."""
     usual = {
         "process.roles": "broker,controller",
         "node.id": node,
         "controller.quorum.voters": ",".join(f"{number}@{voter}" for number, voter in controllers.items()),
         "controller.listener.names": "CONTROLLER",
-        "listeners": f"PLAINTEXT://{address},CONTROLLER://{controllers[node]}",
+        "listeners": ",".join([f"PLAINTEXT://{address}", f"CONTROLLER://{controllers[node]}", *listeners]),
         "log.dirs": folder / f"broker-{node}",
     }
     config = folder / f"broker-{node}.properties"
@@ -42,11 +42,11 @@ def format_broker(jars, folder, node, address, controllers, settings):
 
 
 @contextlib.contextmanager
-def single_broker(jars, folder, settings=None):
-    """Runs a cluster of the one broker 0, and yields its address."""
+def single_broker(jars, folder, settings=None, listeners=()):
+    """Runs a cluster of the one broker 0, and yields its address. `listeners` has the URLs of further ports."""
     ports = subprocess.check_output([Path(__file__).parent.with_name("free_ports.sh"), "2"], text=True).split()
     address, controller = (f"127.0.0.1:{port}" for port in ports)
-    command = format_broker(jars, folder, 0, address, {0: controller}, SINGLE_BROKER | (settings or {}))
+    command = format_broker(jars, folder, 0, address, {0: controller}, SINGLE_BROKER | (settings or {}), listeners)
     output = folder / "broker-0.log"
     with open(output, "w") as log, spawn(command, stdout=log, stderr=log) as process:
         try:

@@ -86,6 +86,10 @@ impl Access {
         self.may_create(topic) || (self.user().is_none() && self.may_write(topic))
     }
 
+    pub(crate) fn may_delete_any_topic(&self) -> bool {
+        self.allows(Delete, Resource::CLUSTER)
+    }
+
     pub(crate) fn topic_operations(&self, name: &str) -> i32 {
         self.operations(
             &[Read, Write, Create, Delete, Alter],

@@ -217,7 +217,9 @@ impl Topics {
         key: impl Into<TopicKey>,
     ) -> Result<(), KafkaError> {
         let (name, topic) = self.find(&key.into()).await?;
-        access.check_topic(Operation::Delete, &name)?;
+        if !access.may_delete_any_topic() {
+            access.check_topic(Operation::Delete, &name)?;
+        }
         let delete = CatalogUpdate::DeleteTopic {
             name: name.clone(),
             created: topic.created,

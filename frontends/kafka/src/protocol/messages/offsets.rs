@@ -57,6 +57,8 @@ messages! {
     struct OffsetFetchRequest {
         #[versions(0..=7)]
         names_one_group: Implied,
+        #[versions(2..)]
+        knows_group_error: Implied,
         #[versions(0..=7)]
         group_id: String,
         #[versions(0..=7)]

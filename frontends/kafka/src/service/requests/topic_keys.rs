@@ -96,7 +96,12 @@ pub(super) async fn mark_forbidden<P>(
     let (permissions, access) = context.decide(check_all).await;
     for (topic, permission) in topics.iter_mut().zip(permissions) {
         for (target, _) in &mut topic.partitions {
-            if let Err(error) = target.check().and(permission) {
+            // Only the refusal of a transaction outweighs an unknown id.
+            let outcome = match permission {
+                Err(KafkaError::TransactionForbidden) => permission,
+                Ok(()) | Err(_) => target.check().and(permission),
+            };
+            if let Err(error) = outcome {
                 *target = TopicTarget::Missing(error);
             }
         }

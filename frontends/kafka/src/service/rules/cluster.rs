@@ -8,14 +8,15 @@ use crate::protocol::messages::cluster::{
     FoundCoordinator,
 };
 use crate::protocol::messages::placement::{
-    AlterPartitionReassignmentsRequest, DescribeLogDirsRequest, ElectLeadersRequest,
-    ElectLeadersResponse, ListPartitionReassignmentsRequest, PlacementOutcome,
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
+    DescribeLogDirsRequest, ElectLeadersRequest, ElectLeadersResponse,
+    ListPartitionReassignmentsRequest, PlacementOutcome, Reassignment,
 };
 use crate::protocol::messages::security::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AlteredCredentials, AlteredQuota, CreateAclsRequest, CreatedAcl, DeleteAclsRequest,
     DeletedAcls, DescribeAclsRequest, DescribeClientQuotasRequest,
-    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, UserCredentials,
 };
 use crate::protocol::messages::settings::{
     AlterConfigsRequest, AlteredResource, DescribeConfigsRequest, DescribedResource,
@@ -25,12 +26,10 @@ use crate::service::guard::AccessGuard;
 
 all_or_nothing! {
     DescribeAclsRequest: |_, guard| guard.cluster(Describe);
-    DescribeUserScramCredentialsRequest: |_, guard| guard.cluster(Describe);
     DescribeClientQuotasRequest: |_, guard| guard.cluster(DescribeConfigs);
     ListConfigResourcesRequest: |_, guard| guard.cluster(DescribeConfigs);
     DescribeLogDirsRequest: |_, guard| guard.cluster(Describe);
     ListPartitionReassignmentsRequest: |_, guard| guard.cluster(Describe);
-    AlterPartitionReassignmentsRequest: |_, guard| guard.cluster(Alter);
 }
 
 /// Clients send it before they log in.
@@ -86,6 +85,42 @@ impl AccessRule for ElectLeadersRequest {
         Verdict::Refused(ElectLeadersResponse {
             error_code: error.code(),
             topics: take_topics(self.topics.get_or_insert_default(), |_| Err(error), refuse),
+            ..Default::default()
+        })
+    }
+}
+
+impl AccessRule for AlterPartitionReassignmentsRequest {
+    fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
+        let Err(error) = guard.cluster(Alter) else {
+            return Verdict::Allowed;
+        };
+        let refuse = |it: Reassignment, error_code| PlacementOutcome {
+            partition: it.partition,
+            error_code,
+            error_message: None,
+        };
+        Verdict::Refused(AlterPartitionReassignmentsResponse {
+            error_code: error.code(),
+            topics: take_topics(&mut self.topics, |_| Err(error), refuse),
+            ..Default::default()
+        })
+    }
+}
+
+impl AccessRule for DescribeUserScramCredentialsRequest {
+    fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
+        let Err(error) = guard.cluster(Describe) else {
+            return Verdict::Allowed;
+        };
+        let results = self.users.drain(..).map(|it| UserCredentials {
+            user: it.name,
+            error_code: error.code(),
+            ..Default::default()
+        });
+        Verdict::Refused(DescribeUserScramCredentialsResponse {
+            error_code: error.code(),
+            results: results.collect(),
             ..Default::default()
         })
     }

@@ -66,6 +66,9 @@ impl AccessRule for OffsetFetchRequest {
     fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
         if self.names_one_group.holds() {
             if let Err(error) = guard.group(Describe, &self.group_id) {
+                if self.knows_group_error.holds() {
+                    self.topics = None;
+                }
                 return Verdict::Refused(OffsetFetchResponse {
                     topics: take_keyed(
                         self.topics.get_or_insert_default(),
@@ -143,7 +146,11 @@ impl AccessRule for OffsetDeleteRequest {
                 error_code,
             },
         );
-        amend(|response: &mut Self::Response, _| response.topics.extend(refused))
+        amend(|response: &mut Self::Response, _| {
+            if response.error_code == 0 {
+                response.topics.extend(refused);
+            }
+        })
     }
 }
 
@@ -216,6 +223,13 @@ impl AccessRule for AlterShareOffsetsRequest {
             partitions: it.partitions,
             ..Default::default()
         });
+        if self.topics.is_empty() && refused.len() > 0 {
+            // The handler would create the group.
+            return Verdict::Refused(AlterShareOffsetsResponse {
+                topics: refused.collect(),
+                ..Default::default()
+            });
+        }
         amend(|response: &mut Self::Response, _| response.topics.extend(refused))
     }
 }
@@ -237,6 +251,10 @@ impl AccessRule for DeleteShareOffsetsRequest {
                 ..Default::default()
             },
         );
-        amend(|response: &mut Self::Response, _| response.topics.extend(refused))
+        amend(|response: &mut Self::Response, _| {
+            if response.error_code == 0 {
+                response.topics.extend(refused);
+            }
+        })
     }
 }

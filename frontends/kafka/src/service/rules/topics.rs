@@ -1,6 +1,7 @@
 //! The rules for requests about topics and their records. That of `Produce` is in its handler.
 
-use milonga_objects::users::Operation::{Alter, Delete, Describe, DescribeConfigs};
+use milonga_objects::users::Operation::{Alter, ClusterAction, Delete, Describe, DescribeConfigs};
+use milonga_objects::users::Resource;
 
 use super::{AccessRule, Verdict, amend, take, take_topics};
 use crate::protocol::error::KafkaError;
@@ -57,6 +58,9 @@ impl AccessRule for ListOffsetsRequest {
 
 impl AccessRule for EpochEndsRequest {
     fn screen(&mut self, guard: &AccessGuard<'_>) -> Verdict<Self::Response> {
+        if guard.access.allows(ClusterAction, Resource::CLUSTER) {
+            return Verdict::Allowed;
+        }
         let refused = take_topics(
             &mut self.topics,
             |it| guard.topic(Describe, it),
@@ -127,6 +131,9 @@ impl AccessRule for DeleteTopicsRequest {
             ..Default::default()
         });
         self.topics.extend(named);
+        if guard.access.may_delete_any_topic() {
+            return Verdict::Allowed;
+        }
         let check = |topic: &TopicToDelete| {
             let key = topic
                 .name
