@@ -1,6 +1,6 @@
 """Compares a cluster without users and one with logins and 10,000 grants, the latter also under a flood of wrong passwords.
 
-Both have three replicas, and take turns. Figures are medians of the turns, and ratios are medians of each turn's ratio.
+Both have three replicas, and take turns. Results are medians of the turns, and ratios are medians of each turn's ratio.
 The exit code is 1 if a target is missed.
 """
 
@@ -68,8 +68,8 @@ def compare(options, workload, cases):
     delays = [it["flood"]["p99"] / it["logins"]["p99"] for it in turns]
     for name, ratio in zip(cases, ["", f"rate {spread(rates)}", f"p99 {spread(delays)}"]):
         row = {key: statistics.median(it[name][key] for it in turns) for key in turns[0][name]}
-        figures = "{rate:,.0f} | {cpu:,.1f} | {p99:.2f} | {refusals:.0f}".format(**row)
-        print(f"| {workload} | {name} | {figures} | {ratio} |", flush=True)
+        cells = "{rate:,.0f} | {cpu:,.1f} | {p99:.2f} | {refusals:.0f}".format(**row)
+        print(f"| {workload} | {name} | {cells} | {ratio} |", flush=True)
     return statistics.median(rates) >= RATE_RATIO_MIN and statistics.median(delays) <= P99_RATIO_MAX
 
 
